@@ -65,6 +65,7 @@ class Meter(zc.GenServer):
         self._longest_s = self._longest_gc_s = self._gc_began_s = 0.0
         self._began_s = self._turned_s = clock()
         self._holders: list[zc.Pid] = []
+        self._listed: list[Any] = []  # kept: to free it is a step of the program
         gc.callbacks.append(self._on_gc)
         self._turn()
 
@@ -139,6 +140,10 @@ class Meter(zc.GenServer):
         return len(presences._core().view.get("room", ())) if kind == "presences" else children.count()
 
     @zc.call
+    def list_all(self, kind: str) -> None:
+        self._listed = names.select() if kind == "names" else children.which_children()
+
+    @zc.call
     def ensure(self, count: int) -> None:
         """Start children; return before they run."""
 
@@ -201,6 +206,8 @@ async def entries(nodes: Nodes, count: int) -> None:
     await a.serve(kind)
     await nodes.measured("written", lambda: a.fill(kind, count, KEYS_PER_PROCESS), lambda: nodes.has(0, count), 0)
     await nodes.measured("b joins", lambda: b.serve(kind), lambda: nodes.has(1, count), 0, 1)
+    if kind == "names":
+        await nodes.measured("all are listed", lambda: b.list_all(kind), lambda: nodes.has(1, count), 1)
 
     async def stop(signal_number: int) -> None:
         os.kill(nodes.processes[0].pid, signal_number)
@@ -224,6 +231,7 @@ async def supervised(nodes: Nodes, count: int) -> None:
     await a.serve("children")
     await nodes.measured("started", lambda: a.ensure(count), lambda: nodes.has(0, count), 0)
     await nodes.measured("b joins", lambda: b.serve("children"), lambda: nodes.has(1, count), 0, 1)
+    await nodes.measured("all are listed", lambda: b.list_all("children"), lambda: nodes.has(1, count), 1)
 
     async def run_on(meter: Meter, count: int) -> bool:
         return await meter.running() == count

@@ -49,6 +49,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         send.pxi                finds the destination of messages, calls and casts
         links_monitors.pxi      links, monitors and exit signals
         process_api.pxi         the functions for the running process: send, receive, link, monitor, ...
+        registry_entries.pxi    makes, looks up and selects the entries of registries
         typed_methods.pxi       call and cast, and the typed methods of servers
         fast_paths.pxi          short ways to the mailboxes of this node for send, receive, cast and call
 
@@ -147,17 +148,15 @@ cdef extern from "Python.h":
     Py_ssize_t Py_REFCNT(PyObject*)
     PyTypeObject* Py_TYPE(PyObject*)
     Py_ssize_t PyTuple_GET_SIZE(object)
+    PyObject** PySequence_Fast_ITEMS(object)
     bint PyCoro_CheckExact(object)
     bint PyFunction_Check(object)
     PyObject* PyFunction_GET_CODE(object)
     ctypedef struct PyCodeObject:
         int co_flags
     int CO_COROUTINE
-    unsigned long PY_VERSION_HEX
-    object PyType_GenericAlloc(PyTypeObject*, Py_ssize_t)
-    bint PyType_FastSubclass(PyTypeObject*, unsigned long)
-    unsigned long Py_TPFLAGS_TUPLE_SUBCLASS
 
+include "native/named_tuples.pxi"
 include "native/process/awaitable.pxi"
 include "native/process/message_patterns.pxi"
 include "native/process/mailbox.pxi"
@@ -187,6 +186,7 @@ include "native/scheduler/tracing.pxi"
 include "native/scheduler/send.pxi"
 include "native/scheduler/links_monitors.pxi"
 include "native/scheduler/process_api.pxi"
+include "native/scheduler/registry_entries.pxi"
 include "native/scheduler/typed_methods.pxi"
 include "native/scheduler/fast_paths.pxi"
 include "native/connection/peer_connection.pxi"

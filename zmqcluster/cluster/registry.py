@@ -31,10 +31,10 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_signal
 from zmqcluster.native.scoped_name import ScopedName
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.registry_table import Entry, Row, accepts, call_plain, selected
+from zmqcluster.otp.registry_table import Entry, Row, accepts, call_plain
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.protocol.replication.entries import PID, VALUE
-from zmqcluster.protocol.replication.keys import decode_key, encode_key
+from zmqcluster.protocol.replication.keys import encode_key
 from zmqcluster.protocol.replication.unique_names import UniqueNames
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import Destination, send
@@ -251,8 +251,8 @@ class ClusterRegistry:
         self, *, key: Any = ..., pid: Any = ..., value: Any = ..., where: Callable[[Row], object] | None = None
     ) -> list[Row]:
         """Return all rows that match the three patterns and for which ``where`` is true. Cost: O(names)."""
-        rows = [Row(decode_key(name), entry[PID], entry[VALUE]) for name, entry in self._names().view.items()]
-        return selected(rows, (key, pid, value), where)
+        view = self._names().view
+        return _core.select_rows(Row, (key, pid, value), where, list(view), list(view.values()), PID)
 
     def count_select(
         self, *, key: Any = ..., pid: Any = ..., value: Any = ..., where: Callable[[Row], object] | None = None

@@ -305,15 +305,9 @@ class ClusterSupervisor:
     def which_children(self, *, details: bool = False) -> list[tuple[str, str, str]] | list[ChildState]:
         """Return (id, node, state) of every child, sorted, as far as this node knows; with details a ChildState.
 
-        Cost: some tens of milliseconds for 100,000 children, several times that with details. The event loop stands
-        still meanwhile.
-        ``count`` is quick.
+        Cost: O(children), in one step of the event loop. ``count`` is quick.
         """
-        requests = self._supervisor().requests
-        children = requests.which_children()
-        if not details:
-            return children
-        return [ChildState(*each, requests.whereis(each[0]), requests.problem_of(each[0])) for each in children]
+        return self._supervisor().requests.which_children(ChildState if details else None)
 
     def count(self) -> int:
         """Return the number of children, as far as this node knows."""

@@ -1,5 +1,8 @@
 # Radix sort of rows by their ids, eight bytes at a time: three times as fast as list.sort for 100,000.
 
+cdef extern from *:
+    void prefetch "__builtin_prefetch"(const void* at) noexcept
+
 cdef enum:
     SMALL_COUNT = 32  # so many rows are sorted by insertion
 
@@ -16,17 +19,23 @@ cdef void sort_rows(Row* rows, Row* spare, size_t count, size_t offset) noexcept
     cdef uint64_t differing = 0
     cdef size_t begin, index
     cdef int shift
+    cdef Row* source = rows
+    cdef Row* target = spare
     while differing == 0:
         if count <= SMALL_COUNT:
             insert_rows(rows, count, offset)
             return
         for index in range(count):
+            prefetch(rows[min(index + 16, count - 1)].id + offset)
             rows[index].key = key_at(&rows[index], offset)
             differing |= rows[index].key ^ rows[0].key
         offset += 8
     for shift in range(0, 64, 8):
         if differing >> shift & 0xff:
-            sort_by_byte(rows, spare, count, shift)
+            sort_by_byte(source, target, count, shift)
+            source, target = target, source
+    if source != rows:
+        memcpy(rows, source, count * sizeof(Row))
     begin = 0
     for index in range(1, count + 1):
         if index == count or rows[index].key != rows[begin].key:
@@ -49,8 +58,8 @@ cdef inline uint64_t key_at(const Row* row, size_t offset) noexcept:
     return load64(bytes) + (<uint64_t>0x0101010101010101 << 8 * (8 - size_bytes))
 
 
-cdef void sort_by_byte(Row* rows, Row* spare, size_t count, int shift) noexcept:
-    """Counting sort by one byte of the key. Rows that are equal in it keep their order."""
+cdef void sort_by_byte(const Row* rows, Row* target, size_t count, int shift) noexcept:
+    """Counting sort into ``target``, by one byte of the key. Rows that are equal in it keep their order."""
     cdef size_t[257] starts
     cdef size_t index, bucket
     memset(starts, 0, sizeof(starts))
@@ -60,9 +69,8 @@ cdef void sort_by_byte(Row* rows, Row* spare, size_t count, int shift) noexcept:
         starts[bucket] += starts[bucket - 1]
     for index in range(count):
         bucket = rows[index].key >> shift & 0xff
-        spare[starts[bucket]] = rows[index]
+        target[starts[bucket]] = rows[index]
         starts[bucket] += 1
-    memcpy(rows, spare, count * sizeof(Row))
 
 
 cdef void insert_rows(Row* rows, size_t count, size_t offset) noexcept:

@@ -6,6 +6,7 @@
 
 The rules are in protocol/children/replicated_table.py.
 """
+from cpython.dict cimport PyDict_Next
 from cpython.ref cimport PyObject
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.stdint cimport int64_t, uint64_t
@@ -16,6 +17,9 @@ from zmqcluster.native.child_record cimport ChildRecord, checksum_of, merge as m
 from zmqcluster.native.codec cimport load64, store64
 from zmqcluster.native.hash_ring cimport hash_of, key_hash
 
+from zmqcluster.errors import ConfigError
+
+include "named_tuples.pxi"
 include "radix_sort.pxi"
 
 cdef extern from "Python.h":
@@ -28,7 +32,6 @@ cdef extern from *:
     #define zc_set_item(list, index, item) PyList_SET_ITEM(list, index, item)
     """
     void set_item "zc_set_item"(list listed, Py_ssize_t index, PyObject* fields)  # changes no reference count
-    void prefetch "__builtin_prefetch"(const void* at) noexcept
 
 __all__ = ["BUCKETS_COUNT", "TEMPORARY", "RecordTable", "add_item"]
 
@@ -42,8 +45,21 @@ cdef enum:
 cdef inline void fetch(ChildRecord record) noexcept:
     """Load what ``listed`` reads of a record into the cache: to wait for the memory takes most of the time."""
     prefetch(<void*>record.owner)
+    prefetch(<void*>record.pid)
     prefetch(<void*>record.id)
     prefetch(<char*><void*>record.id + 64)
+
+
+cdef object with_details(ChildRecord record, type details, dict problems):
+    cdef PyObject* fields[5]
+    pid, why = None, ""
+    if record.state == "running":
+        pid = record.pid
+    elif record.state == "failed" or record.state == "waiting":
+        why = problems.get(record.id, "")
+    fields[0], fields[1], fields[2] = <PyObject*>record.id, <PyObject*>record.owner.node, <PyObject*>record.state
+    fields[3], fields[4] = <PyObject*>pid, <PyObject*>why
+    return new_named_tuple(details, fields, 5)
 
 
 cdef int bucket_of(str child_id) except -1:
@@ -157,32 +173,45 @@ cdef class RecordTable:
             store64(bytes + 8 * bucket, self.sums[bucket])
         return hash_of(bytes, sizeof(bytes))
 
-    def listed(self, dict lost not None):
+    def listed(self, dict lost not None, type details=None, dict problems=None):
         """Return (id, node, state) of all children that have not ended, without temporary ones of ``lost`` owners.
 
         They are sorted by id.
+
+        Args:
+            details: a NamedTuple class to return instead, with two more fields: the pid of a running child, and what
+                ``problems`` has under the id of one that has failed or waits.
         """
         cdef ChildRecord record
-        cdef tuple fields
         cdef list listed = []
-        cdef list records = list(self.children.values())
-        cdef Py_ssize_t count = 0, index, id_bytes
+        cdef PyObject* found
+        cdef Py_ssize_t known_count = len(self.children), count = 0, position = 0, index, id_bytes
         cdef int is_collecting
-        cdef Row* rows = <Row*>malloc((2 * len(records) + 1) * sizeof(Row))
+        cdef Row* rows
+        if details is not None:
+            require_named_tuple(details)
+        rows = <Row*>malloc((2 * known_count + 1) * sizeof(Row))
         if rows == NULL:
             raise MemoryError
         is_collecting = PyGC_Disable()  # to look for garbage in the new tuples would take as long as the rest
         try:
-            for index in range(len(records)):
-                if index + AHEAD_COUNT < len(records):
-                    fetch(records[index + AHEAD_COUNT])
-                record = records[index]
+            for index in range(known_count):
+                PyDict_Next(self.children, &position, NULL, &found)
+                rows[index].fields = found  # until the row is filled in
+            for index in range(known_count):
+                if index + 2 * AHEAD_COUNT < known_count:
+                    prefetch(rows[index + 2 * AHEAD_COUNT].fields)
+                    fetch(<ChildRecord>rows[index + AHEAD_COUNT].fields)
+                record = <ChildRecord>rows[index].fields
                 if record.life <= record.ended:
                     continue
                 if lost and record.owner in lost and record.plan.restart == TEMPORARY:
                     continue
-                fields = (record.id, record.owner.node, record.state)
-                PyObject_GC_UnTrack(<PyObject*>fields)  # they are strings
+                if details is None:
+                    fields = (record.id, record.owner.node, record.state)
+                    PyObject_GC_UnTrack(<PyObject*>fields)  # they are strings
+                else:
+                    fields = with_details(record, details, problems)
                 listed.append(fields)
                 rows[count].fields = <PyObject*>fields
                 rows[count].id = PyUnicode_AsUTF8AndSize(record.id, &id_bytes)

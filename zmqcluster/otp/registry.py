@@ -38,7 +38,6 @@ from zmqcluster.otp.registry_table import (
     call_plain,
     entries_key,
     node_local_key,
-    selected,
 )
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.otp.task import Task
@@ -246,8 +245,8 @@ class Registry(_core.TableLookup):
         self, *, key: Any = ..., pid: Any = ..., value: Any = ..., where: Callable[[Row], object] | None = None
     ) -> list[Row]:
         """All rows that match the three patterns and for which ``where`` is true. Cost: O(entries)."""
-        rows = [Row(decode_key(name), *entry) for each in self._table().partitions for name, entry in each.rows()]
-        return selected(rows, (key, pid, value), where)
+        columns = [partition.columns() for partition in self._table().partitions]  # ``where`` may change the table
+        return [row for each in columns for row in _core.select_rows(Row, (key, pid, value), where, *each, 0)]
 
     def count_select(
         self, *, key: Any = ..., pid: Any = ..., value: Any = ..., where: Callable[[Row], object] | None = None

@@ -46,7 +46,6 @@ __all__ = [
     "entries_key",
     "node_local_key",
     "notify",
-    "selected",
 ]
 
 Keys = Literal["unique", "duplicate"]
@@ -126,12 +125,13 @@ class PartitionTable:
         entry = self.entries.get(key)
         return [entry] if entry is not None else list(self.bags.get(key, {}).values())
 
-    def rows(self) -> Iterator[tuple[Key, Entry]]:
-        """All entries. The table may change during the iteration."""
-        yield from list(self.entries.items())
-        for key, bag in list(self.bags.items()):
-            for entry in list(bag.values()):
-                yield key, entry
+    def columns(self) -> tuple[list[Key], list[Entry]]:
+        """All entries, and in a list before them the key of each."""
+        keys, entries = list(self.entries), list(self.entries.values())
+        for key, bag in self.bags.items():
+            keys += [key] * len(bag)
+            entries += bag.values()
+        return keys, entries
 
     def remove(self, key: Key, pid: Pid) -> None:
         """Remove ``key`` from a process that holds it."""
@@ -291,9 +291,3 @@ def call_plain(function: Callable[..., Any], *arguments: Any) -> Any:
 def accepts(pattern: Any, where: Callable[[Any], object] | None, value: Any) -> bool:
     """Whether ``value`` matches both conditions of ``match``."""
     return _core.matches(pattern, value) and (where is None or bool(where(value)))
-
-
-def selected(rows: Iterable[Row], pattern: tuple[Any, Any, Any], where: Callable[[Row], object] | None) -> list[Row]:
-    """The rows that match both conditions of ``select``."""
-    _core.check_pattern(pattern)
-    return [row for row in rows if _core.matches(pattern, tuple(row)) and (where is None or where(row))]

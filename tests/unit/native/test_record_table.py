@@ -6,6 +6,7 @@ import gc
 
 from tests.support.cluster_supervisors import A, B, record, replace, replica
 from zmqcluster import reference
+from zmqcluster.cluster.supervisor import ChildState
 from zmqcluster.native.record_table import BUCKETS_COUNT, RecordTable, add_item
 from zmqcluster.protocol.children.child_record import TERMINATED
 
@@ -54,6 +55,22 @@ def test_listed_then_the_garbage_collector_has_nothing_to_look_at_and_runs_on() 
 
     assert len(children) == 1_000 and not any(map(gc.is_tracked, children))
     assert gc.isenabled()
+
+
+def test_listed_with_details_then_a_pid_only_while_it_runs_and_a_problem_only_while_it_is_down() -> None:
+    table, process = RecordTable(), replica(A)
+    for state in ("running", "stopping", "failed", "waiting"):
+        table.merge(record(state, replica(A)).next_version(state, process), 0)
+
+    children = table.listed({}, ChildState, dict.fromkeys(["running", "failed"], "no disk"))
+
+    assert [(child.id, child.node, child.pid, child.why) for child in children] == [
+        ("failed", A, None, "no disk"),
+        ("running", A, process, ""),
+        ("stopping", A, None, ""),
+        ("waiting", A, None, ""),
+    ]
+    assert not any(map(gc.is_tracked, children))
 
 
 def test_take_over_then_the_table_goes_on_with_all_records() -> None:

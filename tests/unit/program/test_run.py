@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import gc
+import inspect
 import weakref
 from pathlib import Path
 from typing import Any
@@ -157,6 +159,38 @@ def test_server_is_hidden_from_the_collector_until_it_ends_and_is_freed_then(fre
         assert found[0]() is None
 
     zc.run(main, freeze=freeze)
+
+
+@pytest.mark.parametrize("end", ["return", "raise", zc.Shutdown(), zc.Kill(), "with its node"])
+def test_plain_process_leaves_nothing_for_the_collector_and_its_cycles_are_freed_at_its_end(end: object) -> None:
+    class Held:
+        task: object
+
+    found: list[weakref.ref[Held]] = []
+
+    async def wait() -> None:
+        held = Held()
+        held.task = asyncio.current_task()
+        found.append(weakref.ref(held))
+        if await zc.receive() == "raise":
+            raise zc.ProcessExit(zc.Shutdown())
+
+    def seen_count() -> int:
+        return sum(inspect.iscoroutine(each) or type(each) is contextvars.Context for each in gc.get_objects())
+
+    async def main() -> None:
+        before = seen_count()
+        pids = [zc.spawn(wait) for _ in range(100)]
+        await asyncio.sleep(0)
+        assert seen_count() - before < 10
+        for pid in pids if end != "with its node" else ():
+            zc.monitor(pid)
+            zc.send(pid, end) if isinstance(end, str) else zc.exit(pid, end)
+            await zc.receive(zc.Down)
+
+    zc.run(main)
+    gc.collect()
+    assert found and not any(each() for each in found)
 
 
 def test_child_of_a_dynamic_supervisor_leaves_nothing_for_the_collector() -> None:

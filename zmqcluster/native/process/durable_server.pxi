@@ -102,10 +102,11 @@ cdef class SettledState:
         except (KeyError, EncodeError) as error:
             raise self._fields.problem(attributes, error) from None
 
-    cpdef last_change(self, change_type):
+    cpdef last_change(self, type change_type):
         """Return the present state as a ``change_type``, which is a named tuple."""
         cdef tuple values = (self._key, self._writer, self._loaded, self._fields.version, self._encoded, self._wake_ms)
-        return new_tuple(change_type, values)
+        require_named_tuple(change_type)
+        return new_named_tuple(change_type, PySequence_Fast_ITEMS(values), len(values))
 
     cpdef on_saved(self):
         """Send the replies that waited for the change ``_sent``."""

@@ -60,7 +60,7 @@ cdef int handle_cleanup_step(Process process, PySendResult status, object value)
         if not process.flags & HAS_STOPPER:
             limit_cleanup(process)
         return wait_for(process, value)
-    process.coroutine = None
+    take_coroutine(process)
     if status == PYGEN_ERROR:
         process.pending_exception = value
         if not isinstance(value, (ProcessExit, CancelledError)):
@@ -86,7 +86,7 @@ cdef int unwind(Process process) except -1:
     cancel_wait(process)
     if process.coroutine is None:
         return 0
-    coroutine, process.coroutine = process.coroutine, None
+    coroutine = take_coroutine(process)
     context = process.context
     if context is not None:
         PyContext_Enter(context)
@@ -181,7 +181,8 @@ cdef int end_process(Process process, object reason) except -1:
     fail_callers(process, reason)
     if process.receive_awaitable is not None:
         process.receive_awaitable.process = NULL
-    process.coroutine = process.server = process.behaviour = process.receive_awaitable = None
+    take_coroutine(process)
+    process.server = process.behaviour = process.receive_awaitable = None
     if extras is not None:
         if extras.cleanup_timer is not None:
             extras.cleanup_timer.cancel()

@@ -70,7 +70,7 @@ cdef inline int handle_step(Process process, PySendResult status, object value) 
     """Handle what the coroutine yielded, returned or raised."""
     if process.exiting:
         if status != PYGEN_NEXT:                    # it ended by itself, but was told to exit before that
-            process.coroutine = None
+            take_coroutine(process)
         return enqueue(process)
     if process.flags & CLEANING_UP:
         return handle_cleanup_step(process, status, value)
@@ -202,7 +202,7 @@ cdef int coroutine_raised(Process process, object error) except -1:
 
 cdef int end_as_task(Process process, object outcome, object reason, uint8_t failed) except -1:
     """End with ``reason`` for links and monitors, and with ``outcome`` for whoever awaits the process."""
-    process.coroutine = None
+    take_coroutine(process)
     if failed:
         process.pending_exception = outcome
     end_process(process, reason)

@@ -262,7 +262,7 @@ cdef int handler_returned(Process process, object value) except -1:
     cdef bint was_handling = process.phase == HANDLING
     message = process.current_message
     process.current_message = None
-    process.coroutine = None
+    take_coroutine(process)
     process.phase = SERVING
     if was_handling:
         handle_result(process, message, value)
@@ -278,7 +278,7 @@ cdef int handler_returned(Process process, object value) except -1:
 cdef int handler_raised(Process process, object error) except -1:
     """An async handler or a slow path raised ``error``."""
     message = process.current_message
-    process.coroutine = None
+    take_coroutine(process)
     if process.phase == HANDLING:
         process.phase = SERVING
         process.current_message = None

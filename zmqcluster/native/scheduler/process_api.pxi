@@ -120,18 +120,6 @@ def get_node_local(str name not None):
     return require_scheduler("get_node_local()").node_local.get(name)
 
 
-cdef class TableLookup:
-    """Base class of ``Registry``. It has no fields, so that Python can copy and pickle its subclass."""
-
-    def lookup(self, key):
-        """The processes that hold ``key``, each with its value."""
-        cdef dict entries = require_scheduler("lookup()").node_local.get(self._entries_key)
-        if entries is None or type(key) is not str:
-            return self._entries_of(key)
-        entry = entries.get(key)
-        return [] if entry is None else [entry]
-
-
 # --- messages
 
 def self():
@@ -482,31 +470,3 @@ def spawn_task(loop, coroutine, *, name=None, context=None):
         scheduler = Scheduler(loop)
         loop._zmqcluster_scheduler = scheduler
     return scheduler.spawn_task(coroutine, name=name, context=context)
-
-
-cdef object new_tuple = tuple.__new__
-
-
-def new_pair(type cls not None, first, second):
-    """Return ``cls(first, second)`` of a NamedTuple class, in a fifth of the time.
-
-    The tuple is filled in place where Python lets us. Since 3.14 a tuple stores its hash, and only ``tuple.__new__``
-    marks the hash as not computed yet.
-
-    If both fields hold values that refer to no other objects, the tuple cannot be in a reference cycle. Then it is
-    hidden from the garbage collector, which does this for plain tuples too, so that 100,000 of them cost no collection
-    time.
-    """
-    if not PyType_FastSubclass(<PyTypeObject*>cls, Py_TPFLAGS_TUPLE_SUBCLASS):
-        raise ConfigError(f"{cls!r} is no NamedTuple class")
-    if PY_VERSION_HEX >= 0x030E0000:
-        pair = new_tuple(cls, (first, second))
-    else:
-        pair = PyType_GenericAlloc(<PyTypeObject*>cls, 2)
-        Py_INCREF(first)
-        PyTuple_SET_ITEM(pair, 0, first)
-        Py_INCREF(second)
-        PyTuple_SET_ITEM(pair, 1, second)
-    if not PyObject_IS_GC(<PyObject*>first) and not PyObject_IS_GC(<PyObject*>second):
-        PyObject_GC_UnTrack(<PyObject*>pair)
-    return pair

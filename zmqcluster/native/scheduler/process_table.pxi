@@ -6,9 +6,12 @@
 #
 # The generation of a slot grows with each process in it, so an old id never finds a newer process.
 #
-# With ``Scheduler.hides_processes`` the garbage collector does not see a process and its server while they are in the
-# table: they are alive, and all that they refer to is alive for it too. To find that out takes a microsecond for each,
-# again and again, and the event loop stands still meanwhile.
+# With ``Scheduler.hides_processes`` the garbage collector does not see a process and its server, or its coroutine and
+# context, while they are in the table: they are alive, and all that they refer to is alive for it too. To find that out
+# takes a microsecond for each, again and again, and the event loop stands still meanwhile.
+#
+# CPython crashes when it frees a hidden coroutine or context. So a process gives its coroutine up by ``take_coroutine``
+# alone, and keeps its context, unless it is a server.
 
 ctypedef uint64_t Slot
 
@@ -47,17 +50,42 @@ cdef int table_add(Table* table, Process process) except -1:
     table.slots[slot] = <Slot><PyObject*>process
     table.used += 1
     if process.scheduler.hides_processes:
-        PyObject_GC_UnTrack(<PyObject*>process)
-        if PyObject_IS_GC(<PyObject*>process.server):
-            PyObject_GC_UnTrack(<PyObject*>process.server)
+        hide_process(process)
     return 0
 
 
-cdef int show_to_collector(object hidden) except -1:
-    """Undo what ``table_add`` has hidden: from now on it may be part of a cycle that nobody uses."""
+cdef void hide_process(Process process) noexcept:
+    PyObject_GC_UnTrack(<PyObject*>process)
+    if PyObject_IS_GC(<PyObject*>process.server):
+        PyObject_GC_UnTrack(<PyObject*>process.server)
+    if process.phase == COROUTINE and PyCoro_CheckExact(process.coroutine):
+        PyObject_GC_UnTrack(<PyObject*>process.coroutine)
+        PyObject_GC_UnTrack(<PyObject*>process.context)
+
+
+cdef void show_process(Process process) noexcept:
+    """Undo ``hide_process``: from now on all of this may be part of a cycle that nobody uses."""
+    show_to_collector(process)
+    show_to_collector(process.server)
+    show_coroutine(process)
+
+
+cdef inline void show_coroutine(Process process) noexcept:
+    if process.phase == COROUTINE and process.coroutine is not None:
+        show_to_collector(process.coroutine)
+        show_to_collector(process.context)
+
+
+cdef inline object take_coroutine(Process process):
+    """Remove the coroutine of a process, and return it."""
+    show_coroutine(process)
+    coroutine, process.coroutine = process.coroutine, None
+    return coroutine
+
+
+cdef void show_to_collector(object hidden) noexcept:
     if PyObject_IS_GC(<PyObject*>hidden) and not PyObject_GC_IsTracked(hidden):
         PyObject_GC_Track(<PyObject*>hidden)
-    return 0
 
 
 cdef int table_grow(Table* table) except -1:
@@ -84,8 +112,7 @@ cdef bint table_remove(Table* table, Process process) except -1:
     table.first_free = slot
     table.used -= 1
     if process.scheduler.hides_processes:
-        show_to_collector(process)
-        show_to_collector(process.server)
+        show_process(process)
     Py_DECREF(process)
     return True
 
@@ -95,7 +122,9 @@ cdef void table_clear(Table* table) noexcept:
     cdef Table old = table[0]
     table[0] = Table(NULL, 0, 0, 0)
     for slot in range(1, old.capacity):
-        Py_XDECREF(table_at(&old, slot))
+        if table_at(&old, slot) != NULL:
+            show_coroutine(<Process>table_at(&old, slot))
+            Py_XDECREF(table_at(&old, slot))
     free(old.slots)
 
 

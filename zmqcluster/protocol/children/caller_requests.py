@@ -135,9 +135,14 @@ class CallerRequests:
         is_down = record is not None and record.state in (FAILED, WAITING)
         return self._problems.get(child_id, "") if is_down else ""
 
-    def which_children(self) -> list[tuple[str, str, str]]:
-        """Return (id, node, state) of all children that have not ended, without those that are away, sorted by id."""
-        return self._table.listed({owner: None for owner in self._table.by_owner if not self._members.is_alive(owner)})
+    def which_children(self, details: type[Any] | None = None) -> list[Any]:
+        """Return (id, node, state) of all children that have not ended, without those that are away, sorted by id.
+
+        Args:
+            details: a NamedTuple class to return instead, which also has what ``whereis`` and ``problem_of`` return.
+        """
+        lost = {owner: None for owner in self._table.by_owner if not self._members.is_alive(owner)}
+        return self._table.listed(lost, details, self._problems)
 
     def child_ids(self) -> list[str]:
         """Return the ids of all known children, ended ones too, in any order."""
