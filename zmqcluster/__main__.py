@@ -10,6 +10,7 @@ import contextlib
 import io
 import os
 import sys
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
@@ -30,6 +31,7 @@ from zmqcluster.commands.states import STATES
 from zmqcluster.commands.top import TOP
 from zmqcluster.constants import VERSION
 from zmqcluster.errors import ClusterError, ConfigError
+from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 
 __all__ = ["main"]
 
@@ -77,16 +79,23 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 @contextlib.contextmanager
 def run_dir_of(options: Options) -> Iterator[None]:
-    """Set the environment variable of the run directory to that of the options, for the time of a command."""
+    """Set the environment variable of the run directory to that of the options, for the time of a command.
+
+    Without the option, a command with a cluster of its own gets a new directory.
+    """
     before = os.environ.get(RUN_DIR)
-    if options.run_dir is not None:
-        os.environ[RUN_DIR] = str(options.run_dir)
-    try:
-        yield
-    finally:
-        os.environ.pop(RUN_DIR, None)
-        if before is not None:
-            os.environ[RUN_DIR] = before
+    with contextlib.ExitStack() as stack:
+        if options.run_dir is not None:
+            os.environ[RUN_DIR] = str(options.run_dir)
+        elif COMMANDS[options.command].has_own_cluster:
+            parent = TEMPORARY_DIRECTORY if os.access(TEMPORARY_DIRECTORY, os.W_OK) else None  # $TMPDIR may be too long
+            os.environ[RUN_DIR] = stack.enter_context(tempfile.TemporaryDirectory(prefix="zmqcluster-run-", dir=parent))
+        try:
+            yield
+        finally:
+            os.environ.pop(RUN_DIR, None)
+            if before is not None:
+                os.environ[RUN_DIR] = before
 
 
 def _parser() -> argparse.ArgumentParser:

@@ -88,4 +88,4 @@ def _lines(report: Report) -> list[str]:
     ]
 
 
-CHAOS = Command("test a cluster under faults", _configure, _perform)
+CHAOS = Command("test a cluster under faults", _configure, _perform, has_own_cluster=True)

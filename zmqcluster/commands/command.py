@@ -55,6 +55,7 @@ class Command:
     about: str
     configure: Callable[[argparse.ArgumentParser], None]
     perform: Callable[[Options], int | None]
+    has_own_cluster: bool = False  # its nodes must not meet those of the user, which have another cookie
 
 
 def add_security(options: argparse.ArgumentParser) -> None:

@@ -31,4 +31,4 @@ def _perform(options: Options) -> int:
     return exit_code
 
 
-DEMO = Command("see a cluster lose a node: three nodes process donations", _configure, _perform)
+DEMO = Command("see a cluster lose a node: three nodes process donations", _configure, _perform, has_own_cluster=True)

@@ -18,7 +18,8 @@ async def show_dashboard(run: Run, cookie: str) -> None:
         await asyncio.sleep(TICK_S)
     if find_spec("starlette") is None or find_spec("uvicorn") is None:
         python = os.path.relpath(sys.executable)
-        run.on_note(f"in a second terminal: ZMQCLUSTER_COOKIE={cookie} {python} -m zmqcluster ls --watch")
+        variables = f"ZMQCLUSTER_RUN_DIR={os.environ.get('ZMQCLUSTER_RUN_DIR', '')} ZMQCLUSTER_COOKIE={cookie}"
+        run.on_note(f"in a second terminal: {variables} {python} -m zmqcluster ls --watch")
         return
     command = [sys.executable, "-m", "zmqcluster", "dashboard", run.nodes[0].name]
     environment = {**os.environ, "ZMQCLUSTER_COOKIE": cookie}

@@ -34,6 +34,7 @@ __all__ = [
     "FRAMES_SUFFIX",
     "GOSSIP_SUFFIX",
     "LOCK_SUFFIX",
+    "TEMPORARY_DIRECTORY",
     "RunDirectories",
     "is_in_run_directory",
     "is_of_this_host",
