@@ -14,6 +14,7 @@ from tests.support.commands import CommandHost, command_host
 from tests.support.node_process import free_port
 from zmqcluster.discovery.local import Local
 from zmqcluster.monitoring import host_nodes
+from zmqcluster.monitoring.hidden_node import TIMEOUT_S
 
 pytestmark = pytest.mark.cluster
 
@@ -249,6 +250,7 @@ def test_cast_prints_nothing_and_the_next_call_sees_its_effect(pair: CommandHost
         (("a", "add"), 2, "written NODE/NAME"),
         (("a/accounts",), 2, "say what to call"),
         (("a/accounts", "add", "--request", "x"), 2, "say what to call"),
+        (("a/accounts", "add", "--timeout", "-1"), 2, "--timeout takes a number of seconds greater than 0"),
         (("a/nobody", "add"), 1, "No process"),
         (("a/accounts", "subtract"), 1, "subtract"),
         (("a/accounts", "refuse"), 1, "not today"),
@@ -260,3 +262,14 @@ def test_call_that_fails_then_the_reason(
 ) -> None:
     ran = pair.run("call", *arguments)
     assert (ran.code, ran.out) == (code, "") and problem in ran.err
+
+
+@pytest.mark.parametrize("options", [(), ("--cast",)])
+def test_call_of_a_stopped_node_ends_at_its_timeout(options: tuple[str, ...], host: CommandHost) -> None:
+    node = host.node("a@127.0.0.1")
+    assert node.ready
+    with node.paused():
+        began_s = time.monotonic()
+        ran = host.run("call", "a/accounts", "add", "--timeout", "0.3", *options)
+        assert time.monotonic() - began_s < TIMEOUT_S / 2
+    assert ran.code == 1 and "no answer within 0.3 s" in ran.err

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import argparse
 import re
+import time
 from typing import Any
 
 from zmqcluster import _core
 from zmqcluster.commands.command import Command, Options, add_security, json_or_text, print_text, security_of, to_json
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
-from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
+from zmqcluster.monitoring.hidden_node import TIMEOUT_S, connect_to, full_name_of, run_hidden_node
 
 __all__ = ["CALL"]
 
@@ -30,7 +31,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("arguments", nargs="*", metavar="ARGUMENT", help="JSON or text, or KEYWORD=JSON or text")
     options.add_argument("--request", help="request for handle_call, JSON or text, instead of a method")
     options.add_argument("--cast", action="store_true", help="do not wait for an answer")
-    options.add_argument("--timeout", type=float, default=5.0, metavar="SECONDS", help="time limit for the answer")
+    options.add_argument("--timeout", type=float, default=5.0, metavar="SECONDS", help="to connect and get the answer")
     add_security(options)
 
 
@@ -40,6 +41,8 @@ def _perform(options: Options) -> None:
         raise ConfigError(f"a server is written NODE/NAME, such as orders@10.0.0.7/accounts, not {options.server!r}")
     if (options.method is None) == (options.request is None):
         raise ConfigError("say what to call: a method, or --request")
+    if not options.timeout > 0:
+        raise ConfigError(f"--timeout takes a number of seconds greater than 0, not {options.timeout}")
     target = full_name_of(name)
     answer = run_hidden_node(_call, target, server, options, peer=target, purpose="call", **security_of(options))
     if not options.cast:
@@ -47,7 +50,8 @@ def _perform(options: Options) -> None:
 
 
 async def _call(target: NodeName, server: str, options: Options) -> Any:
-    await connect_to(target)
+    deadline_s = time.monotonic() + options.timeout
+    await connect_to(target, min(options.timeout, TIMEOUT_S))
     scheduler, dest = _core.current_scheduler(), (server, target)
     if options.request is not None:
         positional, keywords = json_or_text(options.request), None
@@ -56,7 +60,8 @@ async def _call(target: NodeName, server: str, options: Options) -> Any:
     if options.cast:
         scheduler.cast(dest, positional, options.method, keywords)
         return None
-    return await scheduler.call(dest, positional, options.timeout, options.method, keywords)
+    left_s = round(max(0.0, deadline_s - time.monotonic()), 2)  # the error shows it
+    return await scheduler.call(dest, positional, left_s, options.method, keywords)
 
 
 def split_arguments(arguments: list[str]) -> tuple[tuple[Any, ...], dict[str, Any] | None]:

@@ -100,12 +100,12 @@ def _has_short_name(entry: NodeEntry, name: str) -> bool:
     return entry.is_alive and entry.name.partition("@")[0] == name
 
 
-async def connect_to(target: str) -> None:
+async def connect_to(target: str, timeout_s: float = TIMEOUT_S) -> None:
     """Connect to ``target``.
 
     Raises:
         ConnectionFailed: with the reason, such as that nobody listens there or that the cookie is another one.
     """
-    if not await connect(target, timeout_s=TIMEOUT_S):
-        problem = node().last_problem(target) or f"no answer within {TIMEOUT_S:g} s"
+    if not await connect(target, timeout_s=timeout_s):
+        problem = node().last_problem(target) or f"no answer within {timeout_s:g} s"
         raise ConnectionFailed(target, f"{problem} (to find out: python -m zmqcluster doctor {target})")
