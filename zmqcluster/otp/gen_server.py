@@ -168,6 +168,9 @@ class GenServer(Starter):
         """Whether an idle durable server may end until it is called; not a StateMachine with postponed events."""
         return True
 
+    def _restart_timeouts(self, pid: Pid) -> None:
+        """The wall clock has jumped: a durable StateMachine, which runs as ``pid``, starts its timers again."""
+
     # --- clients
     if not TYPE_CHECKING:  # type checkers know them from Starter
 

@@ -32,6 +32,7 @@ from typing import Any, ClassVar
 
 from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop
 from zmqcluster.errors import ConfigError, Refusal, UsageError
+from zmqcluster.native.ids import Pid
 from zmqcluster.otp.durable.saved_timers import SavedTimers
 from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.otp.server.attributes import attributes_of
@@ -156,6 +157,9 @@ class StateMachine(GenServer):
 
     def _may_sleep(self) -> bool:
         return not self.__postponed
+
+    def _restart_timeouts(self, pid: Pid) -> None:
+        self.__timers.restart(pid)
 
     @property
     def __has_methods(self) -> bool:

@@ -17,7 +17,7 @@ from zmqcluster import _core
 from zmqcluster._core import UndroppableMessage
 from zmqcluster.core import Call, ServerAction, Stop
 from zmqcluster.errors import ConfigError
-from zmqcluster.native.ids import Ref
+from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.runtime.process import cancel_timer, is_duration, send_after
 
 __all__ = [
@@ -245,6 +245,9 @@ class StateTimers:
     def resume(self) -> list[TimeoutFired]:
         """Start the timers of an earlier process; see ``SavedTimers``."""
         return []
+
+    def restart(self, machine: Pid) -> None:
+        """Start the timers again that follow the wall clock; see ``SavedTimers``. Another process may call it."""
 
     def find(self, fired: TimeoutFired) -> Elapsed | None:
         """Return the event of a timer; None if it was cancelled or replaced. The timer is cancelled after the event."""

@@ -186,9 +186,12 @@ class SavedState(SettledState):
             self._ring_later(name, wake_ms)
 
     def restart_alarms(self) -> None:
+        """The wall clock has jumped: start the timers of alarms and time-outs again."""
         for name, wake_ms in self._others.get(ALARMS, {}).items():
             if (timer := self._timers.get(name)) is not None and cancel_timer(timer) is not None:
                 self._ring_later(name, wake_ms)
+        if TIMEOUTS in self._others and (server := _core.current_scheduler().server_of(self._pid)) is not None:
+            server._restart_timeouts(self._pid)
 
     def _ring_later(self, name: str, wake_ms: int) -> None:
         after_s = max(0.0, wake_ms - self._keeper.unix_ms()) / 1000

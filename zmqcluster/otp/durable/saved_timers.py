@@ -7,8 +7,10 @@ An entry is saved until its event is handled, so the next copy gets the event ag
 
 from __future__ import annotations
 
+from zmqcluster.native.ids import Pid
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.state_machine_events import StateTimers, Timeout, TimeoutFired
+from zmqcluster.runtime.process import cancel_timer, send_after
 
 __all__ = ["SavedTimers"]
 
@@ -24,6 +26,12 @@ class SavedTimers(StateTimers):
         """Start the timers that were saved; return the messages of those that are due, the earliest first."""
         started = [self._start(name, left_s, content) for name, left_s, content in self._saved.timeouts()]
         return [fired for fired in started if fired is not None]
+
+    def restart(self, machine: Pid) -> None:
+        for name, left_s, _ in self._saved.timeouts():
+            timer = self._running.get(name)
+            if timer is not None and timer.ref is not None and cancel_timer(timer.ref) is not None:
+                self._running[name] = timer._replace(ref=send_after(left_s, machine, TimeoutFired(name, timer.serial)))
 
     def set(self, timeout: Timeout) -> TimeoutFired | None:
         fired = super().set(timeout)

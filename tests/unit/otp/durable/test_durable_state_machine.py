@@ -9,6 +9,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
+from zmqcluster.otp.durable.keeper import CHECK_S, Keeper
 from zmqcluster.otp.state_machine import (
     Answer,
     Called,
@@ -91,6 +92,29 @@ async def test_after_a_restart_it_goes_on_in_its_state_which_it_does_not_enter_a
     again = await Door.start_link("2", name="front")
     assert await zc.call(again, "state") == "open"
     assert saved_fields(store, KIND, "front")["seen"] == ["locked", "open"]
+
+
+@pytest.mark.parametrize(("jump_s", "due_s"), [(200.0, CHECK_S), (30.0, 30.0), (-100.0, 160.0)])
+async def test_a_time_out_follows_the_wall_clock_when_it_is_set_or_the_host_has_slept(
+    store: SlowStore, monkeypatch: pytest.MonkeyPatch, jump_s: float, due_s: float
+) -> None:
+    door = await Door.start_link(name="front")
+    await zc.call(door, ("open", "1"))
+    monkeypatch.setattr(Keeper, "epoch_s", lambda _: jump_s)
+    await asyncio.sleep(due_s - 1)
+    assert await zc.call(door, "state") == "open"
+    await asyncio.sleep(2)
+    assert await zc.call(door, "state") == "locked"
+
+
+async def test_a_time_out_that_has_followed_the_wall_clock_ends_with_its_machine(
+    store: SlowStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    door = await Door.start_link(name="front")
+    await zc.call(door, ("open", "1"))
+    monkeypatch.setattr(Keeper, "epoch_s", lambda _: -100.0)
+    await asyncio.sleep(2 * CHECK_S)
+    await zc.stop(door)  # the fixture reports a timer that is left
 
 
 async def test_a_time_out_goes_on_while_the_machine_does_not_run(store: SlowStore) -> None:
