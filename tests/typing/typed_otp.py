@@ -80,6 +80,16 @@ class Door(zc.StateMachine):
         return Keep("reply")  # E: Argument 1 to "Keep" has incompatible type "str"
 
 
+class Deaf(zc.StateMachine):
+    """A machine whose first state does not take every event."""
+
+    def initial(self) -> State:
+        return self.closed  # E: Incompatible return value type
+
+    def closed(self, event: str) -> Result:
+        return None
+
+
 class Counting(zc.StateMachine):
     """A machine with one handler, whose states are values."""
 

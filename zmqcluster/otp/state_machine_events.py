@@ -197,7 +197,7 @@ class StopAndReply(Keep):
 
 
 Result = Keep | Stop | None
-State = Callable[[Any], "Result | Awaitable[Result]"]
+State = Callable[[Event], "Result | Awaitable[Result]"]
 
 
 # --- timers
