@@ -26,6 +26,7 @@ Source: OTP gen_statem, callback modes state_functions and handle_event_function
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections import deque
 from typing import Any, ClassVar
@@ -99,6 +100,12 @@ class StateMachine(GenServer):
     state_enter: ClassVar[bool] = False
 
     _state: Any  # the present one: the name of its method, or a value. Of a durable machine it is one more saved field
+
+    def __init_subclass__(cls, **keywords: Any) -> None:
+        super().__init_subclass__(**keywords)
+        for name, value in vars(cls).items():
+            if _is_hiding_state(name, value):  # no error: a supervisor can run a machine whose ``start`` is a state
+                _log.warning("the state %s.%s hides StateMachine.%s: give it another name", cls.__name__, name, name)
 
     def initial(self, *arguments: Any, **keywords: Any) -> Any:
         """Set up the data. Return the first state, ``Next(state, *actions)``, ``Ignore()`` or ``Stop(reason)``.
@@ -315,3 +322,13 @@ class StateMachine(GenServer):
         if not name or getattr(self, name, None) != result.state:
             raise UsageError(f"{result.state!r} is no state of {type(self).__name__}: give one of its methods")
         return name
+
+
+def _is_hiding_state(name: str, method: object) -> bool:
+    """Return whether ``method`` is a state with the name of something that every machine has, and no override of it."""
+    if name.startswith(("_", "handle_")) or name == "initial" or not hasattr(StateMachine, name):
+        return False
+    if not inspect.isfunction(method) or method.__code__.co_argcount != 2:
+        return False
+    is_callback = inspect.isfunction(inspect.getattr_static(StateMachine, name))  # ``start`` and ``pid`` are none
+    return not is_callback or method.__code__.co_varnames[1].lstrip("_") == "event"

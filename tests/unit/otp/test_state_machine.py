@@ -274,3 +274,23 @@ def test_chain_of_inserted_events_lets_other_processes_run() -> None:
         assert await asked == 1000
 
     run(main)
+
+
+@pytest.mark.parametrize("name", ["start", "start_link", "at", "init", "terminate", "pid"])
+def test_state_with_the_name_of_a_method_of_servers_then_a_warning(name: str, caplog: pytest.LogCaptureFixture) -> None:
+    type("Race", (StateMachine,), {name: Turnstile.locked})
+    assert caplog.messages == [f"the state Race.{name} hides StateMachine.{name}: give it another name"]
+
+
+def test_callbacks_that_a_machine_overrides_then_no_warning(caplog: pytest.LogCaptureFixture) -> None:
+    class Tickets(StateMachine):
+        def initial(self, event: str) -> State:
+            return self.stop
+
+        def stop(self, event: Event) -> Result:
+            return None
+
+        def terminate(self, reason: object) -> None:
+            pass
+
+    assert caplog.messages == []
