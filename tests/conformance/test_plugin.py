@@ -627,3 +627,18 @@ async def test_without_a_name(cluster):
         errors=2,
     )
     assert "takes nodes=, seed=, within_s=, copy_messages=; not (within=5)" in output
+
+
+def test_tree_that_cannot_start_then_the_test_fails_with_the_reason(pytester: pytest.Pytester) -> None:
+    output = ran(
+        pytester,
+        """
+class Tree(zc.Supervisor):
+    children = [zc.ChildSpec("counter", Counter, ("too much",))]
+
+async def test_spawns_it(cluster):
+    cluster.spawn("b", Tree)
+""",
+        failed=1,
+    )
+    assert "StartFailed" in output and "Tree could not start on b" in output

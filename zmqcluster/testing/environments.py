@@ -171,10 +171,11 @@ class ClusterEnvironment(Environment):
         self.leak_check.keep([self.simulation.node(name).scheduler for name in self.simulation.running])
         if not self._wait_for_processes():
             self.simulation.end_programs()
+        self.simulation.check_starts()  # now: a tree that the test has spawned last had not begun at its end
         return super().leaks()
 
     def close(self) -> None:
         self.simulation.close()
 
     def failure_note(self) -> str:
-        return f"{self.simulation.trace.tail()}\n{self.simulation.replay}"
+        return self.simulation.failure_note()

@@ -115,6 +115,7 @@ class Simulation:
         self.store: Store | str = MemoryStore() if store is None else store  # outside of all nodes, as a database is
         self._copy_messages = copy_messages
         self._nodes: list[Node] = []  # all that were started, for ``close``
+        self._start_errors: list[Exception] = []  # of trees, until ``check_starts`` raises them
         # A generator of its own, so that a test can use ``chance`` without changing the faults.
         chance = random.Random(f"weather {seed}")
         self.network = SimulatedNetwork(
@@ -325,16 +326,27 @@ class Simulation:
     def spawn(self, name: str, function: Callable[..., object], *arguments: Any) -> Pid:
         """Start a process on the node that runs ``function(*arguments)``; return its pid at once.
 
+        A tree that cannot start fails the test at its end; see ``check_starts``.
+
         Args:
             function: as for ``zc.run``: a function, or a Supervisor or Application class.
         """
         machine = self._machine(name)
         self.node(name)
         is_tree = getattr(function, "is_supervisor", False)
-        program = run_tree(function, arguments) if is_tree else coroutine_of(function, arguments)
+        program = self._run_tree(machine, function, arguments) if is_tree else coroutine_of(function, arguments)
         pid = self._spawn(machine, program)
         machine.programs.append(pid)
         return pid
+
+    def check_starts(self) -> None:
+        """Raise the error of the first tree of ``start`` or ``spawn`` that could not start, since the last check.
+
+        The end of the ``with`` block and the fixture ``cluster`` call it.
+        """
+        errors, self._start_errors = self._start_errors, []
+        if errors:
+            raise errors[0]
 
     def at(self, name: str, function: Callable[[], T]) -> T:
         """Call a plain function as code of the node, so that lookups return the view of that node."""
@@ -352,6 +364,11 @@ class Simulation:
         file, _, test = os.environ.get("PYTEST_CURRENT_TEST", "").partition("::")
         what = f"python -m pytest {file} -k {test.split('[')[0].split(' ')[0]}" if test else "run it again"
         return f"replay: ZMQCLUSTER_SEED={self.seed} {what}"
+
+    def failure_note(self) -> str:
+        """Return the text for a failure: trees that could not start, the end of the trace, and how to replay it."""
+        errors = [f"{error.__notes__[-1]}: {error}" for error in self._start_errors]
+        return "\n".join([*errors, self.trace.tail(), self.replay])
 
     def close(self) -> None:
         """Close the loop and all coroutines, those of killed nodes too. No node leaves in order."""
@@ -373,9 +390,16 @@ class Simulation:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if error is not None:
-            error.add_note(f"{self.trace.tail()}\n{self.replay}")
-        self.close()
+        try:
+            if error is None:
+                self.check_starts()
+        except Exception as start_error:
+            error = start_error
+            raise
+        finally:
+            if error is not None:
+                error.add_note(self.failure_note())
+            self.close()
 
     # --- internal
 
@@ -410,6 +434,16 @@ class Simulation:
         context, scheduler = machine.context.copy(), machine.node.scheduler
         pid: Pid = call_outside(lambda: context.run(scheduler.spawn, coroutine))
         return pid
+
+    async def _run_tree(self, machine: Machine, tree: Any, arguments: tuple[Any, ...]) -> None:
+        started = asyncio.Event()
+        try:
+            await run_tree(tree, arguments, started.set)
+        except Exception as error:
+            if not started.is_set():
+                error.add_note(f"{tree.__name__} could not start on {short_name(machine.full_name)}")
+                self._start_errors.append(error)
+            raise
 
     def _check_caller(self, machine: Machine, what: str) -> None:
         if self.loop.is_running() and CELL.get() == machine.cell:

@@ -8,7 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from zmqcluster.cluster.supervisor import ClusterSupervisor
-from zmqcluster.errors import ConfigError, ServerExited, UsageError
+from zmqcluster.errors import ConfigError, ServerExited, StartFailed, UsageError
+from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
@@ -130,6 +131,47 @@ def test_stop_then_servers_terminate_before_the_node_leaves(pair: Simulation, ma
     assert [entry.event for entry in pair.trace.of("left")][-2:] == ["saved", "stop"]
     assert scheduler.process_count == 0
     assert pair.node("right").nodes() == []
+
+
+class Broken(GenServer):
+    def init(self) -> None:
+        raise OSError("no database")
+
+
+class BrokenTree(Supervisor):
+    children = (Broken,)
+
+
+def test_tree_that_cannot_start_then_the_with_block_raises_at_its_end() -> None:
+    with pytest.raises(StartFailed, match="no database") as failed, Simulation() as simulation:
+        simulation.start("b", BrokenTree)
+        simulation.run_ms(10)
+    assert failed.value.__notes__[0] == "BrokenTree could not start on b"
+    assert simulation.loop.is_closed()
+
+
+def test_tree_that_cannot_start_then_a_later_failure_names_it() -> None:
+    with pytest.raises(AssertionError) as failed, Simulation() as simulation:
+        simulation.start("b", BrokenTree)
+        simulation.eventually(lambda: False, within_ms=10)
+    assert failed.value.__notes__[-1].startswith("BrokenTree could not start on b: ")
+
+
+def test_tree_that_cannot_start_when_the_test_expects_it_then_it_passes(pair: Simulation) -> None:
+    pair.start("left", BrokenTree)
+    pair.run_ms(10)
+    with pytest.raises(StartFailed):
+        pair.check_starts()
+
+
+def test_function_that_crashes_and_tree_that_is_killed_fail_no_test(pair: Simulation) -> None:
+    node = pair.start("left", BrokenTree.start_link)
+    program = pair.spawn("left", Savers)
+    pair.run_ms(10)
+    (supervisor,) = node.scheduler.children_of(program)
+    pair.run_on("left", lambda: exit_process(supervisor, Kill()))
+    pair.run_ms(1_000)
+    assert not pair.has_program("left")
 
 
 def test_run_on_when_an_exit_signal_ends_the_process_then_server_exited(pair: Simulation) -> None:
