@@ -47,6 +47,36 @@ async def main():
     await asyncio.sleep(0.1)
     return "ended"
 """,
+    "the cleanup of a task starts another, whose cleanup does not end": """
+async def work(then):
+    try:
+        await asyncio.sleep(1_000)
+    finally:
+        await then()
+
+async def start_another():
+    global another
+    another = asyncio.create_task(work(asyncio.Event().wait))
+
+async def main():
+    global waiting
+    waiting = asyncio.create_task(work(start_another))
+    await asyncio.sleep(0.1)
+    return "ended"
+""",
+    "the cleanup of an open async generator does not end": """
+async def rows():
+    try:
+        yield 1
+    finally:
+        await asyncio.sleep(1_000)
+
+async def main():
+    global waiting
+    waiting = rows()
+    await anext(waiting)
+    return "ended"
+""",
     "a thread is in a blocking call": """
 async def main():
     global waiting

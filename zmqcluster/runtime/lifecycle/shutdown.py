@@ -13,7 +13,8 @@ import asyncio
 import logging
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError
@@ -144,8 +145,19 @@ def _processes(scheduler: Scheduler, pids: list[Pid]) -> list[str]:
 
 
 async def end_tasks_and_threads(time: ShutdownTime, threads: DaemonThreads) -> None:
-    """Cancel the other tasks of the loop, then wait for them and for functions in threads."""
+    """Cancel the other tasks of the loop, then wait for them, for async generators and for functions in threads."""
     limit_s = REST_S_MAX if time.was_told else time.limit_s
+    await _end_tasks(time, limit_s)
+    await _close_generators(time, limit_s)
+    await _end_tasks(time, limit_s)  # those that the cleanups have started
+    if not await time.wait_until(lambda: not threads.functions, lambda: threads.functions, limit_s):
+        _log_left_behind(threads.functions, "left behind")
+    if time.was_told and (names := _threads_of_the_program()):
+        log.warning("stopping: Python waits without limit for the program's own threads: %s", _shown(names))
+
+
+async def _end_tasks(time: ShutdownTime, limit_s: float) -> None:
+    """Cancel the other tasks of the loop, and wait for them."""
     await asyncio.sleep(0)  # a task that is cancelled before its first step runs no cleanup
     tasks = asyncio.all_tasks() - {asyncio.current_task()}
     for task in tasks:
@@ -157,17 +169,27 @@ async def end_tasks_and_threads(time: ShutdownTime, threads: DaemonThreads) -> N
         return [f"task {task.get_name()} ({task.get_coro()})" for task in left]
 
     if not await time.wait_until(lambda: not running(), running, limit_s):
-        _log_left_behind(running(), "left behind")
-        for task in left:
-            asyncio._unregister_task(task)  # or the end of the loop would wait for it, without a limit
+        _leave_behind(running(), left)
     for task in tasks:
         if task.done() and not task.cancelled() and task.exception() is not None:
             context = {"message": "a task failed while the program ended", "exception": task.exception(), "task": task}
             asyncio.get_running_loop().call_exception_handler(context)
-    if not await time.wait_until(lambda: not threads.functions, lambda: threads.functions, limit_s):
-        _log_left_behind(threads.functions, "left behind")
-    if time.was_told and (names := _threads_of_the_program()):
-        log.warning("stopping: Python waits without limit for the program's own threads: %s", _shown(names))
+
+
+async def _close_generators(time: ShutdownTime, limit_s: float) -> None:
+    """Close the async generators that are still open. The end of the loop would do that without a limit."""
+    closing = asyncio.create_task(asyncio.get_running_loop().shutdown_asyncgens())
+    await asyncio.sleep(0)  # enough if there is none
+    names = ["the cleanup of an async generator"]
+    if not await time.wait_until(closing.done, lambda: names, limit_s):
+        _leave_behind(names, asyncio.all_tasks())
+
+
+def _leave_behind(names: list[str], tasks: Iterable[asyncio.Task[Any]]) -> None:
+    _log_left_behind(names, "left behind")
+    for task in tasks:
+        if task is not asyncio.current_task():
+            asyncio._unregister_task(task)  # or the end of the loop would wait for it, without a limit
 
 
 def _threads_of_the_program() -> list[str]:
