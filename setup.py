@@ -10,11 +10,11 @@ from setuptools import Extension, setup
 
 # Pids and refs, codec, hash ring, frames to and from sockets, leases of strong names, heartbeat thread, the callbacks
 # of the test kit's event loop, the records of supervised children, names and entries of registries, heartbeats that
-# change nothing, gossip of the simulated network, and the core that uses the others.
+# change nothing, gossip of the simulated network, copies of saved states, and the core that uses the others.
 MODULES = [
     *("ids", "codec", "hash_ring", "frame_io", "lease_table", "heartbeat", "callback_queue", "child_record"),
     *("record_table", "child_requests", "effects", "child_updates", "child_runs", "scoped_name", "replicated_entries"),
-    *("heartbeat_monitor", "gossip_route", "frame_stream"),
+    *("heartbeat_monitor", "gossip_route", "frame_stream", "copy_rows"),
 ]
 MODULES = ["_core"] + [f"native.{module}" for module in MODULES]  # the core first: it takes longest to compile
 

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from tests.support.core_network import CoreNetwork
 from zmqcluster.core import decode, encode
-from zmqcluster.protocol.copies import copy_transfer, rows
+from zmqcluster.native import copy_rows
+from zmqcluster.protocol.copies import copy_transfer
 from zmqcluster.protocol.copies.replicated_copies import ReplicatedCopies
 from zmqcluster.protocol.copies.rows import REVISION, STATE, Key, Row
 from zmqcluster.protocol.effects import Effect, Reply
@@ -156,7 +157,7 @@ def total_of(row: Row) -> int:
 def short_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let each message have few rows, so that a few keys need several."""
     monkeypatch.setattr(copy_transfer, "SLICE_ROWS", 5)
-    monkeypatch.setattr(rows, "STATE_BYTES_MAX", 3)
+    monkeypatch.setattr(copy_rows, "STATE_BYTES_MAX", 3)
 
 
 @given(st.integers(0, 2**32), st.lists(st.sampled_from(STEPS), min_size=20, max_size=150))

@@ -12,7 +12,8 @@ cdef extern from *:
         if (made == NULL) return NULL;
         for (Py_ssize_t position = 0; position < count; position++) {
             PyTuple_SET_ITEM(made, position, Py_NewRef(fields[position]));
-            is_plain &= !PyType_IS_GC(Py_TYPE(fields[position]));
+            is_plain &= !PyType_IS_GC(Py_TYPE(fields[position]))
+                || (PyTuple_Check(fields[position]) && !PyObject_GC_IsTracked(fields[position]));
         }
     #if PY_VERSION_HEX >= 0x030E0000
         PyObject *arguments = PyTuple_Pack(1, made);

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -122,11 +122,11 @@ class CopiesStore:
         if self._scheduler is not None and self._pid is not None:
             self._scheduler.deliver(self._pid, Closed())
 
-    async def _ask_in_parts(self, request: Callable[..., list[Effect]], changes: Sequence[Change]) -> list[bool | None]:
+    async def _ask_in_parts(self, request: Callable[..., list[Effect]], changes: list[Change]) -> list[bool | None]:
         answers: list[bool | None] = []
         while len(answers) < len(changes):
             part = changes[len(answers) : len(answers) + ROWS_MAX]
-            part = part[: count_for_message([change.state for change in part])]
+            part = part[: count_for_message(part, Change._fields.index("state"))]
             answers += await self._ask(request, part, self._now_ms())
         return answers
 

@@ -36,7 +36,7 @@ cdef class ChangeQueue:
         for state in self._changed[:count_max]:
             state._sent = state._changed
             states.append(state)
-            changes.append(state.last_change(change_type))
+            changes.append(SettledState.last_change(state, change_type))
             bytes_max -= len(state._encoded)
             if bytes_max < 0:
                 break
@@ -69,7 +69,7 @@ cdef class SettledState:
         self._others = {}
         self._encoded = b""
 
-    def settle(self, server, Call call, reply):
+    cpdef bint settle(self, server, Call call, reply) except -1:
         """Called after each message. Return whether ``reply`` is held, because a change that it may show is not saved.
 
         Raises:
@@ -148,7 +148,7 @@ def on_saved_all(states):
     """Tell servers that what was taken of them is saved."""
     cdef SettledState state
     for state in states:
-        state.on_saved()
+        SettledState.on_saved(state)
 
 
 cdef object reply_of_now(object value):
@@ -161,6 +161,10 @@ cdef object reply_of_now(object value):
         return value
 
 
+cdef inline bint settle(object server, Call call, object reply) except -1:
+    return SettledState.settle(<SettledState?>server._saved, server, call, reply)
+
+
 cdef bint settle_result(Process process, object message, object value) except -1:
     """Save what the handler of ``message`` has changed. Returns whether nothing is left to do for its result."""
     cdef Call call = None
@@ -168,7 +172,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
     if has_reply and (<Call>message).state == OPEN and not (<Call>message).is_held:
         call = message
     try:
-        is_held = process.server._saved.settle(process.server, call, value)
+        is_held = settle(process.server, call, value)
         if has_reply and (<Call>message).is_held and value is not None:
             raise AlreadyReplied(repr(message))
     except Exception as error:
@@ -181,7 +185,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
 
 cdef bint hold_reply(Call call, object value) except -1:
     """As ``settle_result``, for a reply by hand."""
-    call.is_held = running.server._saved.settle(running.server, call, value)
+    call.is_held = settle(running.server, call, value)
     return call.is_held
 
 

@@ -8,57 +8,34 @@ A peer that leaves gets no new copies, but is still asked for what it has. Hidde
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from zmqcluster.core import HashRing
-from zmqcluster.protocol.copies.rows import NAME, Row
+from zmqcluster.native.copy_rows import HolderCache
 
 __all__ = ["CopyHolders"]
 
 COPIES = 2  # of each row
-KNOWN_MAX = 10_000  # servers whose holders are remembered: the hash ring needs a microsecond
 
 
-class CopyHolders:
+class CopyHolders(HolderCache):
     """What the node ``me`` knows of the holders. ``is_holder``: whether it is one itself."""
 
     def __init__(self, me: str, is_holder: bool = True) -> None:
-        self._me = me
+        super().__init__(me)
         self._ring = HashRing([me] if is_holder else [])
-        self._known: dict[str, tuple[str, ...]] = {}  # the holders of some servers
         self._pairs: dict[tuple[str, ...], tuple[str, ...]] = {}  # one object for all servers with the same holders
         self.peers: list[str] = []  # that can be asked, sorted
         self._settled: dict[str, int] = {}  # the peers that have sent ``Settled``, and for which holders
 
-    def first(self, name: str) -> str:
-        """Return the node that decides about changes of a server; this one if there are no holders at all."""
-        holders = self._of(name)
-        return holders[0] if holders else self._me
-
     def belongs_here(self, name: str) -> bool:
         """Whether this node is to hold the row of a server."""
-        return self._me in self._of(name)
+        return self.me in self.holders_of(name)
 
-    def parts(self, rows: Iterable[Row]) -> dict[str, list[Row]]:
-        """Return the rows that each of the other nodes is to hold."""
-        parts: dict[str, list[Row]] = {}
-        for row in rows:
-            for holder in self._of(row[NAME]):
-                if holder != self._me:
-                    parts.setdefault(holder, []).append(row)
-        return parts
+    def _find(self, name: str) -> tuple[str, ...]:
+        found = tuple(self._ring.owners(name, COPIES)) if len(self._ring) else ()
+        return self._pairs.setdefault(found, found)
 
-    def _of(self, name: str) -> tuple[str, ...]:
-        holders = self._known.get(name)
-        if holders is None:
-            if len(self._known) == KNOWN_MAX:
-                self._known.clear()
-            found = tuple(self._ring.owners(name, COPIES)) if len(self._ring) else ()
-            holders = self._known[name] = self._pairs.setdefault(found, found)
-        return holders
-
-    def _forget(self) -> None:
-        self._known.clear()
+    def forget(self) -> None:
+        super().forget()
         self._pairs.clear()
 
     def digest(self) -> int:
@@ -71,13 +48,13 @@ class CopyHolders:
         self.peers = sorted({*self.peers, peer})
         if is_holder:
             self._ring = self._ring.add(peer)
-            self._forget()
+            self.forget()
 
     def retire(self, node: str) -> bool:
         """Give ``node`` no new copies; return whether it was a holder."""
         was_holder = node in self._ring
         self._ring = self._ring.remove(node)
-        self._forget()
+        self.forget()
         return was_holder
 
     def remove(self, peer: str) -> bool:

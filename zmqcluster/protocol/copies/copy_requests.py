@@ -8,9 +8,9 @@ A request to the node itself is answered at once, by the same function as those 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from zmqcluster.protocol.copies.copy_holders import CopyHolders
 from zmqcluster.protocol.copies.copy_messages import Answer, Request
@@ -18,6 +18,7 @@ from zmqcluster.protocol.effects import Effect, Send
 
 __all__ = ["CopyRequests", "Countdown", "Then"]
 
+R = TypeVar("R", bound=tuple[Any, ...])
 Then = Callable[[Any], list[Effect]]
 
 
@@ -54,26 +55,24 @@ class CopyRequests:
                 effects += self.ask(node, content, answers.take)
         return effects
 
-    def ask_first_holders(
-        self, names: Sequence[str], content_of: Callable[[list[int]], Any], then: Then
-    ) -> list[Effect]:
-        """Ask the first holder of each server, or its successor if that is lost; ``then`` gets an answer for each name.
+    def ask_first_holders(self, rows: list[R], content_of: Callable[[list[R]], Any], then: Then) -> list[Effect]:
+        """Ask the first holder of each server, or its successor if that is lost; ``then`` gets an answer for each row.
 
         It is None where the successor says no: the holder that was lost may have said yes, and done what was asked.
 
         Args:
-            content_of: returns the request about the servers with these positions in ``names``.
+            rows: each begins with the kind and the name of a server.
+            content_of: returns the request about some of them.
         """
-        answers: list[Any] = [None] * len(names)
+        answers: list[Any] = [None] * len(rows)
         asked_again: set[int] = set()
-        end = Countdown(len(names), lambda: then(answers))
+        end = Countdown(len(rows), lambda: then(answers))
 
         def ask(positions: Iterable[int]) -> list[Effect]:
-            parts: dict[str, list[int]] = {}
-            for position in positions:
-                parts.setdefault(self._holders.first(names[position]), []).append(position)
-            asked = [self.ask(holder, content_of(part), partial(take, part)) for holder, part in parts.items()]
-            return [effect for effects in asked for effect in effects]
+            effects: list[Effect] = []
+            for holder, part in self._holders.by_first(rows, positions).items():
+                effects += self.ask(holder, content_of([rows[position] for position in part]), partial(take, part))
+            return effects
 
         def take(positions: list[int], found: list[Any] | None) -> list[Effect]:
             if found is None:
@@ -83,7 +82,7 @@ class CopyRequests:
                 answers[position] = None if not answer and position in asked_again else answer
             return end.count(len(positions))
 
-        return ask(range(len(names)))
+        return ask(range(len(rows)))
 
     def on_answer(self, peer: str, answer: Answer) -> list[Effect]:
         """Handle an answer. One to a request of an earlier session is ignored."""

@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zmqcluster.protocol.copies.revisions import has_seen, next_revision, time_of
+from zmqcluster.native.copy_rows import RowTable
+from zmqcluster.protocol.copies.revisions import has_seen, time_of
 from zmqcluster.protocol.copies.rows import (
     KIND,
     NAME,
@@ -21,11 +22,9 @@ from zmqcluster.protocol.copies.rows import (
     STATE,
     WAKE_MS,
     WRITER,
-    Change,
     Key,
     Row,
     count_for_message,
-    is_later,
 )
 from zmqcluster.protocol.copies.sorted_tuples import SortedTuples
 from zmqcluster.protocol.replication.hybrid_clock import COUNT_BITS
@@ -36,11 +35,11 @@ TOMBSTONE_MS = 3_600_000
 DROPPED_MAX = 1_000  # tombstones in one step
 
 
-class CopyTable:
+class CopyTable(RowTable):
     """The rows of one node, by key."""
 
     def __init__(self) -> None:
-        self.rows: dict[Key, Row] = {}
+        super().__init__()
         self._keys = SortedTuples()
         self._alarms = SortedTuples()  # (kind, wake_ms, name)
         self._tombstones = SortedTuples()  # (time, kind, name)
@@ -50,38 +49,13 @@ class CopyTable:
         held = self.rows.get(key)
         return held is None or writer == held[WRITER] or has_seen(loaded, held[REVISION])
 
-    def write(self, change: Change) -> Row | None:
-        """Take a change; return its row, or None if it is not accepted."""
-        kind, name, time, writer, version, state, wake_ms, loaded = change
-        held = self.rows.get((kind, name))
-        before = loaded
-        if held is not None:
-            if writer == held[WRITER]:
-                before = held[REVISION]
-            elif state is None:
-                before = held[REVISION]
-                time = max(time, time_of(before) + 1)  # the clock of the last writer may be ahead
-            elif not has_seen(loaded, held[REVISION]):
-                return None
-        written = (kind, name, next_revision(before, time), writer, version, state, wake_ms)
-        if held is None or written[REVISION] > held[REVISION]:  # else it is an old change, which was sent again
-            self._replace(held, written)
-        return written
-
-    def put(self, row: Row) -> None:
-        """Take a row, unless this node has a later one of the same server."""
-        held = self.rows.get(row[:2])
-        if is_later(row, held):
-            self._replace(held, row)
-
-    def _replace(self, held: Row | None, row: Row) -> None:
+    def _reindex(self, held: Row | None, row: Row) -> None:
+        """Called before ``row`` replaces ``held``, unless both have a state and the same alarm."""
         if held is None:
             self._keys.add(row[:2])
-            self._add_times(row)
-        elif held[WAKE_MS] != row[WAKE_MS] or held[STATE] is None or row[STATE] is None:
+        else:
             self._remove_times(held)
-            self._add_times(row)
-        self.rows[row[:2]] = row
+        self._add_times(row)
 
     def drop(self, key: Key) -> None:
         """Remove a row: others hold it, or nobody needs it."""
@@ -105,14 +79,14 @@ class CopyTable:
     def find(self, keys: Sequence[Key]) -> tuple[int, list[Row]]:
         """Return the rows of the first keys, and the number of these keys."""
         found = [self.rows.get(key) for key in keys]
-        count = count_for_message([row and row[STATE] for row in found])
+        count = count_for_message(found)
         return count, [row for row in found[:count] if row is not None]
 
     def next_rows(self, kind: str, after: str) -> tuple[list[Row], bool]:
         """Return the next rows of a kind after the name ``after``, and whether these are the last ones."""
         found = self.after((kind, after), ROWS_MAX)
         rows = [row for row in found if row[KIND] == kind]
-        count = count_for_message([row[STATE] for row in rows])
+        count = count_for_message(rows)
         return rows[:count], count == len(rows) and len(rows) < ROWS_MAX
 
     def due(self, kind: str, until_ms: int, after: tuple[int, str]) -> list[tuple[int, str]]:

@@ -19,7 +19,7 @@ from zmqcluster.protocol.copies.copy_holders import CopyHolders
 from zmqcluster.protocol.copies.copy_messages import OfferRows, PutRows, Settled
 from zmqcluster.protocol.copies.copy_requests import CopyRequests, Countdown
 from zmqcluster.protocol.copies.copy_table import CopyTable
-from zmqcluster.protocol.copies.rows import NAME, STATE, Key, Row, count_for_message
+from zmqcluster.protocol.copies.rows import NAME, Key, Row, count_for_message
 from zmqcluster.protocol.effects import Effect, Send
 
 __all__ = ["CopyTransfer"]
@@ -90,7 +90,7 @@ class CopyTransfer:
             return []
         if not rows:
             return end()
-        count = count_for_message([row[STATE] for row in rows])
+        count = count_for_message(rows)
         then = partial(self._put, number, holder, rows[count:], end)
         return self._requests.ask(holder, PutRows(rows[:count], self._holders.digest()), then)
 

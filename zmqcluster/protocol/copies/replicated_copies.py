@@ -16,11 +16,12 @@ meanwhile is lost. That cannot be avoided without a majority, which a cluster of
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
 from zmqcluster.errors import RemoteProtocolError
+from zmqcluster.native.copy_rows import timed_changes
 from zmqcluster.protocol.copies.copy_holders import CopyHolders
 from zmqcluster.protocol.copies.copy_messages import (
     Answer,
@@ -88,24 +89,16 @@ class ReplicatedCopies:
         """
         time = self._clock.next(now_ms)
         self._clock.last += len(changes)  # each has its own
-        timed: list[Change] = [
-            (kind, name, time + position, writer, version, state, wake_ms, loaded)
-            for position, ((kind, name), writer, loaded, version, state, wake_ms) in enumerate(changes)
-        ]
 
-        def request(positions: list[int]) -> SaveRows:
-            return SaveRows([timed[position] for position in positions], self._holders.digest())
+        def request(part: list[Change]) -> SaveRows:
+            return SaveRows(part, self._holders.digest())
 
-        return self._requests.ask_first_holders([change[NAME] for change in timed], request, partial(_reply, ref))
+        return self._requests.ask_first_holders(timed_changes(changes, time), request, partial(_reply, ref))
 
     def check(self, ref: Any, changes: Sequence[ChangeRequest], now_ms: int) -> list[Effect]:
         """Reply with whether each change would be accepted."""
         claims = [(kind, name, writer, loaded) for (kind, name), writer, loaded, *_ in changes]
-
-        def request(positions: list[int]) -> CheckRows:
-            return CheckRows([claims[position] for position in positions])
-
-        return self._requests.ask_first_holders([claim[NAME] for claim in claims], request, partial(_reply, ref))
+        return self._requests.ask_first_holders(claims, CheckRows, partial(_reply, ref))
 
     def next_rows(self, ref: Any, kind: str, after: str) -> list[Effect]:
         """Reply with the next rows of a kind that have a state, by name, and where to go on: None at the end."""
@@ -207,7 +200,7 @@ class ReplicatedCopies:
             case SaveRows(changes, digest):
                 return self._decide(changes, digest, reply)
             case PutRows(rows, digest):
-                self._put(rows)
+                self.table.put(rows)
                 return [*reply(True), *self._look_after_rows(digest)]
             case CheckRows(claims):
                 accepts = self.table.accepts
@@ -229,10 +222,8 @@ class ReplicatedCopies:
         found: dict[Key, Row] = {}
 
         def decide() -> list[Effect]:
-            self._put(found.values())
-            written = [self.table.write(change) for change in changes]
-            accepted = [row is not None for row in written]
-            new_rows = [row for row in written if row is not None]
+            self.table.put(found.values())
+            accepted, new_rows = self.table.write(changes)
             return [*self._copy(new_rows, lambda: reply(accepted)), *self._look_after_rows(digest)]
 
         unsure = self._unsure_keys(changes)
@@ -248,10 +239,6 @@ class ReplicatedCopies:
     def _look_after_rows(self, digest: int) -> list[Effect]:
         """Rows have come from a node that sees the holders ``digest``: have them on ours."""
         return self._transfer.repeat() if self._is_leaving or digest != self._holders.digest() else []
-
-    def _put(self, rows: Iterable[Row]) -> None:
-        for row in rows:
-            self.table.put(row)
 
     def _copy(self, rows: list[Row], then: Callable[[], list[Effect]]) -> list[Effect]:
         """Have the rows on their other holders, then go on. The successor of a holder that is lost gets them too."""

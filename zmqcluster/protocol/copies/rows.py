@@ -7,13 +7,15 @@ at the same time, their names decide. A server that was forgotten has no state.
 
 A change has its time in place of the revision, and one field more: the revision that its writer has loaded.
 
-Rows are plain tuples, which the garbage collector stops tracking; see ``replication/entries.py``.
+Rows are plain tuples. What is done with each one is compiled, see native/copy_rows.pyx.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
+
+from zmqcluster.native.copy_rows import ROWS_MAX, count_for_message, is_later
 
 __all__ = [
     "KIND",
@@ -44,27 +46,9 @@ VERSION: Final = 4
 STATE: Final = 5
 WAKE_MS: Final = 6
 
-ROWS_MAX = 1_000  # in one message: its receiver needs 2 ms for them
-STATE_BYTES_MAX = 1024 * 1024  # in one message, unless a single state is longer
-
-
-def is_later(row: Row, other: Row | None) -> bool:
-    """Whether ``row`` is a later change of the same server than ``other``."""
-    return other is None or (row[REVISION], row[WRITER]) > (other[REVISION], other[WRITER])
-
 
 def keep_latest(found: dict[Key, Row], rows: Iterable[Row]) -> None:
     """Add ``rows`` to ``found``, which has the latest row of each server."""
     for row in rows:
         if is_later(row, found.get(row[:2])):
             found[row[:2]] = row
-
-
-def count_for_message(states: Sequence[bytes | None]) -> int:
-    """Return how many of the ``states``, from the first on, one message may have: at least 1, unless there is none."""
-    left_bytes = STATE_BYTES_MAX
-    for count, state in enumerate(states[:ROWS_MAX]):
-        left_bytes -= len(state or b"")
-        if left_bytes < 0 and count:
-            return count
-    return min(len(states), ROWS_MAX)

@@ -41,7 +41,7 @@ def answer_after_a_loss(seed: int) -> tuple[Any, bytes | None]:
     for name in NODES:
         network.start(name)
     network.run(300)
-    first_holder = network.cores["a@h"]._holders.first(KEY[1])
+    first_holder = network.cores["a@h"]._holders.holders_of(KEY[1])[0]
     node, other = [name for name in NODES if KEY not in network.cores[name].table.rows and name != first_holder][:2]
     ask(node, "load", "loaded", KEY)
     save(node, "first", wait_for("loaded"), b"1")
