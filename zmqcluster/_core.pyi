@@ -120,7 +120,7 @@ def on_saved_all(states: list[Any]) -> None: ...
 class SettledState:
     _fields: Any
     _key: Any
-    _writer: str
+    _pid: Pid
     _loaded: int
     _keeper: Any
     _others: dict[str, Any]
@@ -131,6 +131,7 @@ class SettledState:
     _saved: int
     _used_s: float
     _waiter: asyncio.Future[None] | None
+    def __init__(self, fields: Any, key: Any, keeper: ChangeQueue) -> None: ...
     def settle(self, server: Any, call: Call | None, reply: Any) -> bool: ...
     def last_change(self, change_type: type[R]) -> R: ...
     def on_saved(self) -> None: ...

@@ -27,13 +27,13 @@ from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.exits import Kill, NameConflict
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.record_table import add_item
+from zmqcluster.otp.durable.saved_state import LoadedState
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.otp.supervision.start_child import start_child_nowait
 from zmqcluster.protocol.children.supervisor_messages import StartProcess, StopProcess
 from zmqcluster.runtime.process import cancel_timer, exit, send, send_after
 from zmqcluster.runtime.scheduler_hooks import reason_of
-from zmqcluster.stores.store import Saved
 
 __all__ = ["ChildProcesses", "ShutdownTimeout", "SpawnFailed"]
 
@@ -78,18 +78,16 @@ class ChildProcesses:
             if type(args) is not tuple or not (kwargs is None or type(kwargs) is dict):
                 raise ConfigError(f"child {child.id!r}: args is a tuple and kwargs a dict, not {args!r} and {kwargs!r}")
             cls = resolve_server(server)
-            begin = partial(self._begin, child, cls, args, kwargs, name)
             if cls._durable is None or cls.hibernate_after_s is not None:
-                return begin(None)
-            self._loading.add(child.run, child.id, cls._durable, begin)
+                return self._begin(child, cls, args, kwargs, name, None)
+            self._loading.add(child.run, child.id, cls._durable, partial(self._begin, child, cls, args, kwargs, name))
         except (ConfigError, DecodeError) as problem:  # a class is not imported here, or has a mistake
             send(self._supervisor, SpawnFailed(child.run, reason_of(problem)))
         return None
 
     def start_loaded(self) -> Iterator[tuple[int, Pid | None]]:
         """Start the durable children whose states have come. Yield each run, with its pid as ``start`` returns it."""
-        for run, begin, saved in self._loading.take():
-            yield run, begin(saved)
+        return self._loading.start_next()
 
     def _begin(
         self,
@@ -98,15 +96,15 @@ class ChildProcesses:
         args: tuple[Any, ...],
         kwargs: dict[str, Any] | None,
         name: Any,
-        saved: Saved | None,
+        loaded: LoadedState | None,
     ) -> Pid | None:
-        """Start the process of a child. ``saved`` is the state of a durable one, unless it loads it by itself."""
+        """Start the process of a child. ``loaded`` is the state of a durable one, unless it loads it by itself."""
         register = None
         if type(name) is RegistryVia:
             name = RegistryVia(name.scope, name.key, child.rank)
             register = self._registration(name)
         pid, has_started = start_child_nowait(
-            cls, args, kwargs, name, child_id=child.id, register=register, saved=saved
+            cls, args, kwargs, name, child_id=child.id, register=register, loaded=loaded
         )
         add_item(self._pids, child.run, pid, 10)
         add_item(self._started, pid, child, 20)

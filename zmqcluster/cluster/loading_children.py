@@ -1,6 +1,6 @@
 """Durable children of a cluster supervisor whose states are being loaded. Their processes start with these states.
 
-    add(run, key, start) ──> Keeper.load ──> StatesLoaded to the supervisor ──> take() yields the loaded ones
+    add(run, key, start) ──> Keeper.load ──> StatesLoaded to the supervisor ──> start_next()
 
 So a thousand children of a lost node start as fast as others: none has a coroutine that waits for its state.
 """
@@ -8,23 +8,24 @@ So a thousand children of a lost node start as fast as others: none has a corout
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any
 
 from zmqcluster import _core
 from zmqcluster._core import UndroppableMessage
+from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.fields import DurableFields
-from zmqcluster.otp.durable.keeper import current_keeper
+from zmqcluster.otp.durable.keeper import Keeper, current_keeper
+from zmqcluster.otp.durable.saved_state import LoadedState
 from zmqcluster.protocol.children.child_reconciler import STEP_CHILDREN_MAX
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.store import Key, Saved
 
 __all__ = ["LoadingChildren", "StatesLoaded"]
 
-Start = Callable[[Saved | None], Any]  # None: the child loads its state by itself, see ``LoadingChild``
+Start = Callable[[LoadedState | None], Pid | None]  # None: the child loads its state by itself, see ``LoadingChild``
 
 
 class StatesLoaded(UndroppableMessage):
-    """``LoadingChildren.take`` has children to start."""
+    """``LoadingChildren.start_next`` has children to start."""
 
 
 class LoadingChildren:
@@ -33,29 +34,30 @@ class LoadingChildren:
     def __init__(self) -> None:
         self.supervisor = _core.self()
         self.starts: dict[int, Start] = {}
-        self.loaded: list[tuple[int, Saved | None]] = []
+        self.loaded: list[tuple[int, LoadedState | None]] = []
 
     def __len__(self) -> int:
         return len(self.starts)
 
     def add(self, run: int, name: str, fields: DurableFields, start: Start) -> None:
         """Load the state of a child. Raises ConfigError if the node has no store."""
-        current_keeper().load(Key(fields.kind, name), LoadingChild(self, run, fields.version))
+        keeper, key = current_keeper(), _core.new_pair(Key, fields.kind, name)
+        keeper.load(key, LoadingChild(self, run, keeper, key, fields.version))
         self.starts[run] = start
 
     def drop(self, run: int) -> bool:
         """Start the child of ``run`` no more; return whether it was about to start."""
         return self.starts.pop(run, None) is not None
 
-    def take(self) -> Iterator[tuple[int, Start, Saved | None]]:
-        """Remove the next children whose states have come; yield them. After a step of many, another one follows."""
+    def start_next(self) -> Iterator[tuple[int, Pid | None]]:
+        """Start the next children whose states have come; yield run and pid. After a step of many, another follows."""
         loaded, self.loaded = self.loaded[:STEP_CHILDREN_MAX], self.loaded[STEP_CHILDREN_MAX:]
         if self.loaded:
             send(self.supervisor, StatesLoaded())
-        for run, saved in loaded:
+        for run, state in loaded:
             start = self.starts.pop(run, None)
             if start is not None:
-                yield run, start, saved
+                yield run, start(state)
 
 
 class LoadingChild:
@@ -65,21 +67,24 @@ class LoadingChild:
     the process of such a child loads it again.
     """
 
-    __slots__ = ("_children", "_run", "_version")
+    __slots__ = ("_children", "_keeper", "_key", "_run", "_version")
 
-    def __init__(self, children: LoadingChildren, run: int, version: int) -> None:
+    def __init__(self, children: LoadingChildren, run: int, keeper: Keeper, key: Key, version: int) -> None:
         self._children = children
         self._run = run
+        self._keeper = keeper
+        self._key = key
         self._version = version
 
     def done(self) -> bool:
         return self._run not in self._children.starts
 
     def set_result(self, saved: Saved | None) -> None:
-        if saved is not None and saved.version != self._version and saved.state is not None:
-            saved = None
         loaded = self._children.loaded
-        loaded.append((self._run, saved))
+        if saved is None or (saved.version != self._version and saved.state is not None):
+            loaded.append((self._run, None))
+        else:
+            loaded.append((self._run, (self._keeper, self._key, saved)))
         if len(loaded) == 1:
             send(self._children.supervisor, StatesLoaded())
 

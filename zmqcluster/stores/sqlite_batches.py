@@ -12,6 +12,7 @@ import json
 import sqlite3
 from collections.abc import Iterator, Sequence
 from functools import cache
+from itertools import chain
 from typing import Any
 
 from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, parts_of_large, rows_of
@@ -102,7 +103,7 @@ def _read(
     for first in range(0, len(rows), rows_max):
         part = rows[first : first + rows_max]
         count = _filled_up(len(part))
-        values = [*(value for row_values in part for value in row_values), *[None] * len(rows[0]) * (count - len(part))]
+        values = [*chain.from_iterable(part), *[None] * len(rows[0]) * (count - len(part))]
         yield first, json.loads(database.execute(_prepared(statement, row, count), values).fetchone()[0])
 
 
@@ -117,7 +118,7 @@ def _write(database: sqlite3.Connection, statement: str, row: str, rows: Sequenc
     first = written_count = 0
     while first < len(rows):
         count = 1 << min(len(rows) - first, rows_max).bit_length() - 1
-        values = [value for row_values in rows[first : first + count] for value in row_values]
+        values = [*chain.from_iterable(rows[first : first + count])]
         written_count += database.execute(_prepared(statement, row, count), values).rowcount
         first += count
     return written_count

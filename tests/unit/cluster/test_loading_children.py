@@ -6,7 +6,7 @@ from tests.support.running import run
 from zmqcluster.cluster.loading_children import LoadingChild, LoadingChildren, StatesLoaded
 from zmqcluster.protocol.children.child_reconciler import STEP_CHILDREN_MAX
 from zmqcluster.runtime.process import receive
-from zmqcluster.stores.store import Saved
+from zmqcluster.stores.store import Key, Saved
 
 
 def test_many_states_come_together_then_their_children_start_in_steps() -> None:
@@ -14,10 +14,10 @@ def test_many_states_come_together_then_their_children_start_in_steps() -> None:
         loading, steps = LoadingChildren(), []
         for number in range(2 * STEP_CHILDREN_MAX + 1):
             loading.starts[number] = lambda saved: None
-            LoadingChild(loading, number, 1).set_result(Saved(1, 1, b"state"))
+            LoadingChild(loading, number, None, Key("kind", "name"), 1).set_result(Saved(1, 1, b"state"))
         while len(loading):
             assert isinstance(await receive(timeout_s=1.0), StatesLoaded)
-            steps.append(len(list(loading.take())))
+            steps.append(len(list(loading.start_next())))
         return steps
 
     assert run(main) == [STEP_CHILDREN_MAX, STEP_CHILDREN_MAX, 1]

@@ -52,7 +52,8 @@ cdef class SettledState:
     """
     cdef public object _fields          # DurableFields of the class
     cdef public object _key             # of the store
-    cdef public str _writer             # the process, for the store
+    cdef readonly Pid _pid              # of the server
+    cdef str writer                     # its name in the store; None until it has saved something
     cdef public object _loaded          # the revision that it has loaded
     cdef public ChangeQueue _keeper     # saves it
     cdef public dict _others            # what is saved beside them
@@ -65,7 +66,13 @@ cdef class SettledState:
     cdef public object _waiter          # a future: all changes are saved, or refused
     cdef list held                      # (the change that the reply may show, the call, the reply), the oldest first
 
-    def __cinit__(self, *_):
+    def __init__(self, fields, key, ChangeQueue keeper not None):
+        """Called as the server."""
+        self._fields = fields
+        self._key = key
+        self._pid = require_running("a durable server").pid()
+        self._loaded = 0
+        self._keeper = keeper
         self._others = {}
         self._encoded = b""
 
@@ -104,7 +111,9 @@ cdef class SettledState:
 
     cpdef last_change(self, type change_type):
         """Return the present state as a ``change_type``, which is a named tuple."""
-        cdef tuple values = (self._key, self._writer, self._loaded, self._fields.version, self._encoded, self._wake_ms)
+        if self.writer is None:                     # nodes without a name have the same pids, and may share a file
+            self.writer = f"{self._pid!r} {self._pid.incarnation}"
+        cdef tuple values = (self._key, self.writer, self._loaded, self._fields.version, self._encoded, self._wake_ms)
         require_named_tuple(change_type)
         return new_named_tuple(change_type, PySequence_Fast_ITEMS(values), len(values))
 
@@ -162,7 +171,7 @@ cdef object reply_of_now(object value):
 
 
 cdef inline bint settle(object server, Call call, object reply) except -1:
-    return SettledState.settle(<SettledState?>server._saved, server, call, reply)
+    return (<SettledState?>server._saved).settle(server, call, reply)
 
 
 cdef bint settle_result(Process process, object message, object value) except -1:

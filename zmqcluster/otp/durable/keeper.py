@@ -54,8 +54,8 @@ class Durable(Protocol):
         """Return the present state, to check it."""
         ...
 
-    def restart_alarms(self) -> None:
-        """Start the timers of the alarms again, because the wall clock has jumped."""
+    def restart_timers(self) -> None:
+        """Start the timers of alarms and time-outs again, because the wall clock has jumped."""
         ...
 
     def end_if_idle(self, now_s: float) -> None:
@@ -331,7 +331,7 @@ class Keeper(ChangeQueue):
             states = [state for state in awake[first : first + ROWS_MAX] if state in self._awake]
             for state in states:
                 if has_jumped:
-                    state.restart_alarms()
+                    state.restart_timers()
                 state.end_if_idle(now_s)
             await asyncio.sleep(0)  # the next await may not wait: copies in memory answer at once
             changes = [state.last_change(Change) for state in states]

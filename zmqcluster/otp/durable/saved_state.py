@@ -32,11 +32,11 @@ __all__ = [
     "TIMEOUTS",
     "Alarm",
     "AlarmDue",
+    "LoadedState",
     "SavedState",
     "load_state",
     "next_wake_ms",
     "restore_state",
-    "writer_name",
 ]
 
 # Beside the fields of the class, whose names have no dot. Each is a dict.
@@ -44,6 +44,8 @@ ALARMS, REPLIES, TIMEOUTS = "zc.alarms", "zc.replies", "zc.timeouts"
 REPLIES_MAX = 1_000
 MISSING: Final = object()
 NEVER = 1 << 63  # in place of the number of a change: no later one is saved
+
+LoadedState = tuple[Keeper, Key, Saved]  # before its server has a process
 
 
 @message(tag="durable.alarm")
@@ -68,22 +70,17 @@ async def load_state(server: Any, name: Any) -> None:
     if not isinstance(key, str) or not key:
         cls = type(server).__name__
         raise UsageError(f"the state of {cls} is saved under its name: write {cls}.start(name=...), not name={name!r}")
-    keeper = current_keeper()
-    server._saved = SavedState(server._durable, key, keeper)
+    server._saved = SavedState(server._durable, _core.new_pair(Key, server._durable.kind, key), current_keeper())
     await server._saved.load(server)
 
 
-def restore_state(server: Any, name: str, saved: Saved, register: Callable[[Pid], None] | None, pid: Pid) -> None:
-    """Register a durable child, and give it the state ``saved``. Called as the new process, before its ``init``."""
+def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], None] | None, pid: Pid) -> None:
+    """Register a durable child, and give it its state. Called as the new process, before its ``init``."""
     if register is not None:
         register(pid)
-    server._saved = SavedState(server._durable, name, current_keeper())
-    server._saved.restore(server, saved)
-
-
-def writer_name(pid: Pid) -> str:
-    """Return the name of a process in the store. Nodes without a name have the same pids, and may share a file."""
-    return f"{pid!r} {pid.incarnation}"
+    keeper, key, saved = loaded
+    state = server._saved = SavedState(server._durable, key, keeper)
+    state.restore(server, saved)
 
 
 def next_wake_ms(state: dict[str, Any]) -> int | None:
@@ -95,17 +92,12 @@ def next_wake_ms(state: dict[str, Any]) -> int | None:
 class SavedState(SettledState):
     """What a running server has in the store. The core keeps its last state, and the replies that wait."""
 
-    __slots__ = ("_before_init", "_end_error", "_pid", "_timers")
+    __slots__ = ("_before_init", "_end_error", "_timers")
 
-    def __init__(self, fields: DurableFields, name: str, keeper: Keeper) -> None:
-        self._fields = fields
-        self._key = _core.new_pair(Key, fields.kind, name)
-        self._pid: Pid = _core.self()
-        self._writer = writer_name(self._pid)
-        self._keeper = keeper
-        self._loaded = 0
+    def __init__(self, fields: DurableFields, key: Key, keeper: Keeper) -> None:
+        SettledState.__init__(self, fields, key, keeper)
         self._end_error: ServerExited | None = None  # for calls after a refused change: replies may show that change
-        self._before_init: dict[str, bytes] = {}  # fields that were loaded
+        self._before_init: dict[str, bytes] | None = None  # fields that were loaded
         self._timers: dict[str, Ref] = {}  # by alarm
 
     # --- the server
@@ -124,26 +116,23 @@ class SavedState(SettledState):
         self.restore(server, saved)
         if saved.state is not None and saved.version < self._fields.version:
             await self._convert(server, saved.version)
-            self._note_fields(server)
+            self._before_init = self._fields.encoded_fields(server) if self._fields.has_init else None
 
     def restore(self, server: Any, saved: Saved) -> None:
         """Set the fields of ``server`` to what was saved, or to their defaults."""
         self._keeper.check_stores()
-        self._loaded = saved.revision
-        if saved.state is None:
-            self._fields.set_defaults(server)
-            self._encoded = self._fields.first_state  # a server that has changed nothing is not saved
+        fields = self._fields
+        self._loaded, version, state = saved
+        if state is None:
+            fields.set_defaults(server)
+            self._encoded = fields.first_state  # a server that has changed nothing is not saved
             return
-        if saved.version > self._fields.version:
-            raise StateTooNew(self._key.kind, self._key.name, saved.version, self._fields.version)
-        self._others = self._fields.load(server, saved.state)
-        self._encoded = saved.state
-        self._note_fields(server)
-
-    def _note_fields(self, server: Any) -> None:
-        """Note what ``init`` finds, see ``check_kept``."""
-        if self._fields.has_init:
-            self._before_init = self._fields.encoded_fields(server)
+        if version > fields.version:
+            raise StateTooNew(self._key.kind, self._key.name, version, fields.version)
+        self._others = fields.load(server, state)
+        self._encoded = state
+        if fields.has_init:  # note what it finds, see ``check_kept``
+            self._before_init = fields.encoded_fields(server)
 
     async def _convert(self, server: Any, old_version: int) -> None:
         """Let ``code_change`` find all old attributes, also those that the class does not have any more."""
@@ -158,12 +147,13 @@ class SavedState(SettledState):
         """Save what ``init`` has changed, and all changes from now on."""
         if self._before_init:
             self._fields.check_kept(self._before_init, server)
-            self._before_init = {}
+            self._before_init = None
         self._keeper.add(self)
         _core.at_end(self._pid, KEEPER, self)
         _core.hide_from_collector(self)
-        for name, wake_ms in self._others.get(ALARMS, {}).items():
-            self._ring_later(name, wake_ms)
+        if ALARMS in self._others:
+            for name, wake_ms in self._others[ALARMS].items():
+                self._ring_later(name, wake_ms)
         self.settle(server, None, None)
 
     def __call__(self, _: Pid) -> None:
@@ -185,7 +175,7 @@ class SavedState(SettledState):
         if wake_ms is not None:
             self._ring_later(name, wake_ms)
 
-    def restart_alarms(self) -> None:
+    def restart_timers(self) -> None:
         """The wall clock has jumped: start the timers of alarms and time-outs again."""
         for name, wake_ms in self._others.get(ALARMS, {}).items():
             if (timer := self._timers.get(name)) is not None and cancel_timer(timer) is not None:

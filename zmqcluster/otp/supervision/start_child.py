@@ -30,7 +30,7 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Kill, Normal, Shutdown, TimedOut
 from zmqcluster.native.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.durable.saved_state import restore_state
+from zmqcluster.otp.durable.saved_state import LoadedState, restore_state
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.otp.supervision.stop_child import stop_child
@@ -38,7 +38,6 @@ from zmqcluster.protocol.children.restart_policy import IGNORED
 from zmqcluster.runtime.fairness import end_long_turn
 from zmqcluster.runtime.process import Via, receive
 from zmqcluster.runtime.scheduler_hooks import reason_of
-from zmqcluster.stores.store import Saved
 
 __all__ = ["NotStarted", "Started", "is_stop_request", "start_child", "start_child_nowait"]
 
@@ -110,7 +109,7 @@ def start_child_nowait(
     timeout_s: float | None = None,
     child_id: str | None = None,
     register: Callable[[Pid], None] | None = None,
-    saved: Saved | None = None,
+    loaded: LoadedState | None = None,
 ) -> tuple[Pid, bool]:
     """Start a server as a child of the running process, which is in a plain handler.
 
@@ -119,7 +118,7 @@ def start_child_nowait(
 
     Args:
         register: registers a process under ``name`` at once, in place of the name's ``direct_registration``.
-        saved: the state of the durable child ``child_id``, if it was loaded already. Else it loads it before its init.
+        loaded: the state of the durable child ``child_id``, if it was loaded already. Else it loads it before its init.
     Returns:
         its pid, and whether it has started; then no message comes.
     """
@@ -130,9 +129,9 @@ def start_child_nowait(
         if name is None or register is not None:
             keywords = dict(kwargs) if kwargs else None
             finish = partial(_finish_start, server, args, keywords, name, timeout_s, child_id)
-            if saved is not None and child_id is not None:
-                register = partial(restore_state, server, child_id, saved, register)
-            is_loaded = cls._durable is None or saved is not None
+            if loaded is not None:
+                register = partial(restore_state, server, loaded, register)
+            is_loaded = cls._durable is None or loaded is not None
             return _core.current_scheduler().start_child(
                 cls._behaviour_table(), server, register, args if is_loaded else None, keywords, finish
             )
