@@ -218,6 +218,10 @@ class PeerConnection:
     def writable(self) -> None: ...
 
 @final
+class BusyPoll:
+    def __init__(self, loop: asyncio.AbstractEventLoop, poll_ns: int) -> None: ...
+
+@final
 class Scheduler(FrameReceiver):
     loop: asyncio.AbstractEventLoop
     node: str
@@ -233,6 +237,7 @@ class Scheduler(FrameReceiver):
     virtual: bool
     copy_messages: bool
     hides_processes: bool
+    busy_poll: BusyPoll | None
     has_left: bool
     start_observer: Callable[[Pid | Ref], object] | None
     process_count: int

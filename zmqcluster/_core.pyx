@@ -61,6 +61,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         flow_control.pxi        the order and the speed of sending
         deferred_encoding.pxi   saves memory when many long messages wait
         incoming_frames.pxi     reads the frames of peers
+        busy_polling.pxi        keeps the event loop awake while calls follow each other
 
     native/process
         garbage_collection.pxi  shows the objects behind C pointers to the garbage collector
@@ -196,4 +197,5 @@ include "native/connection/connection_lifecycle.pxi"
 include "native/connection/flow_control.pxi"
 include "native/connection/deferred_encoding.pxi"
 include "native/connection/incoming_frames.pxi"
+include "native/connection/busy_polling.pxi"
 include "native/process/garbage_collection.pxi"

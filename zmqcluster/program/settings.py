@@ -213,6 +213,7 @@ PARSERS: dict[str, Callable[[Any, str], Any]] = {
     "hidden": flag,
     "connect_all": flag,
     "direct_ipc": flag,
+    "busy_poll": flag,
     "timing": _timing,
     "topologies": _topologies,
 }

@@ -21,6 +21,8 @@ from pathlib import Path
 from random import Random, SystemRandom
 from typing import Any, ClassVar, Literal, Protocol, get_args
 
+from zmqcluster._core import BusyPoll
+from zmqcluster.constants import BUSY_POLL_NS
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import AlreadyRunning, ConfigError, UsageError
 from zmqcluster.ids import NodeName, Pid
@@ -117,6 +119,8 @@ class Node:
         spawn_allow: modules whose public functions other nodes may run here, besides those decorated with ``remote``.
         direct_ipc: the event loop itself reads and writes the sockets to the nodes of this host, without libzmq and its
             thread. This makes calls between them faster; the other node may or may not do so too.
+        busy_poll: while calls to other nodes follow each other, the event loop polls for a quarter of a millisecond for
+            each reply before it sleeps. This halves their time within a host, and costs CPU time.
     Raises:
         ConfigError: an argument is malformed or of a wrong kind, or the node needs a name for it.
         CookieFileError: the file cannot be used, such as one that other users may read.
@@ -145,6 +149,7 @@ class Node:
         spawn_allow: Sequence[str] = (),
         store: Store | str | PathLike[str] | None = None,
         direct_ipc: bool = False,
+        busy_poll: bool = True,
     ) -> None:
         check_arguments(
             cluster=cluster, services=services, spawn_allow=spawn_allow, timing=timing, topologies=topologies
@@ -173,6 +178,7 @@ class Node:
         if isinstance(self.store, CopiesStore):
             self.capabilities += (COPIES,)
         self._copy_messages = copy_messages
+        self._busy_poll = busy_poll
         self._services = tuple(services)
         self.encryption: Encryption = encryption
         on_sockets = name is not None and transport is None
@@ -258,6 +264,8 @@ class Node:
             SchedulerHooks(lambda: self.links, self.remote.on_call, self.callers.id_of_call),
             virtual=getattr(loop, "is_virtual", False),
         )
+        if self._busy_poll and not self._scheduler.virtual:
+            self._scheduler.busy_poll = BusyPoll(loop, BUSY_POLL_NS)
         self._scheduler.owner = self
         self._scheduler.copy_messages = self._copy_messages
         if isinstance(self.store, CopiesStore):

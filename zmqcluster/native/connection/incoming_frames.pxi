@@ -29,7 +29,8 @@ cdef bint feed_frame(Scheduler scheduler, const char* source, size_t source_byte
 
 cdef int end_batch(Scheduler scheduler) except -1:
     try:
-        return drain(scheduler)
+        drain(scheduler)
+        return 0 if scheduler.busy_poll is None else scheduler.busy_poll.end_batch()
     finally:
         PyContext_Exit(scheduler.context)
 
@@ -286,6 +287,8 @@ cdef int receive_outcome(PeerConnection connection, Cursor* cursor, int kind) ex
     call = connection.calls.find(number)
     if call is None:
         return 0                                    # the call has timed out
+    if connection.scheduler.busy_poll is not None:
+        connection.scheduler.busy_poll.has_reply = True
     try:
         if kind == REPLY:
             call.reply_with(decode_value(cursor, 0))

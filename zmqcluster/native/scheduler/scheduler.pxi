@@ -82,6 +82,7 @@ cdef class Scheduler(FrameReceiver):
     cdef PeerConnection last_connection
     cdef uint64_t batch_began_ns        # of incoming frames
     cdef readonly uint64_t foreign_frames
+    cdef public BusyPoll busy_poll      # None: the loop sleeps whenever it has nothing to do
 
     def __cinit__(self, loop, str node not None="nonode@nohost", uint64_t incarnation=0, hooks=None, *,
                   bint virtual=False):

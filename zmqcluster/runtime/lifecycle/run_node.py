@@ -60,6 +60,7 @@ class NodeOptions(TypedDict, total=False):
     spawn_allow: Sequence[str]
     store: Store | str | PathLike[str] | None
     direct_ipc: bool
+    busy_poll: bool
 
 
 def run_in_new_loop(

@@ -1,0 +1,73 @@
+# Busy polling: while calls to other nodes follow each other, the event loop does not sleep until the next reply.
+#
+#    a batch of frames has a reply, and a new call leaves ──> the loop polls ──┬─ a reply within poll_ns
+#                                                                              └─ none: the next 1, 2, 4 ... calls sleep
+#
+# To wake a core that sleeps takes longer than all the work of a call. Only a chain of calls polls, because only there
+# the work is done sooner by it: a single call, or a thousand unrelated ones, cost no more CPU time than without. The
+# loop goes on serving its other sockets and its timers, since all that keeps it awake is a callback that is ready.
+# Source: the scheduler busy wait of BEAM; halt polling of Linux, which backs off in the same way.
+
+cdef extern from "<sched.h>" nogil:
+    int sched_yield()
+
+cdef uint32_t SKIPPED_POLLS_MAX = constants.SKIPPED_POLLS_MAX
+
+
+@cython.final
+cdef class BusyPoll:
+    """The busy polling of one node, for at most ``poll_ns`` after each call."""
+    cdef object call_soon
+    cdef object context
+    cdef uint64_t poll_ns
+    cdef bint has_reply             # in this batch
+    cdef bint has_call              # sent in this batch, after a reply
+    cdef bint is_scheduled
+    cdef uint64_t until_ns          # 0: no reply is polled for
+    cdef uint32_t skipped_count     # chained calls that still sleep
+    cdef uint32_t backoff_count     # so many sleep after the next poll without a reply
+
+    def __init__(self, loop, uint64_t poll_ns):
+        self.poll_ns = poll_ns
+        self.call_soon = loop.call_soon
+        self.context = contextvars.Context()
+        self.backoff_count = 1
+
+    cdef int end_batch(self) except -1:
+        """A batch of frames was handled, and the processes that it woke have run."""
+        if not self.has_reply:
+            return 0
+        if self.until_ns:
+            self.count_poll(monotonic_ns() <= self.until_ns)
+        if self.has_call:
+            self.begin_poll()
+        self.has_reply = self.has_call = False
+        return 0
+
+    cdef int begin_poll(self) except -1:
+        if self.skipped_count:
+            self.skipped_count -= 1
+            return 0
+        self.until_ns = monotonic_ns() + self.poll_ns
+        if not self.is_scheduled:
+            self.is_scheduled = True
+            self.call_soon(self.poll, context=self.context)
+        return 0
+
+    def poll(self):
+        """Called in each iteration of the loop, until the reply is there or the time is over."""
+        if self.until_ns and monotonic_ns() > self.until_ns:
+            self.count_poll(False)
+        self.is_scheduled = self.until_ns != 0
+        if self.is_scheduled:
+            with nogil:
+                sched_yield()       # the threads that carry the call may wait for this core
+            self.call_soon(self.poll, context=self.context)
+
+    cdef void count_poll(self, bint has_paid) noexcept:
+        self.until_ns = 0
+        if has_paid:
+            self.backoff_count = max(self.backoff_count // 2, <uint32_t>1)
+        else:
+            self.skipped_count = self.backoff_count
+            self.backoff_count = min(2 * self.backoff_count, SKIPPED_POLLS_MAX)
