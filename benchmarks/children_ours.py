@@ -4,11 +4,14 @@ children.ensure              50 callers on each node start children with names
 children.failover            kill -9 of a node with 1,000 children, until all run again, and until their names lead to
                              them on both other nodes
 children.failover_5000_ms    the same with 5,000 children, until their names lead to them
+children.collector_ms        the longest garbage collection while a third of 10,000 children is taken over, or a
+                             full one afterwards
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import os
 import signal
@@ -35,6 +38,24 @@ class Child(zc.GenServer):
 
 class Observer(zc.GenServer):
     """Works for its node."""
+
+    def init(self) -> None:
+        self._collection_began_s = self._longest_collection_s = 0.0
+
+    def _on_collection(self, phase: str, _: object) -> None:
+        if phase == "start":
+            self._collection_began_s = time.thread_time()
+        else:
+            self._longest_collection_s = max(self._longest_collection_s, time.thread_time() - self._collection_began_s)
+
+    @zc.call
+    def time_collections(self) -> None:
+        gc.callbacks.append(self._on_collection)
+
+    @zc.call
+    def longest_collection_s(self) -> float:
+        gc.collect()
+        return self._longest_collection_s
 
     @zc.call
     async def ensure(self, count: int) -> list[str]:
@@ -96,6 +117,12 @@ class Children:
         killed_s, found_s = await self._kill(scaled(5_000))
         return {"children.failover_5000_ms": (found_s - killed_s) * 1000}
 
+    async def collector(self) -> Figures:
+        left = self._observers[:-1]
+        await asyncio.gather(*(each.time_collections() for each in left))
+        await self._kill(scaled(10_000) // len(self._observers))
+        return {"children.collector_ms": max([await each.longest_collection_s() for each in left]) * 1000}
+
     async def _kill(self, count: int) -> tuple[float, float]:
         """Kill a node with about ``count`` children; return when, and when their names led to them again."""
         ids = await self._ensure_all(count)
@@ -127,6 +154,7 @@ async def measure(*nodes: str) -> None:
             "children.ensure": ours.ensure,
             "children.failover": ours.failover,
             "children.failover_5000_ms": ours.failover_5000,
+            "children.collector_ms": ours.collector,
         }
     )
 

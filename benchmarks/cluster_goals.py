@@ -5,6 +5,7 @@ from __future__ import annotations
 from benchmarks.contender import serve
 
 GOALS = {
+    "children.collector_ms": 15.0,
     "children.ensure": 15_000.0,
     "children.failover_5000_ms": 400.0,
     "detect.kill9_ms": 20.0,
@@ -20,6 +21,7 @@ GOALS = {
     "names.join_100k_ms": 500.0,
     "names.idle_bytes": 1_000.0,
     "simulation.five_idle": 500.0,
+    "start.import_ms": 100.0,
     "strong.register": 5_000.0,
     "strong.register_p50_ms": 1.0,
     "strong.locate_p50_ms": 0.5,

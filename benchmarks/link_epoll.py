@@ -8,6 +8,7 @@ from __future__ import annotations
 import ctypes
 import os
 import shutil
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -48,14 +49,20 @@ def main() -> None:
         subprocess.run(["gcc", "-O2", "-shared", "-fPIC", "-o", library, str(SOURCE)], check=True)
         program, frame = load(library), msgpack.packb(SMALL)
 
-        def call() -> Figures:
+        def echo() -> list[float]:
             latencies = (ctypes.c_double * scaled(3_000))()
             size_bytes = ctypes.c_size_t(len(frame))
             program.measure(endpoint.encode(), frame, size_bytes, latencies, len(latencies))
-            return call_figures(list(latencies))
+            return list(latencies)
+
+        def call() -> Figures:
+            return call_figures(echo())
+
+        def round_trips() -> Figures:
+            return {"remote.spawn_awaited": 1 / statistics.mean(echo())}
 
         with running_peer("benchmarks.link_epoll", library, endpoint):
-            serve({"link.call": call})
+            serve({"link.call": call, "remote.spawn_awaited": round_trips})
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ GOALS = {
     "otp.registry_register": 500_000.0,
     "otp.registry_lookup": 3_000_000.0,
     "otp.reply_among_200k": 10.0,
+    "otp.task_among_200k_ms": 3.0,
     "otp.memory_100k_servers_mb": 60.0,
 }
 

@@ -130,6 +130,19 @@ async def reply_among_200k() -> Figures:
     return {"otp.reply_among_200k": full_s / empty_s}
 
 
+async def task_among_200k() -> Figures:
+    """How long the result of a task takes, if 200,000 other messages wait before it."""
+    me = zc.self()
+    for number in range(200_000):
+        zc.send(me, number)
+    start = clock()
+    assert await zc.Task.spawn(abs, -1).result() == 1
+    took = clock() - start
+    for _ in range(200_000):
+        await zc.receive()
+    return {"otp.task_among_200k_ms": took * 1000}
+
+
 async def memory_100k_servers() -> Figures:
     count = scaled(100_000)
     gc.collect()
@@ -150,6 +163,7 @@ MEASURES = {
     "otp.registry_register": registry_register,
     "otp.registry_lookup": registry_lookup,
     "otp.reply_among_200k": reply_among_200k,
+    "otp.task_among_200k_ms": task_among_200k,
     "otp.memory_100k_servers_mb": memory_100k_servers,
 }
 

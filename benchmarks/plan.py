@@ -18,6 +18,7 @@ class Measure:
     names: tuple[str, ...] = ()  # of its figures, where not the request itself
     needs: str = ""  # a program; without it the row is left out
     fresh: bool = False  # each round in new processes: memory that was freed and taken again would not be seen
+    row_s: float = 0.0  # for a slow row that is too noisy with few rounds: so long it may take
     like: str = ""  # the family whose baselines it has, with the same names of figures there
 
     def figure_of_baseline(self, figure: str) -> str:
@@ -34,10 +35,10 @@ CALLS = ("link.call_p50_us", "link.call_p99_us")
 
 MEASURES = [
     Measure("local.burst", RATE, "messages/s", (*QUEUE, "bare_loop")),
-    Measure("local.ping_pong", RATE, "round trips/s", QUEUE),
+    Measure("local.ping_pong", RATE, "round trips/s", (*QUEUE, "bare_loop")),
     Measure("local.call", RATE, "calls/s", ACTORS),
     Measure("local.call_100", RATE, "calls/s", ACTORS),
-    Measure("local.cast", RATE, "casts/s", ACTORS),
+    Measure("local.cast", RATE, "casts/s", (*ACTORS, "bare_loop")),
     Measure("local.spawn", RATE, "processes/s", QUEUE),
     Measure("local.memory_coroutine", SIZE, "bytes", QUEUE, fresh=True),
     Measure("local.memory_server", SIZE, "bytes", QUEUE, fresh=True),
@@ -75,6 +76,14 @@ MEASURES += [  # what uvloop is good for, on which the others run where it is in
     Measure("uvloop.call_100", RATE, "calls/s", ("asyncio",)),
 ]
 
+MEASURES += [  # sleeping: busy_poll=False
+    Measure("polling.call", TIME, "us", ("sleeping",), names=("polling.call_p50_us", "polling.call_p99_us")),
+]
+
+MEASURES += [
+    Measure("start.import_ms", TIME, "ms", ("goal",)),
+]
+
 MEASURES += [
     Measure("otp.start_stop", RATE, "servers/s", ("goal",)),
     Measure("otp.supervisor_start", RATE, "children/s", ("goal",)),
@@ -83,6 +92,7 @@ MEASURES += [
     Measure("otp.registry_register", RATE, "keys/s", ("goal",)),
     Measure("otp.registry_lookup", RATE, "lookups/s", ("goal",)),
     Measure("otp.reply_among_200k", TIME, "x", ("goal",)),
+    Measure("otp.task_among_200k_ms", TIME, "ms", ("goal",)),
     Measure("otp.memory_100k_servers_mb", SIZE, "MB", ("goal",), fresh=True),
 ]
 
@@ -92,7 +102,7 @@ MEASURES += [
 
 MEASURES += [
     Measure("remote.spawn", RATE, "processes/s", ("beam",)),  # one process starts them all, and has their pids
-    Measure("remote.spawn_awaited", RATE, "processes/s", ("beam",)),  # ... and has each before it starts the next
+    Measure("remote.spawn_awaited", RATE, "processes/s", ("beam", "epoll_echo")),  # ... each before it starts the next
     Measure("remote.spawn_100", RATE, "processes/s", ("beam",)),  # 100 processes do so
     Measure("remote.erpc_call", RATE, "calls/s", ("beam",)),
 ]
@@ -138,12 +148,13 @@ MEASURES += [
     Measure("children.ensure", RATE, "children/s", ("goal",), fresh=True),
     Measure("children.failover", TIME, "ms", ("goal",), names=FAILOVER, fresh=True),
     Measure("children.failover_5000_ms", TIME, "ms", ("goal",), fresh=True),
+    Measure("children.collector_ms", TIME, "ms", ("goal",), fresh=True),
 ]
 
 MEASURES += [  # plain: a loop that commits the same rows, 1,000 at a time; for a take-over, workers that are not saved
     Measure("durable.sqlite", RATE, "changes/s", ("plain",)),
     Measure("durable.postgres", RATE, "changes/s", ("plain",), needs="initdb"),
-    Measure("durable.takeover_ms", TIME, "ms", ("plain",)),
+    Measure("durable.takeover_ms", TIME, "ms", ("plain",), row_s=25.0),
 ]
 
 MEASURES += [  # link_calls: as link.call_100, which saves nothing
@@ -166,12 +177,19 @@ FLOORS: dict[tuple[str, str | None], float] = {
     ("link.one_way", "zmq_asyncio"): 20,
     ("link.one_way", "zmq_blocking"): 4,
     ("link.one_way", "beam"): 5,
-    ("link.call_p50_us", "raw_echo"): 1.3,
+    ("link.call_p50_us", "epoll_echo"): 1.05,
+    ("link.call_p50_us", "beam"): 1.4,
     ("link.call_100", "beam"): 4,
     ("direct.call_p50_us", "epoll_echo"): 0.5,
     ("direct.call_p50_us", "beam"): 0.6,
+    ("direct.payload_64k", "beam"): 1.2,
+    ("direct.spawn_awaited", "beam"): 1.1,
     ("link.payload_64k", "beam"): 0.7,
+    ("link.payload_64k", "zmq_blocking"): 1,
     ("link.payload_1m", "beam"): 1,
+    ("link.payload_1m", "zmq_blocking"): 1,
+    ("polling.call_p50_us", "sleeping"): 1,
+    ("remote.spawn_awaited", "epoll_echo"): 1,
     ("tcp.one_way", "plain"): 0.75,  # of payloads it costs more, see docs/decisions/security.md
     ("tcp.call_p50_us", "plain"): 1.25,
     ("tcp.call_100", "plain"): 0.75,
@@ -185,13 +203,16 @@ FLOORS: dict[tuple[str, str | None], float] = {
     ("durable.sqlite", "plain"): 0.6,
     ("durable.postgres", "plain"): 0.75,
 }
+DELAYS_MAX = {("durable.takeover_ms", "plain"): 20.0}  # (figure, baseline) -> how much later it may be
 
 
-def holds(name: str, kind: str, value: float, baseline: str, ratio: float) -> bool | None:
+def holds(name: str, kind: str, value: float, baseline: str, baseline_value: float) -> bool | None:
     """Return whether the floor of this pair holds, None where it has none."""
+    if (name, baseline) in DELAYS_MAX:
+        return value - baseline_value <= DELAYS_MAX[name, baseline]
     if (name, None) in FLOORS:
         return value <= FLOORS[name, None]
     floor = 1.0 if baseline == "goal" else FLOORS.get((name, baseline))
     if floor is None:
         return None
-    return ratio >= floor if kind == RATE else ratio <= floor
+    return value >= floor * baseline_value if kind == RATE else value <= floor * baseline_value

@@ -52,6 +52,10 @@ MODULES = {
     ("tcp", "plain"): "benchmarks.tcp_plain",
     ("uvloop", OURS): "benchmarks.uvloop_ours",
     ("uvloop", "asyncio"): "benchmarks.uvloop_asyncio",
+    ("polling", OURS): "benchmarks.polling_ours",
+    ("polling", "sleeping"): "benchmarks.polling_sleeping",
+    ("start", OURS): "benchmarks.start_ours",
+    ("start", "goal"): "benchmarks.cluster_goals",
     ("link", "nats"): "benchmarks.link_nats",
     ("link", "zmq_asyncio"): "benchmarks.link_zmq_asyncio",
     ("link", "zmq_blocking"): "benchmarks.link_blocking",
@@ -62,6 +66,7 @@ MODULES = {
     ("direct", "zmq_blocking"): "benchmarks.link_blocking",
     ("direct", "epoll_echo"): "benchmarks.link_epoll",
     ("remote", OURS): "benchmarks.remote_ours",
+    ("remote", "epoll_echo"): "benchmarks.link_epoll",
     ("otp", OURS): "benchmarks.otp_ours",
     ("otp", "goal"): "benchmarks.otp_goals",
     ("groups", OURS): "benchmarks.groups_ours",
@@ -277,7 +282,7 @@ class Floors:
 
     def add(self, row: Row, kind: str) -> str:
         """Return the mark of a row."""
-        verdict = holds(row["name"], kind, row["value"], row["baseline_name"], row["ratio"])
+        verdict = holds(row["name"], kind, row["value"], row["baseline_name"], row["baseline"])
         if verdict is None:
             return ""
         if verdict:
@@ -313,10 +318,11 @@ def measure_family(family: str, measures: list[Measure], baselines: Baselines, p
     with contenders_of(family, names, baselines) as running:
         for measure in measures:
             own = [OURS, *baselines.names_of(measure)]
+            row_pace = Pace(pace.rounds_count, max(pace.row_s, measure.row_s))
             if measure.fresh:
-                rounds = measure_fresh(measure, own, baselines, pace)
+                rounds = measure_fresh(measure, own, baselines, row_pace)
             else:
-                rounds = measure_rounds(measure, {name: running[name] for name in own}, pace)
+                rounds = measure_rounds(measure, {name: running[name] for name in own}, row_pace)
             for row in rows_of(measure, rounds, versions):
                 print_row(row, floors.add(row, measure.kind))
                 rows.append(row)
