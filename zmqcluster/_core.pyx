@@ -25,6 +25,7 @@ functions, one topic per file. Read the files in this order, which is also that 
     native/process: a process, from its first step to its end
         runnable.pxi            the base of everything that the run queue and the timers hold
         call.pxi                a request, and the future of its reply
+        call_freelist.pxi       uses calls again
         process.pxi             the state of a process, and its interface of asyncio.Task
         delivery.pxi            delivery into a mailbox, which may be full
         receive.pxi             the awaitables of receive()
@@ -165,6 +166,7 @@ include "native/process/messages.pxi"
 include "native/process/behaviour.pxi"
 include "native/process/runnable.pxi"
 include "native/process/call.pxi"
+include "native/process/call_freelist.pxi"
 include "native/process/process.pxi"
 include "native/process/delivery.pxi"
 include "native/process/receive.pxi"

@@ -240,8 +240,7 @@ cdef int receive_message(Scheduler scheduler, PeerConnection connection, Cursor*
 
 cdef int receive_call(Scheduler scheduler, PeerConnection connection, Cursor* cursor, int kind, Process process,
                       bint to_node, dict carrier) except -1:
-    cdef Call call = Call.__new__(Call)
-    call.scheduler = scheduler
+    cdef Call call = new_call(scheduler)
     call.connection = connection
     call.incoming = 1
     get_varint(cursor, &call.number)

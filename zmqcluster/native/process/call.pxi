@@ -1,31 +1,5 @@
 # Calls: a request, and the future of its reply.
 
-cdef extern from *:
-    """
-    /* Freed calls are kept and used again: @cython.freelist does not work for a class with a base. */
-    #define ZC_FREE_CALLS_MAX 256
-    static PyObject *zc_free_calls[ZC_FREE_CALLS_MAX];
-    static int zc_free_calls_count = 0;
-    static PyObject *zc_allocate_call(PyTypeObject *type, Py_ssize_t count) {
-        PyObject *call;
-        if (zc_free_calls_count == 0) return PyType_GenericAlloc(type, count);
-        call = zc_free_calls[--zc_free_calls_count];
-        memset(call + 1, 0, type->tp_basicsize - sizeof(PyObject));
-        PyObject_Init(call, type);
-        PyObject_GC_Track(call);
-        return call;
-    }
-    static void zc_free_call(void *call) {
-        if (zc_free_calls_count < ZC_FREE_CALLS_MAX) zc_free_calls[zc_free_calls_count++] = call;
-        else PyObject_GC_Del(call);
-    }
-    static void zc_keep_free_calls(PyTypeObject *type) {
-        type->tp_alloc = zc_allocate_call;
-        type->tp_free = zc_free_call;
-    }
-    """
-    void zc_keep_free_calls(PyTypeObject*)
-
 cdef enum CallState:
     OPEN
     REPLIED
@@ -383,8 +357,7 @@ cdef int warn_unawaited(Call call) except -1:
 
 cdef Call new_promise(Scheduler scheduler, object server, object timeout_s):
     """Return a call that was sent to no server: ``reply`` or ``fail`` settles it."""
-    cdef Call call = Call.__new__(Call)
-    call.scheduler = scheduler
+    cdef Call call = new_call(scheduler)
     call.server = server
     call.is_promise = 1
     call.timeout_s = seconds_of(timeout_s)
@@ -413,4 +386,3 @@ cdef PySendResult resume_call(PyObject* awaited, PyObject* sent, PyObject** resu
 
 
 zc_set_resume(<PyTypeObject*>Call, resume_call)
-zc_keep_free_calls(<PyTypeObject*>Call)

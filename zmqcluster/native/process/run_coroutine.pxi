@@ -77,6 +77,8 @@ cdef inline int handle_step(Process process, PySendResult status, object value) 
     if status == PYGEN_NEXT:
         if value is process and not process.blocking and process.pending_exception is None:
             return 0                                # it waits for its mailbox, as most processes do
+        if type(value) is Call and (<Call>value).waiter is None:
+            return wait_for_call(process, <Call>value)
         return wait_for(process, value)
     return coroutine_returned(process, value) if status == PYGEN_RETURN else coroutine_raised(process, value)
 

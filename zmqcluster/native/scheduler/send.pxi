@@ -152,9 +152,8 @@ cdef object copy_message(object message):
 cdef Call call_to(Scheduler scheduler, object dest, object request, object timeout_s, str method, dict keywords,
                   uint32_t number):
     """Send a request to ``dest``; await the returned Call for the reply. Raises CallingSelf, NoProcessError."""
-    cdef Call call = Call.__new__(Call)
+    cdef Call call = new_call(scheduler)
     cdef PyObject* neighbour = NULL
-    call.scheduler = scheduler
     call.request = request
     call.method = method
     call.keywords = keywords
