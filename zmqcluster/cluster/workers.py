@@ -15,15 +15,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import signature
+from operator import methodcaller
 from typing import Any, Generic, TypeVar, Unpack, cast
 
 from zmqcluster import _core
-from zmqcluster._core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, LocalMessage
+from zmqcluster._core import BoundCall, CallMethod, CastMethod, LocalMessage
 from zmqcluster.cluster.registry import ClusterRegistry, RegistryVia
 from zmqcluster.cluster.supervisor import ClusterSupervisor, ManyOptions
 from zmqcluster.errors import (
@@ -92,6 +92,7 @@ class Workers(Generic[S]):
         self.names = ClusterRegistry(server._durable.kind)
         self.supervisor = supervisor or ClusterSupervisor(server._durable.kind)
         self._options: ManyOptions = {"restart": "transient", **options}
+        self._handle_class = _handle_class(server)
 
     def child_spec(self) -> ChildSpec:
         children = [self.names, self.supervisor.child_spec(revives=True), (AlarmClock, self)]
@@ -99,7 +100,7 @@ class Workers(Generic[S]):
 
     def __getitem__(self, key: str) -> S:
         """Return a handle to the worker ``key``. Its calls start the worker if they have to."""
-        return cast(S, WorkerHandle(self, key))
+        return self._handle_class(self, key)  # type: ignore[return-value]
 
     async def start(self, key: str) -> None:
         """Start the worker, unless it runs. Raises as ``ClusterSupervisor.ensure``."""
@@ -189,9 +190,10 @@ class WorkerHandle:
         self._key = key
 
     def __getattr__(self, name: str) -> Any:
-        method = getattr(self._workers.server, name, None)
+        workers = self._workers
+        method = getattr(workers.server, name, None)
         if isinstance(method, CallMethod):
-            return WorkerCall(self._workers, self._key, name)
+            return WorkerCall(workers, method.bind(RegistryVia(workers.names.scope, self._key)))
         if isinstance(method, CastMethod):
             return partial(self._cast, name)
         raise AttributeError(f"{self._workers.server.__name__} has no call or cast {name!r}")
@@ -225,6 +227,13 @@ class WorkerHandle:
         return f"{self._workers!r}[{self._key!r}]"
 
 
+def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:
+    """Return a class with a property for each typed method: before ``__getattr__`` Python would make an exception."""
+    names = [name for name in dir(server) if isinstance(getattr(server, name, None), CallMethod | CastMethod)]
+    methods = {name: property(methodcaller("__getattr__", name)) for name in names if not hasattr(WorkerHandle, name)}
+    return type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **methods})
+
+
 @dataclass(slots=True)
 class WaitingCasts:
     """Casts that wait until their worker has started, the first one first. If it cannot start they are dropped."""
@@ -239,59 +248,47 @@ def _waiting_casts() -> dict[RegistryVia, WaitingCasts]:
 
 
 class WorkerCall:
-    """The call method ``name`` of one worker. ``once_key`` is that of a call that counts once."""
+    """A call method of one worker. ``method`` is bound to its name."""
 
-    __slots__ = ("_key", "_name", "_once_key", "_timeout_s", "_workers")
+    __slots__ = ("_method", "_workers")
 
-    def __init__(
-        self,
-        workers: Workers[Any],
-        key: str,
-        name: str,
-        timeout_s: float | None = DEFAULT_TIMEOUT_S,
-        once_key: str | None = None,
-    ) -> None:
+    def __init__(self, workers: Workers[Any], method: BoundCall[..., Any]) -> None:
         self._workers = workers
-        self._key = key
-        self._name = name
-        self._timeout_s = timeout_s
-        self._once_key = once_key
+        self._method = method
 
     def within(self, timeout_s: float | None) -> WorkerCall:
         """Return the same method with another time-out in seconds."""
-        return WorkerCall(self._workers, self._key, self._name, timeout_s, self._once_key)
+        return WorkerCall(self._workers, self._method.within(timeout_s))
 
     def once(self, key: str) -> WorkerCall:
         """Return the same method for a call that counts once, see ``BoundCall.once``."""
-        return WorkerCall(self._workers, self._key, self._name, self._timeout_s, key)
+        return WorkerCall(self._workers, self._method.once(key))
 
-    async def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+    async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Call the method. If the worker has ended, start it and call again, unless that may count twice.
 
         No new try begins when the time-out of the call is over.
         """
-        via = self._workers.names.via(self._key)
-        method = getattr(self._workers.server.at(via), self._name).within(self._timeout_s)
-        if self._once_key is not None:
-            method = method.once(self._once_key)
-        now_s = asyncio.get_running_loop().time
-        end_s = math.inf if self._timeout_s is None else now_s() + self._timeout_s
-        pauses_s = iter(PAUSES_S)
+        method, scheduler = self._method, _core.current_scheduler()
+        via, began_s, tries_count = method.dest, scheduler.loop.time(), 0
         while True:
             try:
-                if via in (waiting := _waiting_casts()):
+                if (waiting := scheduler.node_local.get(CASTS)) and via in waiting:
                     await waiting[via].have_left.wait()  # a call does not overtake casts
                 if via.whereis() is None:
-                    await self._workers.start(self._key)
+                    await self._workers.start(via.key)
                 return await method(*arguments, **keywords)
             except ClusterError as error:
-                if not self._may_repeat(error) or now_s() >= end_s:
-                    await let_others_run(_core.current_scheduler())
+                is_late = method.timeout_s is not None and scheduler.loop.time() >= began_s + method.timeout_s
+                if is_late or not self._may_repeat(error):
+                    await let_others_run(scheduler)
                     raise
-            await asyncio.sleep(next(pauses_s, PAUSES_S[-1]))
+            await asyncio.sleep(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)])
+            tries_count += 1
 
     def _may_repeat(self, error: ClusterError) -> bool:
         """Whether another try may succeed, and does no harm: nothing was done, or it counts once."""
+        is_once = self._method.once_key is not None
         if isinstance(error, ServerExited):
-            return error.reason == ASLEEP or (self._once_key is not None and not isinstance(error.reason, Crashed))
-        return isinstance(error, NOT_DONE) or (self._once_key is not None and isinstance(error, MAYBE_DONE))
+            return error.reason == ASLEEP or (is_once and not isinstance(error.reason, Crashed))
+        return isinstance(error, NOT_DONE) or (is_once and isinstance(error, MAYBE_DONE))

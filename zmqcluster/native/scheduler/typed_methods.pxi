@@ -15,11 +15,11 @@ cdef class BoundCall:
     # The marks of a coroutine function, so that a web framework awaits it, and does not call it in a thread.
     _is_coroutine = getattr(asyncio.coroutines, "_is_coroutine", None)      # before Python 3.12
     _is_coroutine_marker = coroutine_marker()
-    cdef object dest
+    cdef readonly object dest
     cdef str name
-    cdef object timeout_s
+    cdef readonly object timeout_s
     cdef uint32_t number
-    cdef str once_key               # of a call that counts once, else None
+    cdef readonly str once_key      # of a call that counts once, else None
 
     def __call__(self, *arguments, **keywords):
         """Send the request; await the reply. Raises ServerExited, NoProcessError, NoConnectionError, CallTimeout."""
@@ -110,6 +110,10 @@ cdef class CallMethod:
 
     def __get__(self, handle, owner):
         return self if handle is None else bound_call(dest_of(handle), self.name, DEFAULT_TIMEOUT_S, self.number)
+
+    def bind(self, dest):
+        """Return the method of the server at ``dest``, as its handle would."""
+        return bound_call(dest, self.name, DEFAULT_TIMEOUT_S, self.number)
 
     def __call__(self, *arguments, **keywords):
         raise_without_handle(self.function)
