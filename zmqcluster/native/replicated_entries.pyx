@@ -131,6 +131,7 @@ cdef class HeldEntries:
         keys = self.held.get(pid)
         if keys is None:
             keys = self.held[pid] = {}
+            PyObject_GC_UnTrack(<PyObject*>keys)
             self.changed_holders[pid] = None
         keys[entry[KEY]] = None
 

@@ -209,6 +209,8 @@ class DynamicSupervisor(SystemServer):
             pid, has_started = self._start_nowait(spec)
             kept = spec if spec.restart != "temporary" else self._without_arguments(spec)
             _core.hide_from_collector(kept)
+            if not kept.kwargs:
+                _core.hide_from_collector(kept.kwargs)
             if has_started:
                 self._running[pid] = kept
                 request.finish(position, pid)

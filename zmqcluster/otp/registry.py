@@ -314,6 +314,7 @@ class Registry(_core.TableLookup):
         link(partition.pid)
         _core.at_end(owner, partition.pid, partition.holder_ended)
         owned: dict[Key, tuple[int, ...]] = {}
+        _core.hide_from_collector(owned)
         partition.owned[owner] = owned
         return owned
 

@@ -226,3 +226,22 @@ def test_idle_durable_server_with_an_alarm_leaves_one_object_for_the_collector(t
         assert len(gc.get_objects()) - before < 150  # the dict of its alarms
 
     zc.run(main, store=tmp_path / "boxes.db")
+
+
+def test_attributes_of_a_durable_server_are_freed_at_its_end_although_they_refer_to_it(tmp_path: Path) -> None:
+    found: list[weakref.ref[zc.GenServer]] = []
+
+    class Crate(zc.GenServer, durable="test crates"):
+        count: int = 0
+
+        def init(self) -> None:
+            self.own_cycle = [self]
+            found.append(weakref.ref(self))
+
+    async def main() -> None:
+        await zc.stop(await Crate.start(name="crate"))
+        await asyncio.sleep(0)
+        gc.collect()
+        assert found[0]() is None
+
+    zc.run(main, store=tmp_path / "crates.db")

@@ -333,7 +333,7 @@ cdef int receive_signal(Scheduler scheduler, PeerConnection connection, Cursor* 
             send_no_process(connection, gone, sender)
         elif (process.id, sender) not in connection.pending_unlinks:
             if process.ensure_extras().links is None:
-                process.extras.links = {}
+                process.extras.links = dict_of_ids()
             process.extras.links[sender] = None
             connection.remote_links[(process.id, sender)] = None
     elif kind == UNLINK:
@@ -357,7 +357,7 @@ cdef int receive_signal(Scheduler scheduler, PeerConnection connection, Cursor* 
             connection.send_down(id, ref, NoProcess())
         else:
             if process.ensure_extras().watchers is None:
-                process.extras.watchers = {}
+                process.extras.watchers = dict_of_ids()
             process.extras.watchers[ref] = sender
             connection.incoming_monitors[ref] = process.id
     else:

@@ -413,7 +413,7 @@ cdef class PeerConnection:
     cdef int send_monitor(self, Process watcher, Ref ref, object dest) except -1:
         cdef Py_ssize_t mark
         if watcher.ensure_extras().monitors is None:
-            watcher.extras.monitors = {}
+            watcher.extras.monitors = dict_of_ids()
         if self.is_other_incarnation(dest):
             deliver_down(watcher, ref, dest, NoProcess())
             return 0

@@ -64,6 +64,7 @@ cdef class SettledState:
     cdef public uint64_t _saved
     cdef public double _used_s          # when the last message came
     cdef public object _waiter          # a future: all changes are saved, or refused
+    cdef dict hidden_attributes         # of the server, while the garbage collector does not see them
     cdef list held                      # (the change that the reply may show, the call, the reply), the oldest first
 
     def __init__(self, fields, key, ChangeQueue keeper not None):
@@ -75,6 +76,18 @@ cdef class SettledState:
         self._keeper = keeper
         self._others = {}
         self._encoded = b""
+
+    def hide(self, server):
+        """Hide what the server has from the garbage collector, until ``show``: see process_table.pxi."""
+        if require_scheduler("a durable server").hides_processes:
+            self.hidden_attributes = server.__dict__
+            for each in (self, self._others, self.hidden_attributes):
+                PyObject_GC_UnTrack(<PyObject*>each)
+
+    def show(self):
+        for each in (self, self._others, self.hidden_attributes):
+            show_to_collector(each)
+        self.hidden_attributes = None
 
     cpdef bint settle(self, server, Call call, reply) except -1:
         """Called after each message. Return whether ``reply`` is held, because a change that it may show is not saved.

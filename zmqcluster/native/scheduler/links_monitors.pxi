@@ -3,11 +3,18 @@
 # A local process is changed directly; for a remote one an envelope is sent over its PeerConnection, see
 # peer_connection.pxi. Both ends store a link or monitor in their ``extras``, so each can tell the other when it ends.
 
+cdef inline dict dict_of_ids():
+    """Return a dict for pids, refs and names. From Python 3.14 on the garbage collector would look at each one."""
+    cdef dict ids = {}
+    PyObject_GC_UnTrack(<PyObject*>ids)
+    return ids
+
+
 cdef int link_local(Process one, Process other) except -1:
     if one.ensure_extras().links is None:
-        one.extras.links = {}
+        one.extras.links = dict_of_ids()
     if other.ensure_extras().links is None:
-        other.extras.links = {}
+        other.extras.links = dict_of_ids()
     one.extras.links[other.pid()] = None
     other.extras.links[one.pid()] = None
     return 0
@@ -19,7 +26,7 @@ cdef int link_pid(Process process, Pid pid) except -1:
     cdef PeerConnection connection
     if not scheduler.is_local(pid):
         if process.ensure_extras().links is None:
-            process.extras.links = {}
+            process.extras.links = dict_of_ids()
         if pid in process.extras.links:
             return 0
         connection = connection_for(scheduler, pid)
@@ -111,9 +118,9 @@ cdef Ref monitor_local(Process watcher, Process watched, object what):
     if watcher is watched:
         return ref
     if watched.ensure_extras().watchers is None:
-        watched.extras.watchers = {}
+        watched.extras.watchers = dict_of_ids()
     if watcher.ensure_extras().monitors is None:
-        watcher.extras.monitors = {}
+        watcher.extras.monitors = dict_of_ids()
     watched.extras.watchers[ref] = watcher.pid()
     watcher.extras.monitors[ref] = watched.pid() if type(what) is Pid else (what, watched.pid())
     return ref

@@ -447,15 +447,11 @@ def at_stop(Pid pid not None, key, function):
 def hide_from_collector(record):
     """Hide what a process keeps for another one, as long as that runs, or what refers to pids and texts alone.
 
-    ``record`` is an instance of a Python class. If it may be part of a reference cycle later, show it before. See
-    process_table.pxi.
+    ``record`` is a dict, or an instance of a Python class. It is never shown again, so it must be in no reference
+    cycle. See process_table.pxi.
     """
-    if require_scheduler("hide_from_collector()").hides_processes:
+    if require_scheduler("hide_from_collector()").hides_processes and PyObject_IS_GC(<PyObject*>record):
         PyObject_GC_UnTrack(<PyObject*>record)
-
-
-def show_to_collector_again(record):
-    show_to_collector(record)
 
 
 def set_label(label):

@@ -29,7 +29,6 @@ def select_rows(type row_type not None, tuple pattern not None, where, list keys
         entries: tuples with a pid at ``pid_position``, and its value after it. Both lists are used up.
     """
     cdef PyObject* fields[3]
-    cdef tuple entry
     cdef Py_ssize_t position
     cdef list rows = []
     require_named_tuple(row_type)
@@ -42,7 +41,7 @@ def select_rows(type row_type not None, tuple pattern not None, where, list keys
         keys[position] = entries[position] = None   # while they are in the cache: to wait for memory takes longest
         if type(key) is bytes:
             key = decode(key)
-        pid, value = entry[pid_position], entry[pid_position + 1]
+        pid, value = PySequence_GetItem(entry, pid_position), PySequence_GetItem(entry, pid_position + 1)
         if matches(key_pattern, key) and matches(pid_pattern, pid) and matches(value_pattern, value):
             fields[0], fields[1], fields[2] = <PyObject*>key, <PyObject*>pid, <PyObject*>value
             row = new_named_tuple(row_type, fields, 3)

@@ -150,7 +150,8 @@ class SavedState(SettledState):
             self._before_init = None
         self._keeper.add(self)
         _core.at_end(self._pid, KEEPER, self)
-        _core.hide_from_collector(self)
+        self.hide(server)
+        _core.hide_from_collector(self._timers)
         if ALARMS in self._others:
             for name, wake_ms in self._others[ALARMS].items():
                 self._ring_later(name, wake_ms)
@@ -158,7 +159,7 @@ class SavedState(SettledState):
 
     def __call__(self, _: Pid) -> None:
         """The process has ended. This is no method of another name, because 100,000 of these take time to collect."""
-        _core.show_to_collector_again(self)
+        self.show()
         self._keeper.remove(self)
         if self._end_error is not None:
             self.refuse(self._end_error)
