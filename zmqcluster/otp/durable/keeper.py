@@ -131,6 +131,7 @@ class Keeper(ChangeQueue):
         self._is_virtual = scheduler.virtual
         self._epoch_s = self.epoch_s()
         self.pid: Pid | None = None
+        self._is_woken = False  # whether a Wake is in the mailbox
         self._awake: dict[Durable, None] = {}
         self._loads: list[tuple[Key, StateReceiver]] = []
         self._identity = ""
@@ -172,7 +173,8 @@ class Keeper(ChangeQueue):
 
     def wake(self) -> None:
         """Called when there is something to save or to load."""
-        if self.pid is not None:
+        if self.pid is not None and not self._is_woken:
+            self._is_woken = True
             send(self.pid, Wake())
 
     # --- the process
@@ -187,16 +189,14 @@ class Keeper(ChangeQueue):
             await self._identify()
             while True:
                 message = await receive()
-                self._on_other_store(message)
-                while self._changed or self._loads:
-                    if not self._identity:
-                        await self._identify()  # somebody may have mended what was wrong
-                    loads, self._loads = self._loads, []  # first: changes that were made before them are saved below
-                    await self._save_changes()
-                    await self._load(loads)
-                if isinstance(message, CheckDue):
+                if isinstance(message, Wake):
+                    self._is_woken = False
+                    await self._save_and_load()
+                elif isinstance(message, CheckDue):
                     await self._check()
                     send_after(CHECK_S, _core.self(), CheckDue())
+                else:
+                    self._on_other_store(message)
         finally:
             try:
                 while self._awake or self._changed:
@@ -207,6 +207,18 @@ class Keeper(ChangeQueue):
                     text = "%r: the node ends before it has saved the last changes of %d servers"
                     log.error(text, self.store, len(self._changed))
             await self.store.close()
+
+    async def _save_and_load(self) -> None:
+        """Do what waits now. What comes meanwhile follows the other messages, because under load it never ends."""
+        if not (self._changed or self._loads):
+            return
+        if not self._identity:
+            await self._identify()  # somebody may have mended what was wrong
+        loads, self._loads = self._loads, []  # first: changes that were made before them are saved below
+        await self._save_changes()
+        await self._load(loads)
+        if self._changed or self._loads:
+            self.wake()
 
     # --- the stores of other nodes
 
@@ -339,3 +351,4 @@ class Keeper(ChangeQueue):
             for state, answer in zip(states, answers, strict=True):
                 if not answer and state in self._awake:
                     state.on_answer(False)
+            await self._save_and_load()  # callers do not wait for the check of all servers

@@ -872,3 +872,18 @@ async def test_a_server_that_follows_a_killed_one_has_its_last_change(store: Slo
     again = await Donor.start_link(name="aisha")
     assert await again.give(1) == 11
     await asyncio.gather(saving, given, return_exceptions=True)
+
+
+async def test_a_copy_that_was_overtaken_ends_though_another_server_changes_during_each_commit(
+    store: SlowStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keeper, "CHECK_S", 0.5)
+    busy, old = await Donor.start_link(name="busy"), await Donor.start(name="aisha")
+    await store.save([Change(Key("test donors", "aisha"), "another node", 0, 1, zc.encode({"total": 11}))])
+    ref = zc.monitor(old.pid)
+    for _ in range(150):
+        busy.note(1)
+        await asyncio.sleep(0.004)
+    assert await zc.receive(zc.Down, timeout_s=0) == zc.Down(ref, old.pid, zc.Superseded("test donors", "aisha"))
+    assert zc.process_info(zc.whereis(keeper.NAME))["queued"] <= 1
+    assert await busy.read() == 150
