@@ -24,7 +24,7 @@ from zmqcluster.native.wire_names import wire_name
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
 
-__all__ = ["DurableFields", "durable_fields"]
+__all__ = ["IMMUTABLE", "DurableFields", "durable_fields"]
 
 log = logging.getLogger("zmqcluster.durable")
 

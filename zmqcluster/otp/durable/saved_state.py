@@ -11,16 +11,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 from zmqcluster import _core
 from zmqcluster._core import KEEPER, SettledState, UndroppableMessage
-from zmqcluster.core import message
-from zmqcluster.errors import NotSaved, ServerExited, StateTooNew, UsageError
+from zmqcluster.core import decode, encode, message
+from zmqcluster.errors import EncodeError, NotSaved, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import ExitReason, Superseded
 from zmqcluster.native.ids import Pid, Ref
-from zmqcluster.otp.durable.fields import DurableFields
+from zmqcluster.otp.durable.fields import IMMUTABLE, DurableFields
 from zmqcluster.otp.durable.keeper import ASLEEP, Keeper, current_keeper
 from zmqcluster.runtime.process import cancel_timer, exit, send_after
 from zmqcluster.runtime.scheduler_hooks import reason_of
@@ -236,6 +237,10 @@ class SavedState(SettledState):
         return self._others.get(REPLIES, {}).get(key, MISSING)
 
     def keep_reply(self, key: str, reply: Any) -> None:
+        """Keep a copy of the reply, which may be a part of the state."""
+        if type(reply) not in IMMUTABLE:
+            with suppress(EncodeError):  # it is named when the state is saved
+                reply = decode(encode(reply))
         replies = {**self._others.get(REPLIES, {}), key: reply}
         while len(replies) > REPLIES_MAX:
             del replies[next(iter(replies))]

@@ -887,3 +887,18 @@ async def test_a_copy_that_was_overtaken_ends_though_another_server_changes_duri
     assert await zc.receive(zc.Down, timeout_s=0) == zc.Down(ref, old.pid, zc.Superseded("test donors", "aisha"))
     assert zc.process_info(zc.whereis(keeper.NAME))["queued"] <= 1
     assert await busy.read() == 150
+
+
+async def test_a_reply_that_is_kept_does_not_change_with_the_state(store: SlowStore) -> None:
+    class Cart(zc.GenServer, durable="test carts"):
+        items: list[int] = []
+
+        @zc.call
+        def add(self, item: int) -> list[int]:
+            self.items.append(item)
+            return self.items
+
+    cart = await Cart.start_link(name="x")
+    assert await cart.add.once("first")(1) == [1]
+    assert await cart.add(2) == [1, 2]
+    assert await cart.add.once("first")(1) == [1]
