@@ -43,7 +43,12 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
         return reply
     if name not in calls:
         raise Refusal(NoSuchMethod(type(server).__qualname__, "call", name))
-    reply = calls[name](server, *arguments, **keywords)
+    try:
+        reply = calls[name](server, *arguments, **keywords)
+    except TypeError as error:
+        if error.__traceback__ is not None and error.__traceback__.tb_next is None:  # the method has not begun
+            raise Refusal(error.with_traceback(None)) from None
+        raise
     if inspect.iscoroutine(reply):
         return _keep_later_reply(server, key, reply)
     return _keep_reply(server, key, reply)

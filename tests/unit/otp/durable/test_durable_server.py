@@ -902,3 +902,12 @@ async def test_a_reply_that_is_kept_does_not_change_with_the_state(store: SlowSt
     assert await cart.add.once("first")(1) == [1]
     assert await cart.add(2) == [1, 2]
     assert await cart.add.once("first")(1) == [1]
+
+
+async def test_a_call_that_counts_once_has_wrong_arguments_then_the_server_goes_on(store: SlowStore) -> None:
+    donor = await Donor.start(name="aisha")
+    with pytest.raises(TypeError, match="positional arguments"):
+        await donor.give.once("card 1")(1, 2)
+    assert await donor.give.once("card 1")(1) == 1
+    with pytest.raises(zc.ServerExited, match="TypeError"):  # that of the method itself is a crash
+        await donor.give.once("card 2")("one")
