@@ -47,10 +47,11 @@ def cancel_alarm(name: str) -> None:
 
 
 async def saved() -> None:
-    """Return when what this server has changed is saved: await it before a message that others must not see earlier."""
-    state = _own_state("saved()")
-    state.settle(_core.current_scheduler().server_of(_core.self()), None, None)
-    await state.wait()
+    """Return when what this server has changed is saved: await it before a message that others must not see earlier.
+
+    If the store refuses the change, the server ends here.
+    """
+    await _own_state("saved()").save_now(_core.current_scheduler().server_of(_core.self()))
 
 
 def _own_state(function: str) -> SavedState:

@@ -18,7 +18,7 @@ from typing import Any, Final
 from zmqcluster import _core
 from zmqcluster._core import KEEPER, SettledState, UndroppableMessage
 from zmqcluster.core import decode, encode, message
-from zmqcluster.errors import EncodeError, NotSaved, ServerExited, StateTooNew, UsageError
+from zmqcluster.errors import EncodeError, NotSaved, ProcessExit, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import ExitReason, Superseded
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.otp.durable.fields import IMMUTABLE, DurableFields
@@ -245,6 +245,13 @@ class SavedState(SettledState):
         while len(replies) > REPLIES_MAX:
             del replies[next(iter(replies))]
         self._others[REPLIES] = replies
+
+    async def save_now(self, server: Any) -> None:
+        """Return when the present state is saved. If it is refused the server ends, also one that traps exits."""
+        self.settle(server, None, None)
+        await self.wait()
+        if self._end_error is not None:
+            raise ProcessExit(self._end_error.reason)
 
     async def wait(self) -> None:
         """Return when all changes are saved, or refused."""

@@ -911,3 +911,28 @@ async def test_a_call_that_counts_once_has_wrong_arguments_then_the_server_goes_
     assert await donor.give.once("card 1")(1) == 1
     with pytest.raises(zc.ServerExited, match="TypeError"):  # that of the method itself is a crash
         await donor.give.once("card 2")("one")
+
+
+async def test_a_handler_does_not_go_on_after_saved_if_its_change_is_refused(store: SlowStore) -> None:
+    happened = []
+
+    class Cashier(zc.GenServer, durable="test cashiers"):
+        total: int = 0
+
+        def init(self) -> None:
+            zc.trap_exits()
+
+        @zc.call
+        async def give(self) -> None:
+            self.total += 1
+            await zc.saved()
+            happened.append("receipt")
+
+        def terminate(self, reason: Any) -> None:
+            happened.append(reason)
+
+    old = await Cashier.start(name="x")
+    await store.save([Change(Key("test cashiers", "x"), "another node", 0, 1, zc.encode({"total": 7}))])
+    with pytest.raises(zc.ServerExited):
+        await old.give()
+    assert happened == [zc.Superseded("test cashiers", "x")]
