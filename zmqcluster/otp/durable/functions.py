@@ -50,6 +50,9 @@ async def saved() -> None:
     """Return when what this server has changed is saved: await it before a message that others must not see earlier.
 
     If the store refuses the change, the server ends here.
+
+    Raises:
+        UsageError: the method runs for a call that counts once, whose change is saved together with its reply.
     """
     await _own_state("saved()").save_now(_core.current_scheduler().server_of(_core.self()))
 

@@ -55,7 +55,11 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
 
 
 async def _keep_later_reply(server: Any, key: str, reply: Any) -> Any:
-    return _keep_reply(server, key, await reply)
+    server._saved.is_in_once = True
+    try:
+        return _keep_reply(server, key, await reply)
+    finally:
+        server._saved.is_in_once = False
 
 
 def _keep_reply(server: Any, key: str, reply: Any) -> Any:

@@ -93,13 +93,14 @@ def next_wake_ms(state: dict[str, Any]) -> int | None:
 class SavedState(SettledState):
     """What a running server has in the store. The core keeps its last state, and the replies that wait."""
 
-    __slots__ = ("_before_init", "_end_error", "_timers")
+    __slots__ = ("_before_init", "_end_error", "_timers", "is_in_once")
 
     def __init__(self, fields: DurableFields, key: Key, keeper: Keeper) -> None:
         SettledState.__init__(self, fields, key, keeper)
         self._end_error: ServerExited | None = None  # for calls after a refused change: replies may show that change
         self._before_init: dict[str, bytes] | None = None  # fields that were loaded
         self._timers: dict[str, Ref] = {}  # by alarm
+        self.is_in_once = False  # whether an async method runs for a call that counts once
 
     # --- the server
 
@@ -248,6 +249,11 @@ class SavedState(SettledState):
 
     async def save_now(self, server: Any) -> None:
         """Return when the present state is saved. If it is refused the server ends, also one that traps exits."""
+        if self.is_in_once:
+            raise UsageError(
+                "saved() would save a call that counts once without its reply, so it could count twice: "
+                'call zc.set_alarm("receipt", 0) in its place, and do the rest in handle_info'
+            )
         self.settle(server, None, None)
         await self.wait()
         if self._end_error is not None:

@@ -936,3 +936,26 @@ async def test_a_handler_does_not_go_on_after_saved_if_its_change_is_refused(sto
     with pytest.raises(zc.ServerExited):
         await old.give()
     assert happened == [zc.Superseded("test cashiers", "x")]
+
+
+async def test_a_call_that_counts_once_cannot_save_its_change_without_its_reply(store: SlowStore) -> None:
+    class Till(zc.GenServer, durable="test tills"):
+        total: int = 0
+
+        @zc.call
+        async def give(self, amount: int) -> int:
+            self.total += amount
+            await zc.saved()
+            return self.total
+
+        @zc.call
+        async def read(self) -> int:
+            return self.total
+
+    till = await Till.start(name="x")
+    assert await till.give(1) == 1
+    assert await till.read.once("another call")() == 1
+    assert await till.give(1) == 2
+    with pytest.raises(zc.ServerExited, match="could count twice"):
+        await till.give.once("card 1")(10)
+    assert saved(store, "x", "test tills") == {"total": 2}
