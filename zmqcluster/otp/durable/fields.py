@@ -20,6 +20,7 @@ from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError, EncodeError, StateNotEncodable, StateTooLarge, UsageError
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.runtime.process import is_duration
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
@@ -120,6 +121,10 @@ class DurableFields:
             )
         if type(self.version) is not int or self.version < 1:
             raise ConfigError(f"{cls.__qualname__}.version is an int of at least 1, not {self.version!r}")
+        if self.sleep_after_s is not None and not is_duration(self.sleep_after_s):
+            raise ConfigError(
+                f"{cls.__qualname__}.sleep_after_s is None or a number of seconds, not {self.sleep_after_s!r}"
+            )
 
     def _encoded_defaults(self) -> bytes:
         try:

@@ -1,6 +1,7 @@
 """Which annotated attributes are saved. Without ``from __future__ import annotations``, which hides lazy ones."""
 
 import sys
+from datetime import timedelta
 from typing import TYPE_CHECKING, ClassVar
 
 import pytest
@@ -32,3 +33,12 @@ def test_annotations_may_name_what_only_type_checkers_import() -> None:
 
     assert Lazy._durable is not None
     assert Lazy._durable.names == ("total",)
+
+
+@pytest.mark.parametrize("value", [timedelta(minutes=5), "60", -1.0])
+def test_the_time_until_a_server_sleeps_is_a_number_of_seconds(value: object) -> None:
+    with pytest.raises(zc.ConfigError, match="sleep_after_s is None or a number of seconds"):
+
+        class Sleeper(zc.GenServer, durable="test fields of a sleeper"):
+            sleep_after_s: ClassVar = value
+            total: int = 0
