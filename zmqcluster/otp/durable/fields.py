@@ -59,8 +59,8 @@ def durable_fields(cls: type[Any], kind: str | None, base: type[Any]) -> Durable
 
 
 def _field_names(cls: type[Any], base: type[Any]) -> tuple[str, ...]:
-    """Return the names of the annotated attributes of ``cls`` and its parents below ``base``."""
-    classes = [each for each in reversed(cls.__mro__) if issubclass(each, base) and each is not base]
+    """Return the names of the annotated attributes of ``cls`` and its parents, except ``base`` and its parents."""
+    classes = [each for each in reversed(cls.__mro__) if each not in base.__mro__]
     found = {name: hint for each in classes for name, hint in _annotations(each).items()}
     return tuple(name for name, hint in found.items() if not _is_class_variable(hint))
 

@@ -42,3 +42,14 @@ def test_the_time_until_a_server_sleeps_is_a_number_of_seconds(value: object) ->
         class Sleeper(zc.GenServer, durable="test fields of a sleeper"):
             sleep_after_s: ClassVar = value
             total: int = 0
+
+
+def test_annotated_attributes_of_a_mixin_are_fields() -> None:
+    class Audited:
+        changes_count: int = 0
+
+    class Ledger(Audited, zc.GenServer, durable="test fields of a mixin"):
+        total: int = 0
+
+    assert Ledger._durable is not None
+    assert Ledger._durable.names == ("changes_count", "total")
