@@ -314,8 +314,12 @@ class Keeper(ChangeQueue):
             state.on_answer(answer, is_unsure=is_unsure)
             if isinstance(answer, Exception) or not answer:
                 refused.add(state)
-        # What these have changed since was refused with it, so it must not be saved either.
-        self._changed = [state for state in self._changed if state not in refused]
+        self._drop_changes(refused)
+
+    def _drop_changes(self, refused: set[Durable]) -> None:
+        """What these servers have changed since was refused too, so it must not be saved."""
+        if refused:
+            self._changed = [state for state in self._changed if state not in refused]
 
     async def _load(self, loads: list[tuple[Key, StateReceiver]]) -> None:
         for first in range(0, len(loads), ROWS_MAX):
@@ -348,7 +352,10 @@ class Keeper(ChangeQueue):
             await asyncio.sleep(0)  # the next await may not wait: copies in memory answer at once
             changes = [state.last_change(Change) for state in states]
             answers = await self._requests.ask(self.store.check, changes) if changes else []
-            for state, answer in zip(states, answers, strict=True):
-                if not answer and state in self._awake:
-                    state.on_answer(False)
+            refused = [
+                state for state, answer in zip(states, answers, strict=True) if not answer and state in self._awake
+            ]
+            for state in refused:
+                state.on_answer(False)
+            self._drop_changes(set(refused))
             await self._save_and_load()  # callers do not wait for the check of all servers

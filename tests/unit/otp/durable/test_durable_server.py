@@ -959,3 +959,21 @@ async def test_a_call_that_counts_once_cannot_save_its_change_without_its_reply(
     with pytest.raises(zc.ServerExited, match="could count twice"):
         await till.give.once("card 1")(10)
     assert saved(store, "x", "test tills") == {"total": 2}
+
+
+async def test_a_change_that_waits_when_a_check_ends_its_server_is_not_saved(
+    store: SlowStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    donor = await Donor.start(name="aisha")
+    asked: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+
+    async def check(changes: list[Change]) -> list[bool]:  # such as copies, whose next holder has not the later row
+        asked.set_result(asyncio.ensure_future(donor.give(10)))
+        await asyncio.sleep(0.01)
+        return [False]
+
+    monkeypatch.setattr(store, "check", check)
+    with pytest.raises(zc.NotSaved):
+        await (await asked)
+    await asyncio.sleep(1.0)
+    assert not store.rows
