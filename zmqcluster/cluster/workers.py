@@ -52,6 +52,7 @@ S = TypeVar("S", bound=GenServer)
 log = logging.getLogger("zmqcluster.cluster")
 
 ALARM_CHECK_S = 5.0  # so late may an alarm ring
+START_S_MAX = 5.0  # of one try to start a worker, unless ``timeout_s`` is an option
 WOKEN_MAX = 1_000  # workers with an alarm that are started at a time
 CASTS = "workers.casts"  # key in ``node_local``: the casts that wait until their worker has started, by its name
 NOT_DONE = (NoProcessError, NotRegistered, NotSaved, NoMember)  # errors of a call that had no effect
@@ -104,7 +105,10 @@ class Workers(Generic[S]):
 
     async def start(self, key: str) -> None:
         """Start the worker, unless it runs. Raises as ``ClusterSupervisor.ensure``."""
-        options: Any = {**self._options, "name": self.names.via(key)}
+        await self._start_within(key, START_S_MAX)
+
+    async def _start_within(self, key: str, timeout_s: float) -> None:
+        options: Any = {"timeout_s": timeout_s, **self._options, "name": self.names.via(key)}
         await self.supervisor.ensure(key, cast(Any, self.server), **options)
 
     async def start_many(self, keys: Iterable[str]) -> None:
@@ -272,23 +276,26 @@ class WorkerCall:
         method, scheduler = self._method, _core.current_scheduler()
         via, began_s, tries_count = method.dest, scheduler.loop.time(), 0
         while True:
+            is_called = False
             try:
                 if (waiting := scheduler.node_local.get(CASTS)) and via in waiting:
                     await waiting[via].have_left.wait()  # a call does not overtake casts
                 if via.whereis() is None:
-                    await self._workers.start(via.key)
+                    timeout_s = START_S_MAX if method.timeout_s is None else min(method.timeout_s, START_S_MAX)
+                    await self._workers._start_within(via.key, timeout_s)
+                is_called = True
                 return await method(*arguments, **keywords)
             except ClusterError as error:
                 is_late = method.timeout_s is not None and scheduler.loop.time() >= began_s + method.timeout_s
-                if is_late or not self._may_repeat(error):
+                if is_late or not self._may_repeat(error, is_called):
                     await let_others_run(scheduler)
                     raise
             await asyncio.sleep(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)])
             tries_count += 1
 
-    def _may_repeat(self, error: ClusterError) -> bool:
+    def _may_repeat(self, error: ClusterError, is_called: bool) -> bool:
         """Whether another try may succeed, and does no harm: nothing was done, or it counts once."""
         is_once = self._method.once_key is not None
         if isinstance(error, ServerExited):
             return error.reason == ASLEEP or (is_once and not isinstance(error.reason, Crashed))
-        return isinstance(error, NOT_DONE) or (is_once and isinstance(error, MAYBE_DONE))
+        return isinstance(error, NOT_DONE) or ((is_once or not is_called) and isinstance(error, MAYBE_DONE))

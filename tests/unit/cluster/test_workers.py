@@ -1,10 +1,13 @@
-"""Workers: classes that cannot be workers."""
+"""Workers: classes that cannot be workers, and the time-out of a call that starts one."""
 
 from __future__ import annotations
+
+import asyncio
 
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.stores.memory import MemoryStore
 
 
 class Room(zc.GenServer, durable="test rooms"):
@@ -31,3 +34,23 @@ def test_an_option_that_belongs_to_the_class_is_refused_at_once() -> None:
 
     with pytest.raises(zc.ConfigError, match="class Guest: sleep_after_s = "):
         zc.Workers(Guest, sleep_after_s=3.0)  # type: ignore[call-arg]
+
+
+class Counter(zc.GenServer, durable="test counters that start late"):
+    count: int = 0
+
+    @zc.call
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+
+async def test_the_time_out_of_a_call_covers_the_start_of_its_worker(node: zc.Node) -> None:
+    node.store = MemoryStore(delay_s=8.0)
+    counters, now_s = zc.Workers(Counter), asyncio.get_running_loop().time
+    await zc.Supervisor.start_link([counters])
+    began_s = now_s()
+    with pytest.raises(zc.CallTimeout):
+        await counters["x"].add.within(1.0)()
+    assert now_s() - began_s == pytest.approx(1.0, abs=0.1)
+    assert await counters["x"].add.within(40.0)() == 1
