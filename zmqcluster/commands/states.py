@@ -36,6 +36,7 @@ from zmqcluster.text_encoding import encoding_of
 __all__ = ["STATES"]
 
 BATCH = 500  # rows that are imported in one transaction
+VERSION_MAX = 2**31 - 1  # of the column in PostgreSQL
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
@@ -112,12 +113,17 @@ def _line(kind: str, name: str, saved: Saved) -> str:
     row: dict[str, Any] = {"kind": kind, "name": name, "version": saved.version}
     try:
         state = decode(saved.state)
-        row["state"] = json.loads(json.dumps(state, default=str), parse_constant=str)  # NaN is no JSON
+        row["state"] = _shown(state)
         if encode(row["state"]) != saved.state:
             row["encoded"] = b64encode(saved.state).decode()
     except (DecodeError, TypeError, ValueError):  # a class that this program has not imported
         row["encoded"] = b64encode(saved.state).decode()
     return to_json(row)
+
+
+def _shown(value: object) -> Any:
+    """Return ``value`` with texts in place of what JSON does not have, such as a Decimal or NaN."""
+    return json.loads(json.dumps(value, default=str), parse_constant=str)
 
 
 async def _import(store: Store, file: Path) -> int:
@@ -158,12 +164,60 @@ def _parse(lines: Iterable[str]) -> Iterable[tuple[Key, int, bytes]]:
             continue
         try:
             row = json.loads(line)
-            state = b64decode(row["encoded"]) if "encoded" in row else encode(row["state"])
-            yield Key(str(row["kind"]), str(row["name"])), int(row["version"]), state
+            state = _state_of(row)
+            yield Key(_text_of(row, "kind"), _text_of(row, "name")), _version_of(row), state
         except KeyError as missing:
             raise ConfigError(f"line {number} is no exported state: it has no {missing}") from None
-        except (ValueError, TypeError) as problem:
-            raise ConfigError(f"line {number} is no exported state: {problem!r}") from None
+        except (ValueError, TypeError, OverflowError) as problem:
+            raise ConfigError(f"line {number} is no exported state: {problem}") from None
+
+
+def _text_of(row: dict[str, Any], field: str) -> str:
+    value = row[field]
+    if type(value) not in (str, int) or value == "":
+        raise ValueError(f"{field} is a text that is not empty, not {value!r}")
+    return str(value).encode().decode()  # which refuses half a surrogate pair
+
+
+def _version_of(row: dict[str, Any]) -> int:
+    version = float(row["version"])
+    if not version.is_integer() or not 1 <= version <= VERSION_MAX:
+        raise ValueError(f"version is a whole number from 1 to {VERSION_MAX}, not {row['version']!r}")
+    return int(version)
+
+
+def _state_of(row: dict[str, Any]) -> bytes:
+    """Return the state of a line. Raises ValueError if no server could load it, or if the line has two of them."""
+    encoded = b64decode(row["encoded"]) if "encoded" in row else encode(row["state"])
+    try:
+        state = decode(encoded)
+    except DecodeError as error:
+        if error.problem.startswith("unknown tag"):  # a class that this program has not imported
+            return encoded
+        raise
+    if not isinstance(state, dict) or not all(isinstance(name, str) for name in state):
+        raise ValueError(f"its state has no attributes by name: {state!r:.100}")
+    try:
+        int(next_wake_ms(state) or 0)
+    except (AttributeError, TypeError, ValueError):
+        raise ValueError(f"{ALARMS} or {TIMEOUTS} is not as it was exported") from None
+    if "encoded" in row and "state" in row and _is_edited(row["state"], _shown(state)):
+        raise ValueError(
+            "its state was edited, and differs from encoded. Remove one of them; without encoded, values that JSON "
+            "does not have become texts and lists"
+        )
+    return encoded
+
+
+def _is_edited(found: Any, shown: Any) -> bool:
+    """Whether ``found`` is not what was ``shown``. Texts with a set in them have another order in each process."""
+    if isinstance(shown, dict) and isinstance(found, dict):
+        return found.keys() != shown.keys() or any(_is_edited(found[name], shown[name]) for name in shown)
+    if isinstance(shown, list) and isinstance(found, list):
+        return len(found) != len(shown) or any(map(_is_edited, found, shown))
+    if isinstance(shown, str) and isinstance(found, str) and "{" in shown:
+        return sorted(found) != sorted(shown)
+    return bool(found != shown)
 
 
 STATES = Command("list, export and import the saved states of durable servers", _configure, _perform)

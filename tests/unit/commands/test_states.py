@@ -125,3 +125,35 @@ def test_a_store_without_such_states_says_so(tmp_path: Path, capsys: pytest.Capt
     assert "'nobody' has no saved state" in capsys.readouterr().err
     assert main(["states", "donor", "--store", str(tmp_path / "a.db")]) == 0
     assert capsys.readouterr() == ("", 'zmqcluster: no state of a class with durable="donor" is saved\n')
+
+
+@pytest.mark.parametrize(
+    ("wrong", "problem"),
+    [
+        ({"name": None}, "name is a text that is not empty, not None"),
+        ({"kind": ""}, "kind is a text"),
+        ({"name": "\ud800"}, "surrogates"),
+        ({"version": 0}, "version is a whole number"),
+        ({"version": 1.7}, "version is a whole number"),
+        ({"version": 2**31}, "version is a whole number"),
+        ({"state": [1]}, "has no attributes by name"),
+        ({"state": {"zc.alarms": 5}}, "alarms"),
+        ({"encoded": "gaV0b3Rh"}, "Malformed"),
+        ({"encoded": "gaV0b3RhbAE=", "state": {"total": 2}}, "state was edited"),
+    ],
+)
+def test_a_line_that_no_server_could_load_or_that_is_ambiguous_is_refused(
+    wrong: dict[str, object], problem: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    good = {"kind": "donors", "name": "aisha", "version": 1, "state": {}}
+    (tmp_path / "bad.jsonl").write_text(f"{json.dumps(good)}\n{json.dumps(good | wrong)}\n")
+    assert main(["states", "--import", str(tmp_path / "bad.jsonl"), "--store", str(tmp_path / "s.db")]) == 2
+    text = capsys.readouterr().err
+    assert "line 2" in text and problem in text and not (tmp_path / "s.db").exists()
+
+
+def test_a_set_that_another_process_has_shown_in_another_order_is_no_edit(tmp_path: Path) -> None:
+    encoded = b64encode(zc.encode({"seen": {1, 2}})).decode()
+    row = {"kind": "donors", "name": "aisha", "version": 1, "state": {"seen": "{2, 1}"}, "encoded": encoded}
+    (tmp_path / "states.jsonl").write_text(json.dumps(row))
+    assert main(["states", "--import", str(tmp_path / "states.jsonl"), "--store", str(tmp_path / "s.db")]) == 0
