@@ -389,3 +389,16 @@ def test_nodes_with_two_stores_notice_it_when_they_meet(cluster: Simulation) -> 
     for name in "bac":  # the first server of b would begin with its defaults already
         with pytest.raises(zc.StartFailed, match="uses another store"):
             cluster.run_on(name, start)
+
+
+def test_a_child_is_superseded_again_and_again_then_it_has_not_failed(cluster: Simulation) -> None:
+    async def give_and_forget() -> None:
+        for _ in range(6):
+            account = await workers.ensure("d00", Account, name=names.via("d00"))
+            assert await account.give(1) == 1
+            assert await zc.forget("test accounts", "d00")
+            with pytest.raises(zc.NotSaved):
+                await account.give(1)
+            await asyncio.sleep(0.1)
+
+    cluster.run_on("a", give_and_forget)
