@@ -380,15 +380,25 @@ def test_a_time_out_wakes_a_sleeping_state_machine_also_when_its_node_has_been_l
     assert cluster.run_on("a", states) == [{"_state": "closed", "closed_count": 1}] * len(IDS)
 
 
-def test_nodes_with_two_stores_notice_it_when_they_meet(cluster: Simulation) -> None:
+@pytest.mark.parametrize("has_workers", [False, True])
+def test_nodes_with_two_stores_notice_it_when_they_meet(has_workers: bool) -> None:
+    async def with_own_store() -> None:
+        zc.node().store = MemoryStore()
+        await zc.Supervisor.start_link([donors] if has_workers else [])
+        await zc.receive("never")
+
     async def start() -> None:
         await Account.start(name=repr(zc.self()))
 
-    cluster.node("b").store = MemoryStore()
-    cluster.run_on("a", start)
-    for name in "bac":  # the first server of b would begin with its defaults already
-        with pytest.raises(zc.StartFailed, match="uses another store"):
-            cluster.run_on(name, start)
+    with Simulation(1, 2) as cluster:
+        for name in cluster.names:
+            cluster.start(name, with_own_store)
+        cluster.run_ms(1_000)
+        if not has_workers:
+            cluster.run_on("a", start)  # b has had no reason to open its store
+        for name in "ba":  # the first server of b would begin with its defaults already
+            with pytest.raises(zc.StartFailed, match="uses another store"):
+                cluster.run_on(name, start)
 
 
 def test_a_child_is_superseded_again_and_again_then_it_has_not_failed(cluster: Simulation) -> None:

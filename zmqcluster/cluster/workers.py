@@ -42,6 +42,7 @@ from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.durable.keeper import ASLEEP, current_keeper
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import send_after
 
@@ -138,6 +139,8 @@ class AlarmClock(GenServer):
         self._workers = workers
         self._is_store_lost = False
         self._failed_count = 0
+        if node().store is not None:
+            current_keeper()  # which compares the stores of the nodes, before any worker saves something
         send_after(ALARM_CHECK_S, _core.self(), AlarmsDue())
 
     async def handle_info(self, message: Any) -> None:
