@@ -17,7 +17,15 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from zmqcluster.stores.store import Change
 
-__all__ = ["FORGET_STEP", "SMALL_STATE_BYTES", "SqlRow", "expired_tombstones", "parts_of_large", "rows_of"]
+__all__ = [
+    "FORGET_STEP",
+    "PART_BYTES_MAX",
+    "SMALL_STATE_BYTES",
+    "SqlRow",
+    "expired_tombstones",
+    "parts_of_large",
+    "rows_of",
+]
 
 SqlRow = tuple[str, str, str, int, int, bytes | None, int | None]  # kind, name, and the rest of a change
 

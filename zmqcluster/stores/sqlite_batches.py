@@ -15,7 +15,7 @@ from functools import cache
 from itertools import chain
 from typing import Any
 
-from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, parts_of_large, rows_of
+from zmqcluster.stores.sql_rows import FORGET_STEP, PART_BYTES_MAX, SMALL_STATE_BYTES, parts_of_large, rows_of
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["check", "load", "save"]
@@ -32,10 +32,9 @@ SAVED_ROW = "(?, ?, ?, ? + 1, ?, ?, nullif(?, -1))"  # the revision that was loa
 WRITER = "SELECT writer FROM zmqcluster_state WHERE kind = ? AND name = ?"
 LOAD = f"""
 SELECT json_group_array(json_array(
-    column1, revision, version, length(state), CASE WHEN length(state) <= {SMALL_STATE_BYTES} THEN hex(state) END))
-FROM (VALUES {{rows}}) CROSS JOIN zmqcluster_state ON kind = column2 AND name = column3
-"""
-LOADED_ROW = "({position}, ?, ?)"
+    wanted.key, revision, version, length(state), CASE WHEN length(state) <= {SMALL_STATE_BYTES} THEN hex(state) END))
+FROM json_each(?) AS wanted CROSS JOIN zmqcluster_state ON kind = ? AND name = wanted.value
+"""  # the names are one text: to prepare a statement with 1,000 of them would take longer than to run it
 LOAD_LARGE = "SELECT {rows}"  # one row, with three columns for each key
 LARGE_ROW = ", ".join(
     f"(SELECT {column} FROM zmqcluster_state WHERE kind = ? AND name = ?)"
@@ -65,12 +64,21 @@ def load(database: sqlite3.Connection, keys: list[Key]) -> list[Saved]:
     """Return what is saved of each key."""
     found = [Saved(0, 0, None)] * len(keys)
     large = {}
-    for first, rows in _read(database, LOAD, LOADED_ROW, keys):
-        for position, revision, version, size_bytes, state in rows:
+    names_by_kind: dict[str, list[str | None]] = {}  # None at the positions of other kinds
+    for position, (kind, name) in enumerate(keys):
+        if "\0" in name:  # SQLite's JSON ends a text there
+            large[position] = PART_BYTES_MAX
+            continue
+        if kind not in names_by_kind:
+            names_by_kind[kind] = [None] * len(keys)
+        names_by_kind[kind][position] = name
+    for kind, names in names_by_kind.items():
+        (rows,) = database.execute(LOAD, (json.dumps(names, ensure_ascii=False), kind)).fetchone()
+        for position, revision, version, size_bytes, state in json.loads(rows):
             if state is None and size_bytes is not None:
-                large[first + position] = size_bytes
+                large[position] = size_bytes
             else:
-                found[first + position] = Saved(revision, version, None if state is None else bytes.fromhex(state))
+                found[position] = Saved(revision, version, None if state is None else bytes.fromhex(state))
     for positions in parts_of_large(large):
         for position, saved in zip(positions, _load_large(database, [keys[each] for each in positions]), strict=True):
             found[position] = saved

@@ -242,3 +242,17 @@ def test_a_corrupted_file_tells_how_to_mend_it(tmp_path: Path) -> None:
         await store.close()
 
     asyncio.run(main())
+
+
+def test_names_that_json_writes_in_another_way_are_loaded_of_several_kinds_at_once(tmp_path: Path) -> None:
+    names = ["a", "a\0b", 'a"\\', "\n\x01", "é😀", "7", "07", "null", ""]
+    keys = [Key(kind, name) for name in names for kind in ("donors", "orders")]
+
+    async def main() -> list[bytes | None]:
+        store = SqliteStore(tmp_path / "s.db")
+        await store.save([Change(key, "writer", 0, 1, repr(key).encode()) for key in keys[1:]])
+        found = await store.load(keys)
+        await store.close()
+        return [saved.state for saved in found]
+
+    assert asyncio.run(main()) == [None, *(repr(key).encode() for key in keys[1:])]
