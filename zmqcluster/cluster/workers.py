@@ -38,6 +38,7 @@ from zmqcluster.errors import (
     ServerExited,
 )
 from zmqcluster.exits import Crashed
+from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.durable.keeper import ASLEEP, current_keeper
 from zmqcluster.otp.gen_server import GenServer
@@ -279,18 +280,19 @@ class WorkerCall:
         method, scheduler = self._method, _core.current_scheduler()
         via, began_s, tries_count = method.dest, scheduler.loop.time(), 0
         while True:
-            is_called = False
+            is_called, pid = False, None
             try:
                 if (waiting := scheduler.node_local.get(CASTS)) and via in waiting:
                     await waiting[via].have_left.wait()  # a call does not overtake casts
-                if via.whereis() is None:
+                if (pid := via.whereis()) is None:
                     timeout_s = START_S_MAX if method.timeout_s is None else min(method.timeout_s, START_S_MAX)
                     await self._workers._start_within(via.key, timeout_s)
+                    pid = via.whereis()
                 is_called = True
                 return await method(*arguments, **keywords)
             except ClusterError as error:
                 is_late = method.timeout_s is not None and scheduler.loop.time() >= began_s + method.timeout_s
-                if is_late or not self._may_repeat(error, is_called):
+                if is_late or not self._may_repeat(error, is_called) or (is_called and not _is_about(error, via, pid)):
                     await let_others_run(scheduler)
                     raise
             await asyncio.sleep(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)])
@@ -302,3 +304,15 @@ class WorkerCall:
         if isinstance(error, ServerExited):
             return error.reason == ASLEEP or (is_once and not isinstance(error.reason, Crashed))
         return isinstance(error, NOT_DONE) or ((is_once or not is_called) and isinstance(error, MAYBE_DONE))
+
+
+def _is_about(error: ClusterError, via: RegistryVia, pid: Pid | None) -> bool:
+    """Whether ``error`` is about the worker that was called. If not, its method has run, and raised it as a Refusal."""
+    match error:
+        case NoProcessError(dest=server) | ServerExited(server=server) | CallTimeout(server=server):
+            return server in (via, pid)
+        case NoConnectionError():
+            return pid is not None and error.node == pid.node
+        case NotSaved():
+            return (error.kind, error.name) == (via.scope, via.key)
+    return False

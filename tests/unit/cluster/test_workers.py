@@ -1,4 +1,4 @@
-"""Workers: classes that cannot be workers, and the time-out of a call that starts one."""
+"""Workers: classes that cannot be workers, calls that are repeated, and calls and casts that start a worker."""
 
 from __future__ import annotations
 
@@ -44,6 +44,18 @@ class Counter(zc.GenServer, durable="test counters that start late"):
         self.count += 1
         return self.count
 
+    @zc.cast
+    def note(self) -> None:
+        self.count += 1
+
+    @zc.call
+    async def add_and_ask(self, server: str) -> None:
+        self.count += 1
+        try:
+            await zc.call(server, "question", 0.1)
+        except zc.ClusterError as error:
+            raise zc.Refusal(error) from None
+
 
 async def test_the_time_out_of_a_call_covers_the_start_of_its_worker(node: zc.Node) -> None:
     node.store = MemoryStore(delay_s=8.0)
@@ -54,3 +66,14 @@ async def test_the_time_out_of_a_call_covers_the_start_of_its_worker(node: zc.No
         await counters["x"].add.within(1.0)()
     assert now_s() - began_s == pytest.approx(1.0, abs=0.1)
     assert await counters["x"].add.within(40.0)() == 1
+
+
+async def test_a_call_is_not_repeated_if_its_method_passes_on_the_error_of_another_call(node: zc.Node) -> None:
+    counters = zc.Workers(Counter)
+    await zc.Supervisor.start_link([counters])
+    with pytest.raises(zc.NoProcessError, match="nobody"):
+        await counters["x"].add_and_ask("nobody")
+    zc.register("silent")
+    with pytest.raises(zc.CallTimeout, match="silent"):
+        await counters["x"].add_and_ask.once("key")("silent")
+    assert await counters["x"].add() == 3
