@@ -249,6 +249,15 @@ class WaitingCasts:
     casts: list[Callable[[], None]]
     have_left: asyncio.Event = field(default_factory=asyncio.Event)
 
+    async def wait(self, via: RegistryVia, timeout_s: float | None) -> None:
+        """Return when they have left. Raises CallTimeout, for the call that waits behind them."""
+        try:
+            await asyncio.wait_for(self.have_left.wait(), timeout_s)
+        except TimeoutError:
+            error = CallTimeout(via, timeout_s)
+            error.store_problem = "" if node().store is None else current_keeper().problem()
+            raise error from None
+
 
 def _waiting_casts() -> dict[RegistryVia, WaitingCasts]:
     waiting: dict[RegistryVia, WaitingCasts] = _core.current_scheduler().node_local.setdefault(CASTS, {})
@@ -283,7 +292,7 @@ class WorkerCall:
             is_called, pid = False, None
             try:
                 if (waiting := scheduler.node_local.get(CASTS)) and via in waiting:
-                    await waiting[via].have_left.wait()  # a call does not overtake casts
+                    await waiting[via].wait(via, method.timeout_s)  # a call does not overtake casts
                 if (pid := via.whereis()) is None:
                     timeout_s = START_S_MAX if method.timeout_s is None else min(method.timeout_s, START_S_MAX)
                     await self._workers._start_within(via.key, timeout_s)

@@ -77,3 +77,15 @@ async def test_a_call_is_not_repeated_if_its_method_passes_on_the_error_of_anoth
     with pytest.raises(zc.CallTimeout, match="silent"):
         await counters["x"].add_and_ask.once("key")("silent")
     assert await counters["x"].add() == 3
+
+
+async def test_the_time_out_of_a_call_covers_the_casts_before_it(node: zc.Node) -> None:
+    node.store = MemoryStore(delay_s=4.0)
+    counters, now_s = zc.Workers(Counter), asyncio.get_running_loop().time
+    await zc.Supervisor.start_link([counters])
+    began_s = now_s()
+    counters["x"].note()
+    with pytest.raises(zc.CallTimeout, match="has not answered since"):
+        await counters["x"].add.within(1.5)()
+    assert now_s() - began_s == pytest.approx(1.5, abs=0.1)
+    assert await counters["x"].add.within(40.0)() == 2
