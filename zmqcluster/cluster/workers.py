@@ -221,7 +221,8 @@ class WorkerHandle:
 
     async def _cast_when_started(self, via: RegistryVia) -> None:
         try:
-            await self._workers.start(self._key)
+            while not await self._has_started():
+                await asyncio.sleep(PAUSES_S[-1])
         finally:
             waiting = _waiting_casts().pop(via)
             waiting.have_left.set()  # whoever waits for it runs after this turn
@@ -230,6 +231,14 @@ class WorkerHandle:
                 cast_now()
             except Exception:  # such as a value that cannot be sent; the others are in order
                 log.exception("%r: a cast has failed", self)
+
+    async def _has_started(self) -> bool:
+        """Start the worker. False: it may still start, for example when its store is back."""
+        try:
+            await self._workers.start(self._key)
+        except MAYBE_DONE:
+            return False
+        return True
 
     def __repr__(self) -> str:
         return f"{self._workers!r}[{self._key!r}]"

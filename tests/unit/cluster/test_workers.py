@@ -89,3 +89,11 @@ async def test_the_time_out_of_a_call_covers_the_casts_before_it(node: zc.Node) 
         await counters["x"].add.within(1.5)()
     assert now_s() - began_s == pytest.approx(1.5, abs=0.1)
     assert await counters["x"].add.within(40.0)() == 2
+
+
+async def test_casts_wait_for_a_worker_whose_store_is_slow(node: zc.Node) -> None:
+    node.store = MemoryStore(delay_s=8.0)
+    counters = zc.Workers(Counter)
+    await zc.Supervisor.start_link([counters])
+    counters["x"].note()
+    assert await counters["x"].add.within(60.0)() == 2
