@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from zmqcluster import _core
 from zmqcluster._core import KEEPER, SettledState, UndroppableMessage
-from zmqcluster.core import decode, encode, message
+from zmqcluster.core import Call, decode, encode, message
 from zmqcluster.errors import EncodeError, NotSaved, ProcessExit, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import ExitReason, Superseded
 from zmqcluster.native.ids import Pid, Ref
@@ -93,12 +93,13 @@ def next_wake_ms(state: dict[str, Any]) -> int | None:
 class SavedState(SettledState):
     """What a running server has in the store. The core keeps its last state, and the replies that wait."""
 
-    __slots__ = ("_before_init", "_end_error", "_timers", "is_in_once")
+    __slots__ = ("_before_init", "_end_error", "_saved_call", "_timers", "is_in_once")
 
     def __init__(self, fields: DurableFields, key: Key, keeper: Keeper) -> None:
         SettledState.__init__(self, fields, key, keeper)
         self._end_error: ServerExited | None = None  # for calls after a refused change: replies may show that change
         self._before_init: dict[str, bytes] | None = None  # fields that were loaded
+        self._saved_call: Call | None = None  # the last one whose handler has saved a part of its changes
         self._timers: dict[str, Ref] = {}  # by alarm
         self.is_in_once = False  # whether an async method runs for a call that counts once
 
@@ -258,6 +259,8 @@ class SavedState(SettledState):
         await self.wait()
         if self._end_error is not None:
             raise ProcessExit(self._end_error.reason)
+        with suppress(UsageError):  # it handles no call
+            self._saved_call = _core.caller()
 
     async def wait(self) -> None:
         """Return when all changes are saved, or refused."""
@@ -287,6 +290,7 @@ class SavedState(SettledState):
             self.on_saved()
         else:
             reason = Superseded(*self._key)
+            is_unsure |= self._saved_call is not None and not self._saved_call.done()
             self._end(ServerExited(self._pid, reason) if is_unsure or answer is None else NotSaved(*self._key), reason)
 
     def _end(self, problem: Exception, reason: ExitReason) -> None:

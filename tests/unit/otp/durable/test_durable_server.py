@@ -977,3 +977,25 @@ async def test_a_change_that_waits_when_a_check_ends_its_server_is_not_saved(
         await (await asked)
     await asyncio.sleep(1.0)
     assert not store.rows
+
+
+async def test_a_call_that_has_saved_a_part_of_its_changes_is_not_called_unsaved(store: SlowStore) -> None:
+    has_saved, may_go_on = asyncio.Event(), asyncio.Event()
+
+    class Till(zc.GenServer, durable="test tills that save in two steps"):
+        total: int = 0
+
+        @zc.call
+        async def add_twice(self) -> None:
+            self.total += 1
+            await zc.saved()
+            has_saved.set()
+            await may_go_on.wait()
+            self.total += 1
+
+    asked = asyncio.ensure_future((await Till.start(name="x")).add_twice())
+    await has_saved.wait()
+    await zc.forget("test tills that save in two steps", "x")
+    may_go_on.set()
+    with pytest.raises(zc.ServerExited, match="Superseded"):
+        await asked
