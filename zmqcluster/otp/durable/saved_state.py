@@ -157,7 +157,8 @@ class SavedState(SettledState):
         _core.hide_from_collector(self._timers)
         if ALARMS in self._others:
             for name, wake_ms in self._others[ALARMS].items():
-                self._ring_later(name, wake_ms)
+                if name not in self._timers:  # else ``init`` has set it
+                    self._ring_later(name, wake_ms)
         self.settle(server, None, None)
 
     def __call__(self, _: Pid) -> None:

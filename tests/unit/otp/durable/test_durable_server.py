@@ -999,3 +999,19 @@ async def test_a_call_that_has_saved_a_part_of_its_changes_is_not_called_unsaved
     may_go_on.set()
     with pytest.raises(zc.ServerExited, match="Superseded"):
         await asked
+
+
+async def test_an_alarm_that_init_sets_leaves_no_timer_behind(store: SlowStore) -> None:
+    class Lease(zc.GenServer, durable="test leases"):
+        holder: str = ""
+
+        def init(self) -> None:
+            zc.set_alarm("expired", 86_400.0)
+
+    started: list[object] = []
+    scheduler = zc.node().scheduler
+    observer, scheduler.start_observer = scheduler.start_observer, started.append
+    await zc.stop(await Lease.start(name="x"))
+    scheduler.start_observer = observer
+    left_s = [zc.read_timer(each) or 0.0 for each in started if isinstance(each, zc.Ref)]
+    assert max(left_s) <= keeper.CHECK_S
