@@ -75,5 +75,6 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
     if state is None:
         return
     if is_expected(reason):  # a crash leaves the last good state
+        state.check_init(server)  # which may have returned Ignore or Stop
         state.settle(server, None, None)
     await state.wait()

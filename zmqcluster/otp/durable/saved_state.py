@@ -149,8 +149,7 @@ class SavedState(SettledState):
     def begin(self, server: Any) -> None:
         """Save what ``init`` has changed, and all changes from now on."""
         if self._before_init:
-            self._fields.check_kept(self._before_init, server)
-            self._before_init = None
+            self.check_init(server)
         self._keeper.add(self)
         _core.at_end(self._pid, KEEPER, self)
         self.hide(server)
@@ -160,6 +159,12 @@ class SavedState(SettledState):
                 if name not in self._timers:  # else ``init`` has set it
                     self._ring_later(name, wake_ms)
         self.settle(server, None, None)
+
+    def check_init(self, server: Any) -> None:
+        """Raise UsageError if ``init`` has erased a saved field. It does nothing once the server has begun."""
+        if self._before_init:
+            self._fields.check_kept(self._before_init, server)
+            self._before_init = None
 
     def __call__(self, _: Pid) -> None:
         """The process has ended. This is no method of another name, because 100,000 of these take time to collect."""

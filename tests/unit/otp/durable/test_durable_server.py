@@ -1015,3 +1015,20 @@ async def test_an_alarm_that_init_sets_leaves_no_timer_behind(store: SlowStore) 
     scheduler.start_observer = observer
     left_s = [zc.read_timer(each) or 0.0 for each in started if isinstance(each, zc.Ref)]
     assert max(left_s) <= keeper.CHECK_S
+
+
+async def test_an_init_that_ends_its_server_does_not_erase_the_state(
+    store: SlowStore, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Meter(zc.GenServer, durable="test meters that are switched off"):
+        total: int = 0
+
+        def init(self, total: int) -> zc.Ignore | None:
+            self.total = total
+            return None if total else zc.Ignore()
+
+    await zc.stop(await Meter.start(5, name="x"))
+    with pytest.raises(zc.StartFailed):
+        await Meter.start(0, name="x")
+    assert saved(store, "x", "test meters that are switched off") == {"total": 5}
+    assert "Meter.init sets 'total' to 0" in caplog.text
