@@ -61,7 +61,7 @@ cdef inline bint is_recyclable(PyObject* call) noexcept:
     return ((<Call>call).state == REPLIED and not (<Call>call).unawaited and (<Call>call).keywords is None
             and (<Call>call).origin is None and (<Call>call).callbacks is None and (<Call>call).waiter is None
             and (<Call>call).callee is None and (<Call>call).connection is None and (<Call>call).deferred is None
-            and (<Call>call).timer.next == NULL)
+            and (<Call>call).timer.next == NULL and not (<Call>call).queued)
 
 
 zc_replace_call_destructor(<PyTypeObject*>Call, recycle_call)
