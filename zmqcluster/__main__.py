@@ -81,13 +81,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def run_dir_of(options: Options) -> Iterator[None]:
     """Set the environment variable of the run directory to that of the options, for the time of a command.
 
-    Without the option, a command with a cluster of its own gets a new directory.
+    Without the option and the variable, a command with a cluster of its own gets a new directory.
     """
     before = os.environ.get(RUN_DIR)
     with contextlib.ExitStack() as stack:
         if options.run_dir is not None:
             os.environ[RUN_DIR] = str(options.run_dir)
-        elif COMMANDS[options.command].has_own_cluster:
+        elif before is None and COMMANDS[options.command].has_own_cluster:
             parent = TEMPORARY_DIRECTORY if os.access(TEMPORARY_DIRECTORY, os.W_OK) else None  # $TMPDIR may be too long
             os.environ[RUN_DIR] = stack.enter_context(tempfile.TemporaryDirectory(prefix="zmqcluster-run-", dir=parent))
         try:
