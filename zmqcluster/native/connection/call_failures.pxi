@@ -5,11 +5,15 @@ cdef uint64_t REASON_BYTES_MAX = constants.MESSAGE_BYTES_MAX // 2   # the rest i
 cdef Py_ssize_t REASON_TEXT_MAX = 10_000
 
 
-cpdef tuple failure_code(object error):
-    """Return the code and the details of the exception of a failed call."""
-    if type(error) is ServerExited:
+cpdef tuple failure_code(object error, bint is_refusal=False):
+    """Return the code and the details of the exception of a failed call.
+
+    Args:
+        is_refusal: the server passes the error on, so it is about another process.
+    """
+    if type(error) is ServerExited and not is_refusal:
         return "exited", error.reason
-    if type(error) is NoProcessError:
+    if type(error) is NoProcessError and not is_refusal:
         return "noproc", None
     if isinstance(error, ClusterError) and getattr(errors, type(error).__name__, None) is type(error):
         fields = tuple([portable(field) for field in error.args])

@@ -341,7 +341,7 @@ cdef class PeerConnection:
         if self.status != UP:
             return 0
         if call.state != REPLIED:
-            return self.send_failure(sender, call.number, call.failure())
+            return self.send_failure(sender, call.number, call.failure(), call.is_refused)
         if self.is_full(REPLY):
             busy = LinkBusy(self.scheduler.node, "there is no room for the reply")
             return self.send_failure(sender, call.number, busy)
@@ -360,9 +360,9 @@ cdef class PeerConnection:
             return defer_envelope(self, sender, mark, start, None, (value,), None)
         return self.end_envelope_of(sender, mark, None)
 
-    cdef int send_failure(self, uint64_t sender, uint64_t number, object error) except -1:
+    cdef int send_failure(self, uint64_t sender, uint64_t number, object error, bint is_refusal=False) except -1:
         cdef Py_ssize_t mark
-        code, detail = failure_code(error)
+        code, detail = failure_code(error, is_refusal)
         if self.status != UP:
             return 0
         mark = self.begin_envelope(FAIL, None)

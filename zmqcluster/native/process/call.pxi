@@ -32,11 +32,13 @@ cdef class Call(Runnable):
     cdef uint64_t began_ns          # 0: it is not timed
     cdef CallOrigin origin          # None, unless it is traced, or asyncio is in its debug mode
     cdef uint64_t number
+    cdef uint64_t changes_before    # of a durable server, when it took the call: see durable_server.pxi
     cdef double timeout_s
     cdef uint8_t state
     cdef uint8_t incoming           # from another node: the reply is sent, not awaited
     cdef uint8_t is_promise         # sent to no server: see new_promise
     cdef uint8_t is_held            # it has its reply, which leaves later: see durable_server.pxi
+    cdef uint8_t is_refused         # its error is that of a Refusal, and says nothing about the server itself
     cdef uint8_t unawaited          # it was sent, and nobody has asked for its outcome yet
     cdef public bint _asyncio_future_blocking
 
@@ -48,7 +50,7 @@ cdef class Call(Runnable):
     # --- for the server
     cdef int reply_with(self, object value) except -1:
         if type(value) is REFUSAL:
-            return self.fail_with(value.error)
+            return self.refuse_with(value)
         if self.state == OPEN:
             if self.scheduler.copy_messages and not self.incoming:
                 value = copy_reply(self, value)
@@ -66,10 +68,14 @@ cdef class Call(Runnable):
             self.settle()
         return 0
 
+    cdef int refuse_with(self, object refusal) except -1:
+        self.is_refused = self.state == OPEN
+        return self.fail_with(refusal.error)
+
     def reply(self, value):
         """Send ``value`` to the caller; ignored if the caller has given up. Raises AlreadyReplied."""
         self.require_unreplied()
-        if running is not None and running.behaviour is not None and running.behaviour.is_durable:
+        if may_show_state(self):
             value = reply_of_now(value)
             if hold_reply(self, value):
                 return
@@ -78,6 +84,8 @@ cdef class Call(Runnable):
     def fail(self, error not None):
         """Raise ``error`` in the caller. Raises AlreadyReplied."""
         self.require_unreplied()
+        if not self.is_promise and may_show_state(self) and hold_reply(self, Refusal(error)):
+            return
         self.fail_with(error)
 
     cdef int require_unreplied(self) except -1:
@@ -95,7 +103,7 @@ cdef class Call(Runnable):
     @property
     def put_off_by(self):
         """The Pid of the server that has taken the call and put off its reply, or None."""
-        return None if self.callee is None or self.state != OPEN else self.callee.pid()
+        return None if self.callee is None or self.state != OPEN or self.is_held else self.callee.pid()
 
     # The fields of Caller, which stands for this call on other nodes: see runtime/remote/callers.py.
     @property

@@ -63,6 +63,7 @@ cdef class SettledState:
     cdef public uint64_t _sent
     cdef public uint64_t _saved
     cdef public double _used_s          # when the last message came
+    cdef public bint has_crashed        # its attributes may be half changed: the last settled state stays
     cdef public object _waiter          # a future: all changes are saved, or refused
     cdef dict hidden_attributes         # of the server, while the garbage collector does not see them
     cdef list held                      # (the change that the reply may show, the call, the reply), the oldest first
@@ -97,7 +98,7 @@ cdef class SettledState:
         """
         self._used_s = self._keeper.now_s()
         self._fields = server._durable              # of another class after ``sys.change_code``
-        encoded = self.encode_fields(server.__dict__)
+        encoded = self._encoded if self.has_crashed else self.encode_fields(server.__dict__)
         if encoded != self._encoded:
             if len(encoded) > LARGE_STATE_BYTES:
                 self._fields.check_size(self._key.name, len(encoded))
@@ -106,7 +107,11 @@ cdef class SettledState:
             self._changed += 1
             if self._changed == self._sent + 1:     # else it waits for the next transaction already
                 self._keeper.save(self)
-        if call is None or self._changed == self._saved:
+        return call is not None and self.hold(call, reply)
+
+    cdef bint hold(self, Call call, object reply) except -1:
+        """Hold a reply until all changes that are settled now are saved; return whether there are any."""
+        if self._changed == self._saved:
             return False
         if self.held is None:
             self.held = []
@@ -157,13 +162,17 @@ cdef class SettledState:
             self._waiter.set_result(None)
         self._waiter = None
 
-    def refuse(self, error):
-        """Let all calls fail whose reply is held."""
+    def refuse(self, error, partly_saved_error):
+        """Let all calls fail whose reply is held.
+
+        Args:
+            partly_saved_error: for a call that may have made an earlier change too, which is saved.
+        """
         cdef Call call
         held, self.held = self.held, None
         for _, call, _ in held or ():
             call.is_held = 0
-            call.fail_with(error)
+            call.fail_with(error if self._saved <= call.changes_before else partly_saved_error)
 
 
 def on_saved_all(states):
@@ -183,8 +192,12 @@ cdef object reply_of_now(object value):
         return value
 
 
-cdef inline bint settle(object server, Call call, object reply) except -1:
-    return (<SettledState?>server._saved).settle(server, call, reply)
+cdef inline bint is_durable(Process process) noexcept:
+    return process is not None and process.behaviour is not None and process.behaviour.is_durable
+
+
+cdef inline SettledState state_of(object server):
+    return server._saved
 
 
 cdef bint settle_result(Process process, object message, object value) except -1:
@@ -194,7 +207,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
     if has_reply and (<Call>message).state == OPEN and not (<Call>message).is_held:
         call = message
     try:
-        is_held = settle(process.server, call, value)
+        is_held = state_of(process.server).settle(process.server, call, value)
         if has_reply and (<Call>message).is_held and value is not None:
             raise AlreadyReplied(repr(message))
     except Exception as error:
@@ -205,10 +218,29 @@ cdef bint settle_result(Process process, object message, object value) except -1
     return has_reply and (<Call>message).is_held
 
 
+cdef inline bint may_show_state(Call call) noexcept:
+    """Whether a reply by hand may show the state of a durable server: the one that replies, or has put it off."""
+    return is_durable(running) or is_durable(call.callee)
+
+
 cdef bint hold_reply(Call call, object value) except -1:
-    """As ``settle_result``, for a reply by hand."""
-    call.is_held = settle(running.server, call, value)
+    """As ``settle_result``, for a reply by hand for which ``may_show_state`` is true."""
+    if is_durable(running):
+        call.is_held = state_of(running.server).settle(running.server, call, value)
+    else:
+        call.is_held = state_of(call.callee.server).hold(call, value)
     return call.is_held
+
+
+cdef bint waits_for_store(Process process) except -1:
+    """Keep a server whose handler was ended until its earlier changes are saved; return whether there are any."""
+    state = getattr(process.server, "_saved", None)     # None: it was being loaded
+    if state is None or not state.has_unsaved():
+        return False
+    process.coroutine = state.wait()
+    process.phase = SLOW_PATH
+    enqueue(process)
+    return True
 
 
 cdef int begin_last_save(Process process) except -1:

@@ -31,7 +31,7 @@ cdef int run_exit(Process process) except -1:
             and type(process.outcome) is not Killed and not process.scheduler.closing):
         begin_cleanup(process)
         return 4
-    if (process.behaviour is not None and process.behaviour.is_durable and not process.flags & CLEANING_UP
+    if (is_durable(process) and not process.flags & CLEANING_UP
             and type(process.outcome) is not Killed and not process.scheduler.closing):
         begin_last_save(process)
         return 4
@@ -61,10 +61,12 @@ cdef int handle_cleanup_step(Process process, PySendResult status, object value)
             limit_cleanup(process)
         return wait_for(process, value)
     take_coroutine(process)
+    if status == PYGEN_ERROR and not isinstance(value, (ProcessExit, CancelledError)):
+        process.scheduler.call_hook("on_unwind_error", (process, value))
+    if is_durable(process) and waits_for_store(process):
+        return 0
     if status == PYGEN_ERROR:
         process.pending_exception = value
-        if not isinstance(value, (ProcessExit, CancelledError)):
-            process.scheduler.call_hook("on_unwind_error", (process, value))
     return end_process(process, process.outcome)
 
 

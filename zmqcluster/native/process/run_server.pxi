@@ -89,6 +89,8 @@ cdef int handle(Process process, object message) except -1:
     if process.flags & OBSERVED:
         call_observer(process, "in", message, None)
     if type(message) is Call:                       # handled even if the caller has given up
+        if behaviour.is_durable:
+            (<Call>message).changes_before = state_of(process.server)._changed
         current_call, current_server = <PyObject*>message, <PyObject*>process
         if (<Call>message).method is None:
             result = invoke(<PyObject*>behaviour.handle_call, <PyObject*>process.server,
@@ -299,7 +301,7 @@ cdef int handle_exception(Process process, object message, object error) except 
     if type(error) is Refusal and type(message) is Call:
         if process.behaviour.is_durable and settle_result(process, message, error):
             return 0
-        return (<Call>message).fail_with(error.error)
+        return (<Call>message).refuse_with(error)
     if isinstance(error, (KeyboardInterrupt, SystemExit)):
         process.current_message = message
         begin_exit(process, Shutdown(type(error).__name__))

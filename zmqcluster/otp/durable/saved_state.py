@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from zmqcluster import _core
 from zmqcluster._core import KEEPER, SettledState, UndroppableMessage
-from zmqcluster.core import Call, decode, encode, message
+from zmqcluster.core import decode, encode, message
 from zmqcluster.errors import EncodeError, NotSaved, ProcessExit, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import ExitReason, Superseded
 from zmqcluster.native.ids import Pid, Ref
@@ -93,13 +93,12 @@ def next_wake_ms(state: dict[str, Any]) -> int | None:
 class SavedState(SettledState):
     """What a running server has in the store. The core keeps its last state, and the replies that wait."""
 
-    __slots__ = ("_before_init", "_end_error", "_saved_call", "_timers", "is_in_once")
+    __slots__ = ("_before_init", "_end_error", "_timers", "is_in_once")
 
     def __init__(self, fields: DurableFields, key: Key, keeper: Keeper) -> None:
         SettledState.__init__(self, fields, key, keeper)
         self._end_error: ServerExited | None = None  # for calls after a refused change: replies may show that change
         self._before_init: dict[str, bytes] | None = None  # fields that were loaded
-        self._saved_call: Call | None = None  # the last one whose handler has saved a part of its changes
         self._timers: dict[str, Ref] = {}  # by alarm
         self.is_in_once = False  # whether an async method runs for a call that counts once
 
@@ -146,6 +145,11 @@ class SavedState(SettledState):
             vars(server).pop(name, None)
             del self._others[name]
 
+    def restore_unknown(self, server: Any) -> None:
+        """Give a server whose class has changed the saved values of fields that its old class did not know."""
+        known = server._durable.names_set & self._others.keys()
+        vars(server).update({name: decode(encode(self._others[name])) for name in known - vars(server).keys()})
+
     def begin(self, server: Any) -> None:
         """Save what ``init`` has changed, and all changes from now on."""
         if self._before_init:
@@ -171,7 +175,7 @@ class SavedState(SettledState):
         self.show()
         self._keeper.remove(self)
         if self._end_error is not None:
-            self.refuse(self._end_error)
+            self.refuse(self._end_error, self._end_error)
         for timer in self._timers.values():
             cancel_timer(timer)
 
@@ -265,12 +269,14 @@ class SavedState(SettledState):
         await self.wait()
         if self._end_error is not None:
             raise ProcessExit(self._end_error.reason)
-        with suppress(UsageError):  # it handles no call
-            self._saved_call = _core.caller()
+
+    def has_unsaved(self) -> bool:
+        """Whether a change is neither saved nor refused yet."""
+        return self._changed != self._saved and self._end_error is None
 
     async def wait(self) -> None:
         """Return when all changes are saved, or refused."""
-        if self._changed != self._saved and self._end_error is None:
+        if self.has_unsaved():
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter
 
@@ -296,15 +302,14 @@ class SavedState(SettledState):
             self.on_saved()
         else:
             reason = Superseded(*self._key)
-            is_unsure |= self._saved_call is not None and not self._saved_call.done()
             self._end(ServerExited(self._pid, reason) if is_unsure or answer is None else NotSaved(*self._key), reason)
 
     def _end(self, problem: Exception, reason: ExitReason) -> None:
         """End the server: another copy has saved a later state, or the store refuses this one."""
-        self._saved = self._changed
-        self.refuse(problem)
-        self.end_wait()
         self._end_error = ServerExited(self._pid, reason)
+        self.refuse(problem, self._end_error if isinstance(problem, NotSaved) else problem)
+        self._saved = self._changed
+        self.end_wait()
         self._changed += 1  # so that later replies are held
         self._sent = NEVER
         self._keeper.remove(self)

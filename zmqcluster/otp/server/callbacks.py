@@ -22,7 +22,7 @@ from zmqcluster import _core
 from zmqcluster._core import CallMethod, CastMethod
 from zmqcluster.core import Behaviour, Call, Cast, Continue, NoReply, Reply, ServerAction, Stop
 from zmqcluster.errors import AlreadyReplied, ProcessExit
-from zmqcluster.exits import BadReturn
+from zmqcluster.exits import BadReturn, is_expected
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.durable.handlers import call_once, handle_info, wait_until_saved
 from zmqcluster.otp.server.crash_report import report_crash
@@ -146,6 +146,8 @@ async def end_with_error(server: Any, message: Any, error: BaseException) -> Non
 
 async def _end(server: Any, message: Any, reason: Any, stop: Stop | None) -> None:
     """Call terminate, report a crash, reply, end the process: in this order."""
+    if server._durable is not None and not is_expected(reason):
+        server._saved.has_crashed = True
     try:
         terminating = server.terminate(reason)
         if terminating is not None:

@@ -103,6 +103,7 @@ async def _change_code(server: Any, new_class: type[Any] | str, old_version: Any
         _check_durable(old_class, new_class)
         server.__class__ = new_class
         if new_class._durable is not None:
+            server._saved.restore_unknown(server)
             new_class._durable.set_defaults(server)
         await server._change_code(old_version, extra)
     except Exception as error:

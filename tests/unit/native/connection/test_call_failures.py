@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.scheduler_network import Echo, SchedulerNetwork, outcome, start_echo
-from zmqcluster.errors import CallRefused, EncodeError, NoConnectionError
+from zmqcluster.errors import CallRefused, EncodeError, NoConnectionError, NoProcessError, Refusal, ServerExited
 
 
 def test_error_that_cannot_be_sent_then_its_text_arrives(connected: SchedulerNetwork) -> None:
@@ -23,3 +23,16 @@ def test_error_that_cannot_be_sent_then_its_text_arrives(connected: SchedulerNet
     assert isinstance(first, CallRefused) and (first.kind, first.text) == ("WithoutText", "<WithoutText>")
     assert isinstance(second, NoConnectionError) and second.problem.startswith("<object object at ")
     assert isinstance(third, EncodeError)
+
+
+def test_error_of_another_process_is_passed_on_then_it_does_not_name_the_server(connected: SchedulerNetwork) -> None:
+    echo = Echo()
+    start_echo(connected["b"], echo, name="echo")
+    calls = [connected["a"].call(("echo", "b"), "hold", None) for _ in range(2)]
+    connected.run()
+    echo.held[0].reply(Refusal(NoProcessError("ledger")))
+    echo.held[1].reply(Refusal(ServerExited("ledger", "tired")))
+    connected.run()
+    missing, exited = (outcome(call) for call in calls)
+    assert (type(missing), missing.dest) == (NoProcessError, "ledger")
+    assert (type(exited), exited.server, exited.reason) == (ServerExited, "ledger", "tired")
