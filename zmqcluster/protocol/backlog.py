@@ -5,7 +5,8 @@
                      v
     driver ──> next_step() ... ──> effects of one step each, until the backlog is empty
 
-A core has no clock, so the number of its items bounds a step. Work is done in the order in which it came.
+A core has no clock, so the number of its items bounds a step. Work is done in the order in which it came. The driver
+of a busy core asks for few steps, so a core that adds work all the time has to take steps itself.
 """
 
 from __future__ import annotations
@@ -47,11 +48,16 @@ class Backlog:
         return self.next_step() if len(self._work) == 1 else []
 
     def next_step(self) -> list[Effect]:
-        """Do one step; return its effects."""
-        if not self._work:
-            return []
-        items, step, items_max = self._work[0]
-        some = [items.popleft() for _ in range(min(items_max, len(items)))]
-        if not items:
-            self._work.popleft()
-        return step(some)
+        """Do one step; return its effects. After the end of one work it goes on with those that fit in as a whole."""
+        effects: list[Effect] = []
+        used = 0.0  # the share of this step
+        while self._work:
+            items, step, items_max = self._work[0]
+            if used and used + len(items) / items_max > 1:
+                break
+            some = [items.popleft() for _ in range(min(items_max, len(items)))]
+            used += len(some) / items_max
+            if not items:
+                self._work.popleft()
+            effects += step(some)
+        return effects

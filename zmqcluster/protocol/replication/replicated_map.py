@@ -193,14 +193,14 @@ class ReplicatedMap:
         self._now_ms = now_ms
         match message:
             case StreamDelta():
-                return self._on_delta(peer, message, now_ms)
+                return self._keep_up(self._on_delta(peer, message, now_ms))
             case StreamDigest():
                 self._digest_received_ms[peer] = now_ms
                 return self._on_digest(peer, message, now_ms)
             case StreamHello():
                 return self._on_hello(peer, message)
             case StreamSnapshot():
-                return self._on_snapshot(peer, message, now_ms)
+                return self._keep_up(self._on_snapshot(peer, message, now_ms))
             case StreamFetch():
                 return self._on_fetch(peer, message, now_ms)
         return []
@@ -228,6 +228,10 @@ class ReplicatedMap:
         return self._next_digest_ms
 
     # --- messages
+
+    def _keep_up(self, effects: list[Effect]) -> list[Effect]:
+        """Add a step to the ``effects`` of a message with entries: many may come between two steps of the driver."""
+        return [*effects, *self.backlog.next_step()] if self.backlog else effects
 
     def _on_hello(self, peer: str, hello: StreamHello) -> list[Effect]:
         if self._greeted.get(peer) == hello.stream:

@@ -348,3 +348,20 @@ def test_flush_when_very_many_writes_wait_then_the_digest_waits_too_and_nothing_
     while b.backlog:
         b.backlog.next_step()
     assert b.count() == FLUSH_CHANGES_MAX + 1
+
+
+def test_node_down_when_ten_deltas_come_for_each_step_then_its_names_leave_and_the_backlog_ends() -> None:
+    a, b, c = joined(A, B, C)
+    for number in range(2_000):
+        c.register(f"lost {number}", pid(C, 1), None, now_ms=0)
+    deliver(c, a, c.flush())
+    a.on_node_down(C, 0)
+
+    for number in range(100):
+        b.register(number, pid(B, 1), None, now_ms=0)
+        a.on_message(B, b.flush()[0].message, 0)
+        if number % 10 == 0:
+            a.backlog.next_step()
+
+    assert not a.backlog
+    assert sorted(a.keys_of(pid(B, 1))) == list(range(100)) and a.count() == 100
