@@ -38,10 +38,12 @@ class Backlog:
     def do(self, items: Iterable[T], step: Callable[[list[T]], list[Effect]], items_max: int = 0) -> list[Effect]:
         """Call ``step`` with at most ``items_max`` of ``items`` at a time, by default ``STEP_ITEMS_MAX``.
 
+        A deque is not copied, so the caller may take items from it that it handles earlier itself.
+
         Returns:
             The effects of the first call; none if earlier work is unfinished.
         """
-        waiting = deque(items)
+        waiting = items if isinstance(items, deque) else deque(items)
         if not waiting:
             return []
         self._work.append((waiting, step, items_max or STEP_ITEMS_MAX))
@@ -59,5 +61,6 @@ class Backlog:
             used += len(some) / items_max
             if not items:
                 self._work.popleft()
-            effects += step(some)
+            if some:
+                effects += step(some)
         return effects

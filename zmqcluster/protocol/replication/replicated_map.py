@@ -19,10 +19,11 @@ Source: Syn, one authority per node; the scopes of pg.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable
 from functools import partial
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 from zmqcluster.core import decode
 from zmqcluster.errors import RemoteProtocolError
@@ -46,6 +47,14 @@ DIGEST_MS = 500  # a lost broadcast is repaired within this and one round trip
 MISSED_DIGESTS = 3  # after as many, gossip of that node does not arrive: a firewall may let sessions pass alone
 KEYS_AT_ONCE_MAX = 1_000  # a process that holds more loses them in steps after its end
 SUCCESSOR_MS = 2_000  # a supervisor starts the next replica within milliseconds, unless it has given up
+PARTS_PER_DELTA = 4  # of answers, sent before each delta: a copy catches up only if they are faster than the writes
+
+
+class Answer(NamedTuple):
+    """A snapshot or a repair that is being sent, and the numbers of the parts that are left."""
+
+    parts: Parts[StreamSnapshot] | Parts[StreamDelta]
+    unsent: deque[int]
 
 
 class ReplicatedMap:
@@ -68,7 +77,7 @@ class ReplicatedMap:
         self._greeted: dict[str, Pid] = {}  # by node, the replica that got our snapshot in this session
         self._fetches: dict[str, tuple[int, int]] = {}  # by node, the last fetch, and until when it is not repeated
         self._answered: dict[str, tuple[int, int]] = {}  # by node, the last snapshot, and until when it is not repeated
-        self._answering: dict[str, Any] = {}  # by node, the parts being sent; its fetches are ignored meanwhile
+        self._answering: dict[str, Answer] = {}  # by node; its fetches are ignored meanwhile
         self._crashed: dict[str, int] = {}  # by node whose replica crashed, until when its copy is kept
         self._digest_received_ms: dict[str, int] = {}
         self._digest_ms = digest_ms
@@ -132,7 +141,10 @@ class ReplicatedMap:
     def flush(self) -> list[Effect]:
         """Publish the writes since the last flush. Call it once per batch of requests, and again if ``has_unsent``."""
         deltas = self._own.unsent()
-        return [Broadcast(delta) for delta in deltas] if self._up else []
+        if not self._up:
+            return []
+        published: list[Effect] = [Broadcast(delta) for delta in deltas]
+        return self._hurry_answers(PARTS_PER_DELTA * len(deltas)) + published if self._answering else published
 
     @property
     def has_unsent(self) -> bool:
@@ -245,17 +257,28 @@ class ReplicatedMap:
 
     def _send_parts(self, peer: str, parts: Parts[StreamSnapshot] | Parts[StreamDelta]) -> list[Effect]:
         """Send ``parts`` in steps, unless the session ends or another answer follows: the peer would mix them up."""
-        self._answering[peer] = parts
+        answer = self._answering[peer] = Answer(parts, deque(range(len(parts))))
+        return self.backlog.do(answer.unsent, partial(self._send_some, peer, answer), 1)
 
-        def send(some: list[int]) -> list[Effect]:
-            if self._answering.get(peer) is not parts:
-                return []
-            (part,) = some
-            if part + 1 == len(parts):
-                del self._answering[peer]
-            return [Send(peer, parts[part])]
+    def _send_some(self, peer: str, answer: Answer, numbers: list[int]) -> list[Effect]:
+        """Send the parts with these ``numbers``, which were taken from those that are left."""
+        if self._answering.get(peer) is not answer:
+            answer.unsent.clear()
+            return []
+        if not answer.unsent:
+            del self._answering[peer]
+        return [Send(peer, answer.parts[number]) for number in numbers]
 
-        return self.backlog.do(range(len(parts)), send, 1)
+    def _hurry_answers(self, parts_max: int) -> list[Effect]:
+        """Send the next parts before their steps, the oldest answer first.
+
+        Else a busy writer's log no longer has the changes that follow a snapshot, and one snapshot follows the other.
+        """
+        effects: list[Effect] = []
+        for peer, answer in list(self._answering.items()):
+            count = min(parts_max - len(effects), len(answer.unsent))
+            effects += self._send_some(peer, answer, [answer.unsent.popleft() for _ in range(count)])
+        return effects
 
     def _check(self, changes: list[Change]) -> None:
         """Raise if any change is invalid, before one is applied: the others could not be undone."""

@@ -365,3 +365,25 @@ def test_node_down_when_ten_deltas_come_for_each_step_then_its_names_leave_and_t
 
     assert not a.backlog
     assert sorted(a.keys_of(pid(B, 1))) == list(range(100)) and a.count() == 100
+
+
+def test_node_up_when_the_writer_makes_many_changes_for_each_step_then_one_snapshot_is_enough() -> None:
+    a, b = replica(A), replica(B)
+    for number in range(3_000):
+        a.register(f"k{number}", pid(A, 1), None, now_ms=0)
+    while a.has_unsent:
+        a.flush()
+    a.on_node_up(B, 0)
+    to_a = b.on_node_up(A, 0)
+    snapshots_count = 0
+
+    for now_ms in range(0, 4_000, 100):
+        to_b = [effect for sent in to_a if isinstance(sent, Send) for effect in a.on_message(B, sent.message, now_ms)]
+        for number in range(200):
+            a.register(number, pid(A, 2), None, now_ms)
+            a.unregister(number, pid(A, 2))
+        messages = [sent.message for sent in to_b + a.flush() + a.backlog.next_step() if not isinstance(sent, Emit)]
+        snapshots_count += sum(isinstance(message, StreamSnapshot) and message.part == 0 for message in messages)
+        to_a = [effect for message in messages for effect in b.on_message(A, message, now_ms)]
+
+    assert (snapshots_count, b.missing_changes(), b.count()) == (1, 0, 3_000)
