@@ -176,6 +176,7 @@ class ReplicatedSupervisor:
 
     def flush(self) -> list[Effect]:
         """Send the records written since the last flush. Call it once per batch of requests and reports."""
+        self.table.limit_tombstones()
         if not self.restarts.new_problems:
             return self._updates.flush(self.members.peers)
         problems, self.restarts.new_problems = ChildProblems(self.restarts.new_problems), {}

@@ -43,6 +43,11 @@ class ReplicatedTable(RecordTable):
         differing = [number for number, (mine, theirs) in enumerate(pairs) if mine != theirs]
         return self.in_buckets(differing) if differing else []
 
+    def limit_tombstones(self) -> None:
+        """Drop the oldest if there are far too many: children may end faster than one call at each digest drops."""
+        if len(self.tombstones) >= TOMBSTONES_MAX + DROPPED_MAX:
+            self.drop_tombstones(0)  # at this time none is old
+
     def drop_tombstones(self, now_ms: int) -> None:
         """Drop old tombstones, and those beyond ``TOMBSTONES_MAX``; of very many the oldest."""
         excess = len(self.tombstones) - TOMBSTONES_MAX

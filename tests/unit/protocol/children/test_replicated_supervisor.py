@@ -635,3 +635,17 @@ def test_ensure_when_the_node_of_the_child_is_leaving_then_the_caller_retries_un
 
     core.on_message(B, ChildrenUpdate(2, [record("x", replica(C), generation=2, pid=process(C))]), 4)
     assert core.requests.ensured_pid("x") == process(C)
+
+
+def test_tombstones_when_more_children_end_between_two_digests_than_one_drops_then_they_are_limited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("zmqcluster.protocol.children.replicated_table.TOMBSTONES_MAX", 10)
+    monkeypatch.setattr("zmqcluster.protocol.children.replicated_table.DROPPED_MAX", 5)
+    core = among(A, B)
+
+    for number in range(50):
+        ended = record(str(number), replica(B)).as_ended(TERMINATED, replica(B), 5)
+        core.on_message(B, ChildrenUpdate(number + 1, [ended]), 5)
+
+    assert list(core.table.children) == [str(number) for number in range(40, 50)]
