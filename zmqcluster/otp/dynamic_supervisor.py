@@ -39,7 +39,7 @@ from zmqcluster.otp.supervision.child_table import ChildEntry, ChildInfo, list_i
 from zmqcluster.otp.supervision.restart_intensity import RestartIntensity
 from zmqcluster.otp.supervision.start_child import NotStarted, Started, start_child_nowait
 from zmqcluster.otp.supervision.start_requests import StartChildren, StartingChild, StartRequest, StartResult
-from zmqcluster.otp.supervision.stop_child import STEP_CHILDREN_MAX, stop_children
+from zmqcluster.otp.supervision.stop_child import STEP_CHILDREN_MAX, stop_child, stop_children
 from zmqcluster.protocol.children import restart_policy
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
@@ -137,12 +137,16 @@ class DynamicSupervisor(SystemServer):
         """Stop a child and remove it. A restarting child is found by its previous pid. Raises NoProcessError."""
         if not isinstance(pid, Pid):
             raise Refusal(ConfigError(f"a dynamic supervisor knows its children by their pids, not by {pid!r}"))
+        if (spec := self._running.pop(pid, None)) is not None:
+            self._backoffs.pop(pid, None)
+            _report_stop(spec, pid, await stop_child(pid, _shutdown_s(spec), leaves_exit=True))
+            return
         waiting = self._waiting.pop(pid, None)
         if waiting is not None:
             waiting.cancel_backoff()
             return
         restarting = [key for key, entry in self._starting.items() if entry.previous_pid == pid]
-        if not restarting and pid not in self._running and pid not in self._starting:
+        if not restarting and pid not in self._starting:
             raise Refusal(NoProcessError(pid))
         await self._stop(restarting or [pid])
 
@@ -344,9 +348,7 @@ class DynamicSupervisor(SystemServer):
             if pid not in reasons:
                 continue
             del times_s[pid]  # little by little: to free 100,000 at once takes long
-            spec, reason = specs.pop(pid), reasons.pop(pid)
-            if not is_expected(reason) and not (isinstance(reason, Killed) and spec.shutdown_s == 0):
-                report_error("shutdown_error", ChildEntry(spec, pid), pid, reason)
+            _report_stop(specs.pop(pid), pid, reasons.pop(pid))
 
 
 class LastBackoff(NamedTuple):
@@ -358,6 +360,12 @@ class LastBackoff(NamedTuple):
 
 def _state(entry: StartingChild) -> Literal["running", "restarting"]:
     return "restarting" if entry.restarting else "running"
+
+
+def _report_stop(spec: ChildSpec, pid: Pid, reason: Any) -> None:
+    """Report a child that was told to stop, if it did not end in order."""
+    if not is_expected(reason) and not (isinstance(reason, Killed) and spec.shutdown_s == 0):
+        report_error("shutdown_error", ChildEntry(spec, pid), pid, reason)
 
 
 def _shutdown_s(spec: ChildSpec) -> float | None:

@@ -170,7 +170,7 @@ class Supervisor(SystemServer):
         """
         entry = self._entry(id)
         is_in_backoff = entry.timer is not None
-        await self._stop(entry)
+        await self._stop(entry, leaves_exit=True)
         entry.restarting, entry.delay_s = False, None
         if is_in_backoff:
             await self._start_group(entry, except_for=entry)  # without a back-off they would run by now
@@ -324,12 +324,12 @@ class Supervisor(SystemServer):
             entry.started_s = now_s()
             report_progress(entry)
 
-    async def _stop(self, entry: ChildEntry) -> None:
+    async def _stop(self, entry: ChildEntry, *, leaves_exit: bool = False) -> None:
         entry.cancel_backoff()
         pid = self._children.set_ended(entry)
         if pid is None:
             return
-        reason = await stop_child(pid, entry.spec.shutdown_s)
+        reason = await stop_child(pid, entry.spec.shutdown_s, leaves_exit=leaves_exit)
         if not is_expected(reason) and not (isinstance(reason, Killed) and entry.spec.shutdown_s == 0):
             report_error("shutdown_error", entry, pid, reason)
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from zmqcluster import _core
 from zmqcluster.core import Down, Exit
-from zmqcluster.exits import Kill, Shutdown
+from zmqcluster.exits import Kill, NoProcess, Shutdown
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.runtime.process import exit, monitor, receive, unlink
 
@@ -24,10 +24,13 @@ STEP_CHILDREN_MAX = 300  # in a row; to tell so many to end takes a millisecond
 KILL, SHUTDOWN = Kill(), Shutdown()  # shared by all children
 
 
-async def stop_child(pid: Pid, shutdown_s: Any) -> Any:
+async def stop_child(pid: Pid, shutdown_s: Any, *, leaves_exit: bool = False) -> Any:
     """Stop a linked process and return its exit reason.
 
     It is monitored, so the supervisor does not hang when the child has unlinked itself or ends by itself meanwhile.
+
+    Args:
+        leaves_exit: its Exit may stay in the mailbox. To search it takes long if thousands of requests wait there.
     """
     ref = monitor(pid)
     is_down = _core.MessageAbout(Down, (ref,))
@@ -38,6 +41,8 @@ async def stop_child(pid: Pid, shutdown_s: Any) -> Any:
         exit(pid, KILL)
         down = await receive(is_down)
     unlink(pid)
+    if leaves_exit and not isinstance(down.reason, NoProcess):
+        return down.reason
     return await _reason_from_exit(pid, down.reason)
 
 
