@@ -70,6 +70,7 @@ MAX_CHILDREN = "max_children"  # first part of the reason if a node runs as many
 NO_REPLY = NoReply()
 STEP_RECORDS_MAX = 5_000  # to free at a time
 UPDATES_MAX = 5  # large updates to one peer in a turn
+KEEP_UP_MESSAGES = 2  # to one peer for each message that is handled, which adds an acknowledgement and an update
 
 
 register_signal(Ensure, "children.ensure")
@@ -145,6 +146,7 @@ class SupervisorServer(Replica):
         self._loop_lag = None if is_virtual else current_node().loop_lag
         self.moved: Counter[str] = Counter()  # children ``taken`` from lost nodes, and ``given`` to others
         self._unsent: dict[str, deque[Any]] = {}  # by peer, large updates and what must follow them
+        self._is_send_due = False  # a SendStep is on its way
         if before is not None:
             node_local[PROCESSES + name].kill_all()  # a child that traps exits would go on
         self._processes = node_local[PROCESSES + name] = ChildProcesses()
@@ -167,6 +169,8 @@ class SupervisorServer(Replica):
         return self._supervisor.restarts.count
 
     def handle_call(self, request: Any, caller: Call) -> Any:
+        if self._unsent:
+            self._send_waiting(KEEP_UP_MESSAGES)
         if type(request) is Ensure and is_plan(plan := request.plan):
             if self._has_just_woken():
                 return RetryLater()
@@ -241,7 +245,14 @@ class SupervisorServer(Replica):
         if not self._is_flush_due:
             self.flush_soon()  # the name of the child, also if its init goes on
 
+    def _on_peer_message(self, peer: str, inner: Any, now_ms: int) -> None:
+        if self._unsent:
+            self._send_waiting(KEEP_UP_MESSAGES)
+        super()._on_peer_message(peer, inner, now_ms)
+
     def on_info(self, message: Any) -> None:
+        if self._unsent and type(message) is not SendStep:
+            self._send_waiting(KEEP_UP_MESSAGES)
         match message:
             case Started(pid):
                 self._on_started(pid)
@@ -258,6 +269,7 @@ class SupervisorServer(Replica):
             case ShutdownTimeout(run):
                 self._processes.kill(run)
             case SendStep():
+                self._is_send_due = False
                 self._send_next()
             case ReconcileStep():
                 self.perform(self._supervisor.continue_reconciling(self.now_ms()))
@@ -282,21 +294,32 @@ class SupervisorServer(Replica):
             if type(inner) is not LargeUpdate:
                 super()._send(peer, inner)
                 return
-            if not self._unsent:
-                self._send_next_turn(SendStep())
             self._unsent[peer] = deque()
+            self._send_later()
         self._unsent[peer].append(inner)
 
+    def _send_later(self) -> None:
+        if not self._is_send_due:
+            self._is_send_due = True
+            self._send_next_turn(SendStep())
+
     def _send_next(self) -> None:
-        """Send each peer the next messages that wait for it."""
+        """Take one step of sending."""
+        self._send_waiting(UPDATES_MAX)
+        if self._unsent:
+            self._send_later()
+
+    def _send_waiting(self, count: int) -> None:
+        """Send each peer the next ``count`` messages that wait for it.
+
+        Other messages call this too: with a full mailbox the steps are rare, and more would be added than they send.
+        """
         for peer, waiting in list(self._unsent.items()):
-            for _ in range(UPDATES_MAX):
+            for _ in range(count):
                 if waiting:
                     super()._send(peer, _take_message(waiting))
             if not waiting:
                 self._unsent.pop(peer, None)
-        if self._unsent:
-            self._send_next_turn(SendStep())
 
     def on_session_ended(self, peer: str) -> None:
         self._unsent.pop(peer, None)

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.running import run
 from zmqcluster.cluster.registry import ClusterRegistry
-from zmqcluster.cluster.replica import Replica
+from zmqcluster.cluster.replica import PeerMessage, Replica, running_replica
 from zmqcluster.cluster.supervisor import ClusterSupervisor
 from zmqcluster.cluster.supervisor_server import Ensure, SupervisorServer, Terminate
 from zmqcluster.core import Exit, Ignore
@@ -33,7 +33,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.children.child_restarts import CONFLICT_MS_MAX
 from zmqcluster.protocol.children.placement import ChildId
 from zmqcluster.protocol.children.replicated_supervisor import DIGEST_MS
-from zmqcluster.protocol.children.supervisor_messages import ChildrenUpdate, Members
+from zmqcluster.protocol.children.supervisor_messages import ChildrenUpdate, CompareTables, Members
 from zmqcluster.runtime.process import exit, receive, spawn, trap_exits, whereis
 from zmqcluster.runtime.process import self as this_process
 from zmqcluster.testing.simulated_network import Conditions
@@ -440,6 +440,26 @@ def test_node_when_it_joins_then_it_gets_many_records_in_steps_and_the_members_a
 
     assert sent.index(Members) > sent.index(ChildrenUpdate) + 20
     assert processes(cluster) == Counter(ids)
+
+
+def test_large_update_when_each_turn_adds_more_than_a_step_sends_then_it_is_sent_and_nothing_piles_up(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zmqcluster.protocol.children.child_updates.UPDATE_CHILDREN_MAX", 1)
+    ensured(cluster, "a", *[f"w{number}" for number in range(30)])
+    scheduler, b = cluster.node("a").scheduler, cluster.full_name("b")
+    replica = running_replica(scheduler, SERVER)
+    assert isinstance(replica, SupervisorServer)
+
+    async def waiting_after_load() -> int:
+        scheduler.deliver(SERVER, PeerMessage(b, CompareTables([0] * 64)))  # b lacks all records
+        for _ in range(10):
+            for _ in range(20):
+                scheduler.deliver(SERVER, PeerMessage(b, ChildrenUpdate(1, [])))  # each is acknowledged
+            await asyncio.sleep(0)
+        return len(replica._unsent.get(b, ()))
+
+    assert cluster.run_on("a", waiting_after_load) == 0
 
 
 def test_node_when_it_crashes_and_init_fails_for_a_while_then_its_children_start_later(
