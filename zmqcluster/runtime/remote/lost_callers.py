@@ -45,9 +45,11 @@ def tell_lost_callers(process: Process, reason: Any) -> None:
     pid = Pid(scheduler.node, scheduler.incarnation, process.id)
     others = {each for each in process.informed_pids() if each.node == scheduler.node and each != pid}
     for caller in found:
+        if isinstance(caller, Call) and caller.put_off_by in (None, pid):
+            continue  # the core fails it when the process has ended
         if any(may_have(scheduler, each, caller) for each in others - {getattr(caller, "client", None)}):
             continue
         if isinstance(caller, Caller):
             caller.give_up(pid, reason)
-        elif caller.put_off_by != pid and is_lost(caller):  # else the core fails it when the process has ended
+        elif is_lost(caller):
             caller.fail(ServerExited(pid, reason))

@@ -17,7 +17,7 @@ from zmqcluster.otp.gen_server import GenServer, call, cast, reply
 from zmqcluster.otp.task import Task
 from zmqcluster.otp.task_supervisor import TaskSupervisor
 from zmqcluster.protocol.session.handshake import MESH
-from zmqcluster.runtime.process import exit, receive, send, spawn, spawn_monitor
+from zmqcluster.runtime.process import exit, monitor, receive, send, spawn, spawn_monitor
 from zmqcluster.testing.simulation import Simulation
 
 
@@ -296,3 +296,35 @@ def test_process_of_another_node_when_the_release_here_cannot_be_told_then_the_t
             pair.start(name, forever)
         pair.run_ms(1_000)
         assert isinstance(ask_through_b(pair), CallTimeout)
+
+
+def test_server_when_it_crashes_with_calls_of_its_own_then_no_other_process_is_searched() -> None:
+    """Each search of a supervisor with many children takes milliseconds."""
+    looks = []
+
+    class Watched:
+        __slots__ = ()
+
+        @property
+        def __dict__(self) -> dict[str, Any]:
+            looks.append(1)
+            return {}
+
+    async def ask(server: Pid) -> None:
+        with pytest.raises(ServerExited):
+            await call(server, 0, 1.0)
+
+    async def main() -> None:
+        office = await Office.start(lambda caller, request: None)
+        put_off = asyncio.create_task(call(office.pid, 0, 1.0))
+        await asyncio.sleep(0.1)
+        _in_a_variable = Watched()
+        crashing = await Office.start(lambda caller, request: 1 // request)
+        monitor(crashing.pid)
+        for _ in range(3):
+            spawn(ask, crashing.pid)
+        assert isinstance((await receive(Down)).reason, Crashed)
+        assert looks == []
+        await asyncio.gather(put_off, return_exceptions=True)
+
+    run(main)
