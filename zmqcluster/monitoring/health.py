@@ -12,7 +12,9 @@ may be the first. Metrics need the extra ``zmqcluster[prometheus]``, which is lo
 from __future__ import annotations
 
 import asyncio
+import selectors
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
@@ -58,6 +60,7 @@ class _HealthServer(ThreadingHTTPServer):
     """Its attributes are written on the loop and read by the threads that answer."""
 
     daemon_threads = True
+    timeout = 0  # of ``handle_request``, which is called when a client waits
 
     def __init__(self, address: str) -> None:
         host, port = _split(address)
@@ -66,7 +69,6 @@ class _HealthServer(ThreadingHTTPServer):
         self.turned_s = time.monotonic()
         self._hung_s = 0.0
         self._node: Node | None = None
-        self._thread = threading.Thread(target=self.serve_forever, name="zmqcluster-health", daemon=True)
         try:
             super().__init__((host, port), _Probe)
         except OSError as error:
@@ -74,12 +76,28 @@ class _HealthServer(ThreadingHTTPServer):
 
     def start(self, hung_s: float, node: Node | None = None) -> None:
         self._hung_s, self._node = hung_s, node
+        self._stop_reader, self._stop_writer = socket.socketpair()
+        self._thread = threading.Thread(target=self._accept, name="zmqcluster-health", daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
-        self.shutdown()
-        self._thread.join()
+        with self._stop_reader, self._stop_writer:
+            self._stop_writer.send(b"!")
+            self._thread.join()
         self.server_close()
+
+    def _accept(self) -> None:
+        """Accept probes until ``stop``. To end ``serve_forever`` would hold the event loop for half a second."""
+        with selectors.PollSelector() as selector:
+            selector.register(self.socket, selectors.EVENT_READ)
+            selector.register(self._stop_reader, selectors.EVENT_READ)
+            while all(key.fileobj is self.socket for key, _ in selector.select()):
+                self.handle_request()
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Print the error, unless the client has left: under load a probe may give up before its answer."""
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
 
     def answer(self, path: str) -> tuple[int, str]:
         """Return the status and the text for a probe."""

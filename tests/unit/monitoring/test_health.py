@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import struct
 import time
 from http.client import HTTPConnection
 from typing import Any
@@ -91,3 +93,22 @@ def test_address_in_use_or_malformed_then_config_error() -> None:
     endpoint.server_close()
     with pytest.raises(zc.ConfigError, match="with a name"):
         zc.run(main, health="127.0.0.1:9180")
+
+
+def test_stop_right_after_a_probe_then_it_does_not_hold_the_loop() -> None:
+    client = Probes()
+    endpoint = _HealthServer(f"127.0.0.1:{client.port}")
+    endpoint.start(hung_s=60.0)
+    assert client.ask("/live")[0] == 200
+    began_s = time.monotonic()
+    endpoint.stop()
+    assert time.monotonic() - began_s < 0.4  # serve_forever looks every 0.5 s
+
+
+def test_client_leaves_before_its_answer_then_nothing_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
+    with _HealthServer(f"127.0.0.1:{free_port()}") as endpoint:
+        with socket.create_connection(("127.0.0.1", endpoint.server_port)) as client:
+            accepted = endpoint.get_request()
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with a reset
+        endpoint.process_request_thread(*accepted)
+    assert capsys.readouterr().err == ""
