@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from tests.support.cluster_supervisors import replace
@@ -423,10 +423,14 @@ STEPS = (
     "break_host",
     "repair",
 )
+SUPERSEDED_WHILE_STARTING = """
+    ensure wait cut wait ensure bridge leave wait wait wait ensure ensure cut restart wait ensure ensure wait ensure cut
+"""
 
 
 @settings(max_examples=150)
 @given(seed=st.integers(0, 2**32), steps=st.lists(st.sampled_from(STEPS), max_size=40))
+@example(seed=9, steps=SUPERSEDED_WHILE_STARTING.split())
 def test_children_when_the_network_fails_and_heals_then_each_runs_once(seed: int, steps: list[str]) -> None:
     world = World(seed)
 

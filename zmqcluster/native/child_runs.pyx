@@ -10,7 +10,7 @@ protocol/children, by HostedChildren, ChildRestarts and ChildReconciler.
 cimport cython
 from libc.stdint cimport int64_t
 
-from zmqcluster.native.child_record cimport ChildRecord, Plan, first_record
+from zmqcluster.native.child_record cimport ChildRecord, Plan, first_record, revokes
 from zmqcluster.native.child_requests cimport StartProcess, new_found, new_start
 from zmqcluster.native.child_updates cimport PendingUpdates
 from zmqcluster.native.ids cimport Pid
@@ -134,7 +134,10 @@ cdef class HostedRuns:
         return merged
 
     cpdef int write_state(self, ChildRun run, str state, Pid pid, int64_t now_ms) except -1:
-        run.record = self.write(run.record.next_version(state, pid), now_ms)
+        """Write the state of a run. It does not adopt a record that revokes it: then it would never be ended."""
+        cdef ChildRecord written = run.record.next_version(state, pid)
+        cdef ChildRecord merged = self.write(written, now_ms)
+        run.record = written if revokes(merged, written) else merged
         return 0
 
     def concerned(self, child_ids, is_elsewhere):
