@@ -426,11 +426,16 @@ STEPS = (
 SUPERSEDED_WHILE_STARTING = """
     ensure wait cut wait ensure bridge leave wait wait wait ensure ensure cut restart wait ensure ensure wait ensure cut
 """
+ENSURED_BEFORE_ITS_END_IS_RECONCILED = """
+    ensure wait ensure leave wait restart cut ensure wait terminate bridge ensure crash ensure ensure terminate ensure
+    bridge cut ensure terminate terminate wait restart ensure crash_child ensure repair wait restart restart bridge cut
+"""
 
 
 @settings(max_examples=150)
 @given(seed=st.integers(0, 2**32), steps=st.lists(st.sampled_from(STEPS), max_size=40))
 @example(seed=9, steps=SUPERSEDED_WHILE_STARTING.split())
+@example(seed=2008319, steps=ENSURED_BEFORE_ITS_END_IS_RECONCILED.split())
 def test_children_when_the_network_fails_and_heals_then_each_runs_once(seed: int, steps: list[str]) -> None:
     world = World(seed)
 

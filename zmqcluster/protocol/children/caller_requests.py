@@ -81,6 +81,8 @@ class CallerRequests:
         if self._reconciler.is_leaving or (run is not None and run.phase is RunPhase.STOPPING):
             return [Reply(ref, RetryLater())]
         if record is None or record.has_ended or self._members.is_away(record):
+            if run is not None:  # its end is known, and waits to be reconciled: a second process would outlive that
+                return [*self._reconciler.reconcile(child_id, now_ms), Reply(ref, RetryLater())]
             return self._place(child_id, plan, ref, hops, now_ms)
         if record.owner == self._me and record.pid is not None:
             return self._updates.reply_when_known(record, (ref,), ChildFound(record.pid))
