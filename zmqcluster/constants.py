@@ -41,6 +41,7 @@ PAYLOADS_BYTES_FLUSH = 512 * 1024  # the same for payloads, over tcp half of it,
 PAYLOAD_BYTES = 4 * 1024  # of an envelope that counts as a payload: a frame of them is soon handled
 LONG_ENVELOPE_BYTES = 128 * 1024  # a longer envelope is sent in parts, between the envelopes of other senders
 PART_BYTES_MAX = 256 * 1024  # over tcp: longer ones gain little, and delay the messages of other senders
+IPC_SEND_BUFFER_BYTES = 1024 * 1024  # with the 208 KiB that Linux gives, long messages are up to half as fast
 WINDOW_BYTES_MAX = 8 * 1024 * 1024  # sent and not yet acknowledged
 WINDOW_BYTES_MIN = 128 * 1024  # 50 ms at 20 Mbit/s
 ACK_BYTES = 64 * 1024  # received bytes after which an acknowledgement is sent, if no other frame carried it

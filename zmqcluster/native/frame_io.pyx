@@ -142,7 +142,7 @@ cdef class SocketFrameSender(FrameSender):
         library()
         self.handle = <void*>handle
         self.check_events = check_events
-        self.expects_replies = True
+        self.expects_replies = self.keeps_frames = True
 
     cdef int push(self, const char* data, size_t data_bytes) except -1:
         return self.push_two(data, data_bytes, NULL, 0)

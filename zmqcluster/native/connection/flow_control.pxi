@@ -212,6 +212,10 @@ cdef int send_frames(PeerConnection connection) except -1:
 cdef int send_shared(PeerConnection connection) except -1:
     cdef FrameSender frame_sender = connection.frame_sender     # a reference: push may end the session
     cdef Frame frame
+    cdef size_t used_bytes = connection.out.used
+    if used_bytes > LONG_ENVELOPE_BYTES and frame_sender.keeps_frames and not connection.shared_frames:
+        finish_frame(connection)                                # payloads: ``push`` would copy them once more
+        reserve(&connection.out, used_bytes)
     if connection.shared_frames:
         frame = <Frame>connection.shared_frames[0]
         if push_frame(connection, frame) and connection.status == UP:

@@ -7,13 +7,12 @@ import contextlib
 import socket
 from collections.abc import Callable
 
+from zmqcluster.constants import IPC_SEND_BUFFER_BYTES
 from zmqcluster.native.frame_io import FrameReceiver
 from zmqcluster.native.frame_stream import StreamFrameReader, StreamFrameSender
 from zmqcluster.transport.direct_ipc.zmtp_handshake import Handshake
 
 __all__ = ["StreamConnection", "continue_handshake"]
-
-SEND_BUFFER_BYTES = 1024 * 1024  # with the 208 KiB that Linux gives, messages of a mebibyte are half as fast
 
 
 def continue_handshake(connection: socket.socket, handshake: Handshake) -> bool:
@@ -84,7 +83,7 @@ class StreamConnection:
         self._socket = connected
         self._on_writable = on_writable
         with contextlib.suppress(OSError):  # macOS refuses it if the peer has closed; its last frames are still read
-            connected.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+            connected.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, IPC_SEND_BUFFER_BYTES)
         fd = connected.fileno()
         frame_sender.attach(fd, self._on_full)
         call_soon = TurnScheduler(loop).call_soon

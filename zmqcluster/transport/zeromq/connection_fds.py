@@ -1,4 +1,4 @@
-"""File descriptors of libzmq's connections: kernel information, TCP options, and shutdown.
+"""File descriptors of libzmq's connections: kernel information, socket options, and shutdown.
 
 Rule: the descriptors belong to libzmq, so they are never closed here. After libzmq has reported a descriptor, its
 number may be given to another connection. So ``shut_down`` also takes the address of the peer, and does nothing if it
@@ -23,7 +23,16 @@ import sys
 from collections.abc import Iterator
 from typing import NamedTuple
 
-__all__ = ["ConnectionInfo", "borrowed_socket", "connection_info", "set_linear_timeouts", "shut_down"]
+from zmqcluster.constants import IPC_SEND_BUFFER_BYTES
+
+__all__ = [
+    "ConnectionInfo",
+    "borrowed_socket",
+    "connection_info",
+    "enlarge_send_buffer",
+    "set_linear_timeouts",
+    "shut_down",
+]
 
 LOCAL_HOST = "this host"
 HAS_TCP_INFO = sys.platform == "linux"
@@ -93,6 +102,13 @@ def set_linear_timeouts(fd: int) -> None:
         if connection is not None:
             connection.setsockopt(socket.IPPROTO_TCP, TCP_THIN_LINEAR_TIMEOUTS, 1)
             connection.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, RTO_MS_MAX)
+
+
+def enlarge_send_buffer(fd: int) -> None:
+    """Let a connection within this host take long messages in fewer parts. Do nothing if it is closed."""
+    with contextlib.suppress(OSError), borrowed_socket(fd) as connection:
+        if connection is not None and connection.family == socket.AF_UNIX:
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, IPC_SEND_BUFFER_BYTES)
 
 
 def _byte_counts(connection: socket.socket) -> tuple[int, int | None]:

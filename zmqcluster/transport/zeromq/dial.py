@@ -21,7 +21,7 @@ from collections.abc import Callable
 from zmqcluster.constants import WINDOW_BYTES_MAX
 from zmqcluster.native.frame_io import CallableFrameSender, SocketFrameSender
 from zmqcluster.transport.interface import DialEvent
-from zmqcluster.transport.zeromq.connection_fds import set_linear_timeouts
+from zmqcluster.transport.zeromq.connection_fds import enlarge_send_buffer, set_linear_timeouts
 from zmqcluster.transport.zeromq.refusal_check import RefusalCheck
 from zmqcluster.transport.zeromq.socket_protocols import FrameSocket, MonitorEvent, SocketMonitor
 
@@ -165,6 +165,7 @@ class SocketDial:
         elif event is MonitorEvent.CONNECTED:
             self._pause_ends_s = 0.0
             set_linear_timeouts(value)
+            enlarge_send_buffer(value)
         elif event is MonitorEvent.HANDSHAKE_SUCCEEDED:
             self._refusal_check.close()
             self._was_connected = True
