@@ -67,8 +67,9 @@ def test_demo_tells_the_address_of_its_dashboard(tmp_path: Path) -> None:
         with subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True) as demo:
             assert demo.stdout is not None
             address = next(line.split()[-1] for line in demo.stdout if line.startswith("see the workers move: "))
-            with pytest.raises(urllib.error.HTTPError, match="403"):
+            with pytest.raises(urllib.error.HTTPError, match="403") as refused:
                 urllib.request.urlopen(address.partition("?")[0])
+            refused.value.close()
             demo.send_signal(signal.SIGINT)
             demo.communicate(timeout=60)
 
