@@ -203,19 +203,6 @@ def test_spawn_of_a_function_that_is_not_exported_then_exit_code_1_and_the_reaso
     assert (ran.code, ran.out) == (1, "") and "os:getcwd" in ran.err
 
 
-# --- commands with nodes of their own
-
-
-@pytest.mark.parametrize("command", ["chaos --nodes 2 --minutes 0", "demo --rate 0 {file}"])
-def test_nodes_of_a_command_do_not_meet_the_nodes_of_the_user(command: str, host: CommandHost) -> None:
-    file = host.run_dir / "donations.csv"
-    file.write_text("id,donor,region,amount,currency\n1,D-1,north,5,EUR\n")
-    node = host.node("real@127.0.0.1", "--local")
-    assert node.ready
-    assert host.run(*command.format(file=file).split()).code == 0
-    assert "WARNING" not in node.log.read_text()
-
-
 # --- call
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import argparse
+import os
 import tomllib
 from pathlib import Path
 
 import pytest
 
 import zmqcluster
-from zmqcluster.__main__ import main
+from zmqcluster.__main__ import main, run_dir_of
 from zmqcluster.transport import addresses
 
 PROJECT = Path(__file__).parents[2] / "pyproject.toml"
@@ -76,3 +78,19 @@ def test_chaos_without_the_module_then_exit_code_2_before_a_node_starts(
 def test_doctor_of_a_node_with_itself_then_exit_code_2(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["doctor", "a@127.0.0.1", "a@127.0.0.1"]) == 2
     assert "both nodes are a@127.0.0.1" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", ["chaos", "demo"])
+def test_command_with_nodes_of_its_own_gets_a_new_run_directory_unless_one_is_named(
+    command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = argparse.Namespace(command=command, run_dir=None)
+    monkeypatch.delenv("ZMQCLUSTER_RUN_DIR", raising=False)
+    with run_dir_of(options):
+        new = Path(os.environ["ZMQCLUSTER_RUN_DIR"])
+        assert list(new.iterdir()) == []
+    assert not new.exists() and "ZMQCLUSTER_RUN_DIR" not in os.environ
+
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", "/of/the/user")
+    with run_dir_of(options):
+        assert os.environ["ZMQCLUSTER_RUN_DIR"] == "/of/the/user"
