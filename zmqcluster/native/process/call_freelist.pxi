@@ -44,7 +44,7 @@ cdef void recycle_call(PyObject* call) noexcept:
     PyObject_GC_UnTrack(call)
     (<Call>call).state = OPEN
     (<Call>call).counts = NULL
-    (<Call>call).began_ns = (<Call>call).number = (<Call>call).timeout_s = 0
+    (<Call>call).began_ns = (<Call>call).number = (<Call>call).changes_before = (<Call>call).timeout_s = 0
     (<Call>call).incoming = (<Call>call).is_promise = (<Call>call).is_held = (<Call>call)._asyncio_future_blocking = 0
     (<Call>call).method = None
     (<Call>call).request = (<Call>call).server = (<Call>call).value = None     # this may free other calls
