@@ -245,3 +245,14 @@ def test_attributes_of_a_durable_server_are_freed_at_its_end_although_they_refer
         assert found[0]() is None
 
     zc.run(main, store=tmp_path / "crates.db")
+
+
+def test_node_polls_for_replies_unless_told_not_to_or_in_virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def polls() -> bool:
+        return zc.node().scheduler.busy_poll is not None
+
+    assert zc.run(polls)
+    assert not zc.run(polls, busy_poll=False)
+    assert not zc.run(polls, loop_factory=VirtualLoop)
+    monkeypatch.setenv("ZMQCLUSTER_BUSY_POLL", "no")
+    assert not zc.run(polls)

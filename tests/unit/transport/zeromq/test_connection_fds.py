@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from zmqcluster.transport.zeromq.connection_fds import connection_info, shut_down
+from zmqcluster.transport.zeromq.connection_fds import connection_info, enlarge_send_buffer, shut_down
 
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells how many bytes were acknowledged")
 
@@ -100,3 +100,15 @@ def test_connection_of_another_peer_is_not_shut_down(pair: tuple[socket.socket, 
     assert not shut_down(accepted.fileno(), "127.0.0.1:1")
     accepted.send(b"still open")
     assert client.recv(10) == b"still open"
+
+
+def test_send_buffer_is_enlarged_within_a_host_and_left_to_tcp(pair: tuple[socket.socket, socket.socket]) -> None:
+    def growth_bytes(connection: socket.socket) -> int:
+        before = connection.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
+        enlarge_send_buffer(connection.fileno())
+        return connection.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) - before
+
+    one, other = socket.socketpair()
+    with one, other:
+        assert growth_bytes(one) > 0
+    assert growth_bytes(pair[0]) == 0
