@@ -15,7 +15,7 @@ from tests.support.cluster_supervisors import replace
 from tests.support.core_network import CoreNetwork
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.children.child_reconciler import ChildReconciler
+from zmqcluster.protocol.children.child_reconciler import STEP_CHILDREN_MAX, STEP_ENDS_MAX, ChildReconciler
 from zmqcluster.protocol.children.child_record import (
     FAILED,
     RUNNING,
@@ -430,6 +430,22 @@ ENSURED_BEFORE_ITS_END_IS_RECONCILED = """
     ensure wait ensure leave wait restart cut ensure wait terminate bridge ensure crash ensure ensure terminate ensure
     bridge cut ensure terminate terminate wait restart ensure crash_child ensure repair wait restart restart bridge cut
 """
+ENDED_BY_A_NODE_THAT_LEAVES_BEFORE_IT_MEETS_ALL = """
+    crash_child ensure wait ensure leave ensure leave cut wait wait ensure wait ensure cut wait heal restart crash_child
+    wait terminate ensure leave crash
+"""
+ENDED_BY_A_NODE_THAT_LEAVES_BEHIND_A_CUT = """
+    crash ensure restart bridge bridge wait ensure cut heal wait break_host wait ensure crash_child terminate ensure
+    bridge leave heal leave
+"""
+
+
+def run_and_check(seed: int, steps: list[str]) -> None:
+    world = World(seed)
+    for step in steps:
+        getattr(world, step)()
+    world.settle()
+    world.check()
 
 
 @settings(max_examples=150)
@@ -437,13 +453,22 @@ ENSURED_BEFORE_ITS_END_IS_RECONCILED = """
 @example(seed=9, steps=SUPERSEDED_WHILE_STARTING.split())
 @example(seed=2008319, steps=ENSURED_BEFORE_ITS_END_IS_RECONCILED.split())
 def test_children_when_the_network_fails_and_heals_then_each_runs_once(seed: int, steps: list[str]) -> None:
-    world = World(seed)
+    run_and_check(seed, steps)
 
-    for step in steps:
-        getattr(world, step)()
-    world.settle()
 
-    world.check()
+@pytest.mark.parametrize(
+    ("seed", "steps"),
+    [(1002533, ENDED_BY_A_NODE_THAT_LEAVES_BEFORE_IT_MEETS_ALL), (1003802, ENDED_BY_A_NODE_THAT_LEAVES_BEHIND_A_CUT)],
+    ids=["before it meets all", "behind a cut"],
+)
+def test_end_when_its_node_leaves_and_has_not_told_all_then_all_learn_it(
+    monkeypatch: pytest.MonkeyPatch, seed: int, steps: str
+) -> None:
+    """These examples need steps of the usual size."""
+    monkeypatch.setattr("zmqcluster.protocol.children.child_reconciler.STEP_CHILDREN_MAX", STEP_CHILDREN_MAX)
+    monkeypatch.setattr("zmqcluster.protocol.children.child_reconciler.STEP_ENDS_MAX", STEP_ENDS_MAX)
+
+    run_and_check(seed, steps.split())
 
 
 def test_children_when_one_seed_runs_twice_then_it_runs_the_same() -> None:

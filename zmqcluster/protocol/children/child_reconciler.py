@@ -100,6 +100,7 @@ class ChildReconciler:
         self._pending: deque[str] = deque()  # children to reconcile in the next steps
         self._orphans: deque[str] = deque()  # the same after them, because their owners are gone
         self._unrelayed: deque[str] = deque()  # children to relay before them
+        self._unrelayed_ends: deque[str] = deque()  # the same, to all members
         self._to_end: deque[str] = deque()  # children to end before all that, because none may run here
         self._is_step_due = False
         self._taken: Counter[str] = Counter()  # by lost node, the children that were taken over from it
@@ -218,16 +219,21 @@ class ChildReconciler:
         """Send the records of a lost member to the nodes that take its children over: they may not have them."""
         self._unrelayed.extend(child_ids)
 
+    def relay_ends(self, child_ids: Iterable[str]) -> None:
+        """Send all members the ends that came from a member that is gone: it may not have reached them all."""
+        self._unrelayed_ends.extend(child_ids)
+
     def _step(self, now_ms: int) -> list[Effect]:
         if self._is_step_due:
             return []  # a step for each of many messages would add up
-        effects = [*self._relay_step(), *self._end_step(now_ms)]
+        effects = [*self._relay_ends_step(), *self._relay_step(), *self._end_step(now_ms)]
         count = min(STEP_CHILDREN_MAX, len(self._pending) + len(self._orphans))
         for _ in range(count):
             effects += self.reconcile((self._pending or self._orphans).popleft(), now_ms)
         is_reconciled = not self._pending and not self._orphans
         is_large = count >= LARGE_STEP_CHILDREN
-        if not self._is_step_due and (self._unrelayed or self._to_end or is_large or not is_reconciled):
+        is_relaying = bool(self._unrelayed or self._unrelayed_ends)
+        if not self._is_step_due and (is_relaying or self._to_end or is_large or not is_reconciled):
             self._is_step_due = True
             effects.append(Emit(ContinueReconciling()))
         elif is_reconciled:
@@ -252,6 +258,13 @@ class ChildReconciler:
                 by_node.setdefault(self._selection.chosen(record.id) or self._me.node, []).append(record)
         by_node.pop(self._me.node, None)
         return [effect for node, records in by_node.items() for effect in updates_to(node, records)]
+
+    def _relay_ends_step(self) -> list[Effect]:
+        if not self._unrelayed_ends:
+            return []
+        some = [self._unrelayed_ends.popleft() for _ in range(min(UPDATE_CHILDREN_MAX, len(self._unrelayed_ends)))]
+        records = [record for child_id in some if (record := self._table.children.get(child_id)) is not None]
+        return [effect for peer in self._members.peers for effect in updates_to(peer, records)]
 
     # --- the end of all
 

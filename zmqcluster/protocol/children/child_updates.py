@@ -70,7 +70,7 @@ def updates_to(peer: str, records: Iterable[ChildRecord], number: int = 0) -> li
 
 
 class RecentUpdates:
-    """The children whose records came from their owners within ``recent_ms``, by peer, the oldest first.
+    """The children whose records came from a peer within ``recent_ms``, by peer, the oldest first.
 
         a ──record──> b       a is lost before it has sent the record to c. If placement chooses c to take the child
          ╳──────────> c       over, b sends c the records that it received from a within the last ``recent_ms``.
@@ -87,10 +87,13 @@ class RecentUpdates:
 
     def add(self, peer: str, children: list[ChildRecord], now_ms: int) -> None:
         """Add those of ``children``, received from ``peer``, that it owns."""
-        own = ids_owned_by(peer, children)
+        self.add_ids(peer, ids_owned_by(peer, children), now_ms)
+
+    def add_ids(self, peer: str, child_ids: list[str], now_ms: int) -> None:
+        """Add these children, whose records were received from ``peer``, whoever owns them."""
         received = self._received.setdefault(peer, deque())
-        if own:
-            received.append((now_ms, own))
+        if child_ids:
+            received.append((now_ms, child_ids))
         while received and received[0][0] < now_ms - self._recent_ms:
             received.popleft()
 

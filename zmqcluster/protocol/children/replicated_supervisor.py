@@ -96,6 +96,7 @@ class ReplicatedSupervisor:
         self._absent = AbsentMembers()
         self._updates = UpdateSender()
         self._recent = RecentUpdates(recent_ms)
+        self._recent_ends = RecentUpdates(recent_ms)  # not passed on, because their senders seemed to reach all
         self.selection = HostSelection(placement, self.members, self.table)
         self.selection.profiles[me.node] = profile
         self._hosted = HostedChildren(self.table, self.members, self._updates)
@@ -195,12 +196,13 @@ class ReplicatedSupervisor:
         self.members.on_session_ended(peer)
         self._differing.pop(peer, None)
         self.selection.profiles.pop(peer, None)
-        recent = self._recent.pop(peer, now_ms)
+        recent, ends = self._recent.pop(peer, now_ms), self._recent_ends.pop(peer, now_ms)
         self._notice_pause(now_ms)
         if not self.members.leave(peer, is_awaited=now_ms < self._listens_until_ms):
             return []
         self._absent.on_left(peer, now_ms)
         self.reconciler.relay(recent)
+        self.reconciler.relay_ends(ends)
         return self._on_members_changed(now_ms)
 
     def on_message(self, peer: str, message: Any, now_ms: int) -> list[Effect]:
@@ -226,6 +228,7 @@ class ReplicatedSupervisor:
                 return updates_to(peer, self.table.differing_records(buckets))
             case ReplicaLeaving(replica) if self.members.by_node.get(peer) == replica:
                 self.members.leave(peer)
+                self.reconciler.relay_ends(self._recent_ends.pop(peer, now_ms))
                 if self.quorum is not None:
                     self.quorum.on_left(peer)
                 return self._on_members_changed(now_ms)
@@ -310,7 +313,7 @@ class ReplicatedSupervisor:
         answer: list[Effect] = [Send(peer, UpdateAcknowledged(number))] if number else []
         if horizon_ms := self._absent.horizon_ms(peer, now_ms):
             children = self._without_forgotten(children, horizon_ms, now_ms)
-        return [*answer, *self._merge(children, number > 0 and self.members.reaches_all(peer), now_ms)]
+        return [*answer, *self._merge(peer, children, number > 0 and self.members.reaches_all(peer), now_ms)]
 
     def _introduce(self, peer: str) -> list[Effect]:
         """Tell a new member what only later versions know: this node's profile, failed children, and the rosters."""
@@ -326,19 +329,24 @@ class ReplicatedSupervisor:
         records = self.table.differing_records(hello.buckets)
         return records if self.table.last_ended is None else chain(records, [self.table.last_ended])
 
-    def _merge(self, children: list[ChildRecord], was_sent_to_all: bool, now_ms: int) -> list[Effect]:
+    def _merge(self, peer: str, children: list[ChildRecord], was_sent_to_all: bool, now_ms: int) -> list[Effect]:
         """Merge records, and reconcile their children.
 
         If the sender or this replica did not know that a child has ended, that is sent to all members: one of the two
-        may just have sent them the child as running, and ended children are in no digest.
+        may just have sent them the child as running, and ended children are in no digest. An end that ``peer`` has sent
+        to all is relayed only if ``peer`` is gone soon after: it may have been cut off from a member without knowing.
         """
         changed, known = self.table.merge_all(children, now_ms)
         effects: list[Effect] = []
+        ends: list[str] = []
         for before, received, after in known:
             if after is not before:
                 effects += follow(before, after)
             if before.ended > received.ended or (before.ended < received.ended and not was_sent_to_all):
                 self._updates.add(after)
+            elif before.ended < received.ended:
+                ends.append(after.id)
+        self._recent_ends.add_ids(peer, ends, now_ms)
         return [*effects, *self.reconciler.reconcile_all(changed, now_ms)]
 
     def _without_forgotten(self, children: list[ChildRecord], horizon_ms: int, now_ms: int) -> list[ChildRecord]:

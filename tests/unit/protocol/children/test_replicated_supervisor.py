@@ -29,6 +29,7 @@ from zmqcluster.exits import NameConflict, Normal, Shutdown
 from zmqcluster.protocol.children.caller_requests import HOPS_MAX
 from zmqcluster.protocol.children.child_record import FAILED, RUNNING, STARTING, STOPPING, TERMINATED
 from zmqcluster.protocol.children.child_restarts import CONFLICT_RETRY_MS, FIRST_CONFLICT_MS_MAX
+from zmqcluster.protocol.children.child_updates import RECENT_MS
 from zmqcluster.protocol.children.replicated_supervisor import DIGEST_MS, ReplicatedSupervisor
 from zmqcluster.protocol.children.replicated_table import ReplicatedTable
 from zmqcluster.protocol.children.supervisor_messages import (
@@ -299,6 +300,20 @@ def test_terminate_when_the_node_is_lost_before_the_child_has_ended_then_no_node
     effects = core.on_node_down(B, 3)
 
     assert (starts(effects), core.requests.which_children()) == ([], [])
+
+
+@pytest.mark.parametrize("is_orderly", [False, True])
+@pytest.mark.parametrize("is_recent", [False, True])
+def test_end_when_its_sender_is_gone_soon_after_then_it_is_relayed_to_all(is_orderly: bool, is_recent: bool) -> None:
+    core = among(B, C)
+    ended = record("x", replica(B), ended=2, version=2, state=TERMINATED, pid=None, plan=None)
+    core.on_message(B, ChildrenUpdate(1, [record("x", replica(B))]), 1)
+    assert sent(core.on_message(B, ChildrenUpdate(2, [ended]), 2), ChildrenUpdate) == []
+    now_ms = 2 + RECENT_MS + (not is_recent)
+
+    effects = core.on_message(B, ReplicaLeaving(replica(B)), now_ms) if is_orderly else core.on_node_down(B, now_ms)
+
+    assert sent(effects, ChildrenUpdate) == ([(C, ChildrenUpdate(0, [ended]))] if is_recent else [])
 
 
 def test_terminate_when_its_node_is_cut_off_and_begins_the_next_life_then_that_goes_on_after_the_heal() -> None:
