@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import random
+from functools import partial
 from operator import attrgetter
 
 import pytest
 
 from tests.simulation.scenario import CONDITIONS, TIMING, Worker, main, names, workers
+from zmqcluster.cluster.supervisor import NAME_S_MAX
 from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import monitor_nodes
 from zmqcluster.runtime.node_events import NodeUp
-from zmqcluster.runtime.process import receive, spawn
+from zmqcluster.runtime.process import now_s, receive, spawn
 from zmqcluster.runtime.timing import Timing
 from zmqcluster.testing import checkers
 from zmqcluster.testing.simulated_network import Conditions
@@ -201,3 +203,30 @@ def test_any_node_crashes_after_ensure_has_answered_then_the_worker_runs(seed: i
         simulation.run_ms(5_000)
         processes = alive(simulation)
         assert [worker_id for worker_id in expected if len(processes.get(worker_id, ())) != 1] == []
+
+
+# --- ensure and terminate of one child at the same time
+
+
+async def timed_ensure(worker_id: str) -> float:
+    """Return the seconds that ``ensure`` takes."""
+    began_s = now_s()
+    await workers.ensure(worker_id, Worker, worker_id, name=names.via(worker_id))
+    return now_s() - began_s
+
+
+async def race_with_terminate(worker_id: str, after_s: float) -> float:
+    ensuring = asyncio.ensure_future(timed_ensure(worker_id))
+    await asyncio.sleep(after_s)
+    await workers.terminate(worker_id)
+    return await ensuring
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_ensure_when_the_child_is_terminated_meanwhile_then_it_does_not_wait_for_the_name(seed: int) -> None:
+    with Simulation(seed, 3, timing=TIMING) as simulation:
+        start_all(simulation)
+        simulation.run_ms(1_000)
+        for number, worker_id in enumerate(MANY_IDS[:60]):
+            taken_s = simulation.run_on("a", partial(race_with_terminate, worker_id, number / 10_000))
+            assert taken_s < NAME_S_MAX / 4, worker_id

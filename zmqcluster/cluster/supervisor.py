@@ -70,7 +70,7 @@ from zmqcluster.protocol.children.supervisor_messages import (
 from zmqcluster.runtime.current_node import connect
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.fairness import let_others_run
-from zmqcluster.runtime.process import Via
+from zmqcluster.runtime.process import Via, is_alive, monitor, receive, send, spawn
 
 __all__ = ["ChildState", "ClusterSupervisor"]
 
@@ -217,7 +217,7 @@ class ClusterSupervisor:
         """Start the child ``child_id`` unless it runs; return a handle to its name if that is a Via, else to its pid.
 
         A child that runs stays as it is, whatever it was started with. When this returns, the name resolves on this
-        node, unless the child was lost meanwhile, and the child survives the loss of any one node.
+        node, unless the child was lost or terminated meanwhile, and the child survives the loss of any one node.
 
         Args:
             args, kwargs: for the server's init, at every start and on every node.
@@ -244,7 +244,7 @@ class ClusterSupervisor:
             return server.at(pid)
         found = name.whereis()
         if found != pid and _is_behind(found, pid, supervisor):
-            await _wait_for_name(name, pid, supervisor)
+            await _wait_for_name(name, child_id, pid, supervisor)
         return server.at(name)
 
     async def start_many(
@@ -451,12 +451,28 @@ def _is_behind(found: object, pid: Pid, supervisor: ReplicatedSupervisor) -> boo
     return found is None
 
 
-async def _wait_for_name(name: Via, pid: Pid, supervisor: ReplicatedSupervisor) -> None:
-    """Wait until this node knows that the child ``pid`` has ``name``."""
+async def _wait_for_name(name: Via, child_id: str, pid: Pid, supervisor: ReplicatedSupervisor) -> None:
+    """Wait until this node knows that the child ``pid`` has ``name``, or that it has ended for good."""
     loop = asyncio.get_running_loop()
     began_s, pause_s = loop.time(), NAME_PAUSE_S
-    while _is_behind(name.whereis(), pid, supervisor) and (waited_s := loop.time() - began_s) < NAME_S_MAX:
-        if isinstance(name, RegistryVia) and waited_s >= NAME_FETCH_S:
-            name.catch_up(pid.node)
-        await asyncio.sleep(pause_s)
-        pause_s *= NAME_PAUSE_GROWTH
+    watcher: Pid | None = None
+    try:
+        while _is_behind(name.whereis(), pid, supervisor) and (waited_s := loop.time() - began_s) < NAME_S_MAX:
+            if waited_s >= NAME_FETCH_S:
+                if supervisor.requests.has_ended(child_id):  # maybe in the life before, so the process is asked too
+                    watcher = watcher or spawn(_watch, pid)
+                    if not is_alive(watcher):
+                        return
+                if isinstance(name, RegistryVia):
+                    name.catch_up(pid.node)
+            await asyncio.sleep(pause_s)
+            pause_s *= NAME_PAUSE_GROWTH
+    finally:
+        if watcher is not None:
+            send(watcher, None)
+
+
+async def _watch(pid: Pid) -> None:
+    """End with ``pid``, or at any message. A process of its own, because the caller of ``ensure`` may be none."""
+    monitor(pid)
+    await receive()

@@ -30,6 +30,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.gen_server import GenServer, call, stop
 from zmqcluster.otp.supervisor import Supervisor
+from zmqcluster.protocol.children.caller_requests import CallerRequests
 from zmqcluster.protocol.children.child_restarts import CONFLICT_MS_MAX
 from zmqcluster.protocol.children.placement import ChildId
 from zmqcluster.protocol.children.replicated_supervisor import DIGEST_MS
@@ -183,6 +184,20 @@ def test_ensure_when_all_gossip_is_lost_then_the_name_resolves(cluster: Simulati
         async with asyncio.timeout(PUSH_MS / 1000):
             worker = await workers.ensure(worker_id, Worker, worker_id, name=names.via(worker_id))
             return await worker.whoami()
+
+    assert cluster.run_on("a", use) == worker_id
+
+
+def test_ensure_when_only_the_end_of_the_life_before_is_known_then_it_waits_for_the_name(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker_id = id_on(cluster, "c")
+    cluster.weather(gossip_loss=1.0)
+    monkeypatch.setattr(CallerRequests, "has_ended", lambda self, child_id: True)
+
+    async def use() -> str:
+        worker = await workers.ensure(worker_id, Worker, worker_id, name=names.via(worker_id))
+        return await worker.whoami()
 
     assert cluster.run_on("a", use) == worker_id
 

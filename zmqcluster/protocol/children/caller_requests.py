@@ -131,6 +131,11 @@ class CallerRequests:
         record = self._table.children.get(child_id)
         return None if record is None or record.state != RUNNING or self._members.is_away(record) else record.pid
 
+    def has_ended(self, child_id: str) -> bool:
+        """Whether the last life of the child that is known here has ended."""
+        record = self._table.children.get(child_id)
+        return record is not None and record.has_ended
+
     def problem_of(self, child_id: str) -> str:
         """Return why the child has failed or waits, as its node told; empty if it runs, or that is not known."""
         record = self._table.children.get(child_id)
