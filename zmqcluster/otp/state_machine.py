@@ -34,6 +34,7 @@ from typing import Any, ClassVar
 from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop
 from zmqcluster.errors import ConfigError, Refusal, UsageError
 from zmqcluster.native.ids import Pid
+from zmqcluster.otp.durable.saved_state import Alarm
 from zmqcluster.otp.durable.saved_timers import SavedTimers
 from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.otp.server.attributes import attributes_of
@@ -194,6 +195,8 @@ class StateMachine(GenServer):
         return await self.__enqueue(Told(request))
 
     async def handle_info(self, message: Any) -> Stop | None:
+        if self._durable is not None and isinstance(message, Alarm):
+            self._saved.hold_alarm(message)
         return await self.__enqueue(message if isinstance(message, TimeoutFired) else Received(message))
 
     async def __enqueue(self, event: Event | TimeoutFired) -> Stop | None:
@@ -202,9 +205,10 @@ class StateMachine(GenServer):
         return await self.__run()
 
     async def __run(self) -> Stop | None:
-        """Handle events until the queue is empty."""
-        count = 0
-        while self.__queue:
+        """Handle events until the queue is empty. An alarm stays saved until then, and while it is postponed."""
+        count, stop = 0, None
+        handled_alarms: list[Alarm] = []
+        while self.__queue and stop is None:
             count += 1
             if count % EVENTS_MAX == 0:
                 await asyncio.sleep(0)
@@ -219,11 +223,15 @@ class StateMachine(GenServer):
             result = await self.__call_state(found)
             if timer is not None:
                 self.__timers.cancel(timer)  # not before: a durable machine that ends meanwhile gets the event again
+            if isinstance(found, Received) and isinstance(found.message, Alarm) and not _postpones(result):
+                handled_alarms.append(found.message)
             stop = await self.__apply(found, result)
-            if stop is not None:
-                return stop
-        self.__event = None
-        return None
+        if self._durable is not None:
+            for alarm in handled_alarms:
+                self._saved.release_alarm(alarm)
+        if stop is None:
+            self.__event = None
+        return stop
 
     @staticmethod
     async def _on_action(server: Any, message: Any, action: ServerAction) -> None:
@@ -269,7 +277,7 @@ class StateMachine(GenServer):
             return result
         if self._durable is None:
             self.__send_answers(result.actions)
-        if any(isinstance(action, Postpone) for action in result.actions):
+        if _postpones(result):
             self.__postponed.append(event)
         previous = self._state
         if isinstance(result, Next):
@@ -322,6 +330,10 @@ class StateMachine(GenServer):
         if not name or getattr(self, name, None) != result.state:
             raise UsageError(f"{result.state!r} is no state of {type(self).__name__}: give one of its methods")
         return name
+
+
+def _postpones(result: Keep | Stop) -> bool:
+    return isinstance(result, Keep) and any(isinstance(action, Postpone) for action in result.actions)
 
 
 def _is_hiding_state(name: str, method: object) -> bool:

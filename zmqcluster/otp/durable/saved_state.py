@@ -214,6 +214,16 @@ class SavedState(SettledState):
         if self._timers.get(alarm.name) is timer:
             self.set_alarm(alarm.name, None)
 
+    def hold_alarm(self, alarm: Alarm) -> None:
+        """Keep an alarm that rings saved until ``release_alarm``, without a timer: a state machine may postpone it."""
+        if self.timer_of(alarm) is not None:
+            del self._timers[alarm.name]
+
+    def release_alarm(self, alarm: Alarm) -> None:
+        """Remove a held alarm that was handled, unless it was set again since."""
+        if alarm.name not in self._timers and self._others.get(ALARMS, {}).get(alarm.name) == alarm.at_ms:
+            self._put(ALARMS, alarm.name, None)
+
     # --- time-outs of a state machine: {name: (Unix time in ms, content)}
 
     def set_timeout(self, name: str, delay_s: float, content: Any) -> None:

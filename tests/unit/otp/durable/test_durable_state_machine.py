@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import pytest
 
@@ -174,6 +174,117 @@ async def test_a_postponed_call_fails_with_the_machine_and_can_be_repeated(store
     waiting = asyncio.ensure_future(zc.call(again, "wait until open"))
     await zc.call(again, ("open", "1"))
     assert await waiting == "it is"
+
+
+class Parcel(zc.StateMachine, durable="test parcels"):
+    """Postpones its alarm until it is paid. After a cast "hang" it waits for ever when it handles the alarm."""
+
+    rings_count: int = 0
+
+    def initial(self) -> State:
+        self.hangs = self.repeats = False
+        return self.unpaid
+
+    def unpaid(self, event: Event) -> Result:
+        match event:
+            case Received(zc.Alarm()):
+                return Keep(Postpone())
+            case Called("pay", caller):
+                return Next(self.paid, Answer(caller, None))
+            case Told(("alarm", after_s)):
+                zc.set_alarm("ship", after_s)
+            case Told("cancel"):
+                zc.cancel_alarm("ship")
+            case Told("hang"):
+                self.hangs = True
+            case Told("repeat"):
+                self.repeats = True
+        return None
+
+    async def paid(self, event: Event) -> Result:
+        if isinstance(event, Received):
+            if self.hangs:
+                await asyncio.Event().wait()
+            self.rings_count += 1
+            if self.repeats and self.rings_count == 1:
+                zc.set_alarm("ship", 0.5)
+        return None
+
+
+async def parcel_with_postponed_alarm() -> Parcel:
+    parcel = await Parcel.start(name="p")
+    zc.cast(parcel, ("alarm", 1.0))
+    await asyncio.sleep(2)
+    return parcel
+
+
+async def kill(parcel: Parcel) -> None:
+    zc.monitor(parcel.pid)
+    zc.exit(parcel.pid, zc.Kill())
+    await zc.receive(zc.Down)
+
+
+async def rings_and_alarms(store: SlowStore) -> tuple[object, list[str]]:
+    """Return how many alarms the parcel has handled a second later, and those that are saved then."""
+    await asyncio.sleep(1)
+    state = store.rows[Key("test parcels", "p")][1].state
+    assert state is not None
+    fields = zc.decode(state)
+    return fields["rings_count"], list(fields.get("zc.alarms", ()))
+
+
+@pytest.mark.parametrize("end", [zc.stop, kill])
+async def test_a_postponed_alarm_comes_again_after_a_restart(store: SlowStore, end: Any) -> None:
+    await end(await parcel_with_postponed_alarm())
+    again = await Parcel.start_link(name="p")
+    assert await rings_and_alarms(store) == (0, ["ship"])
+    await zc.call(again, "pay")
+    assert await rings_and_alarms(store) == (1, [])
+
+
+async def test_a_postponed_alarm_comes_again_if_the_machine_ends_while_the_next_state_has_it(store: SlowStore) -> None:
+    parcel = await parcel_with_postponed_alarm()
+    zc.cast(parcel, "hang")
+    await zc.call(parcel, "pay")
+    await kill(parcel)
+    await Parcel.start_link(name="p")
+    assert await rings_and_alarms(store) == (1, [])
+
+
+async def test_a_postponed_alarm_that_was_cancelled_does_not_come_after_a_restart(store: SlowStore) -> None:
+    parcel = await parcel_with_postponed_alarm()
+    zc.cast(parcel, "cancel")
+    await zc.stop(parcel)
+    await zc.call(await Parcel.start_link(name="p"), "pay")
+    assert await rings_and_alarms(store) == (0, [])
+
+
+async def test_an_alarm_that_is_set_while_the_last_is_postponed_stays_when_that_is_handled(store: SlowStore) -> None:
+    parcel = await parcel_with_postponed_alarm()
+    zc.cast(parcel, ("alarm", 1.5))
+    await zc.call(parcel, "pay")
+    assert await rings_and_alarms(store) == (1, ["ship"])
+    assert await rings_and_alarms(store) == (2, [])
+    await zc.stop(parcel)
+
+
+async def test_a_postponed_alarm_that_its_handler_sets_again_rings_again(store: SlowStore) -> None:
+    parcel = await parcel_with_postponed_alarm()
+    zc.cast(parcel, "repeat")
+    await zc.call(parcel, "pay")
+    assert await rings_and_alarms(store) == (2, [])
+    await zc.stop(parcel)
+
+
+async def test_a_postponed_alarm_rings_once_if_the_wall_clock_is_set(
+    store: SlowStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    parcel = await parcel_with_postponed_alarm()
+    monkeypatch.setattr(Keeper, "epoch_s", lambda _: 200.0)
+    await asyncio.sleep(2 * CHECK_S)
+    await zc.call(parcel, "pay")
+    assert await rings_and_alarms(store) == (1, [])
+    await zc.stop(parcel)
 
 
 class Pledge(zc.StateMachine, durable="test pledges"):
