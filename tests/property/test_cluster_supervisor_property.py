@@ -430,6 +430,10 @@ ENSURED_BEFORE_ITS_END_IS_RECONCILED = """
     ensure wait ensure leave wait restart cut ensure wait terminate bridge ensure crash ensure ensure terminate ensure
     bridge cut ensure terminate terminate wait restart ensure crash_child ensure repair wait restart restart bridge cut
 """
+SUPERSEDED_BY_A_LIFE_THAT_ENDS_BEFORE_IT_IS_RECONCILED = """
+    ensure wait wait terminate ensure bridge break_host bridge repair ensure wait break_host crash_child bridge crash
+    terminate break_host cut ensure ensure wait ensure crash_child cut ensure crash
+"""
 ENDED_BY_A_NODE_THAT_LEAVES_BEFORE_IT_MEETS_ALL = """
     crash_child ensure wait ensure leave ensure leave cut wait wait ensure wait ensure cut wait heal restart crash_child
     wait terminate ensure leave crash
@@ -452,6 +456,7 @@ def run_and_check(seed: int, steps: list[str]) -> None:
 @given(seed=st.integers(0, 2**32), steps=st.lists(st.sampled_from(STEPS), max_size=40))
 @example(seed=9, steps=SUPERSEDED_WHILE_STARTING.split())
 @example(seed=2008319, steps=ENSURED_BEFORE_ITS_END_IS_RECONCILED.split())
+@example(seed=1020903, steps=SUPERSEDED_BY_A_LIFE_THAT_ENDS_BEFORE_IT_IS_RECONCILED.split())
 def test_children_when_the_network_fails_and_heals_then_each_runs_once(seed: int, steps: list[str]) -> None:
     run_and_check(seed, steps)
 

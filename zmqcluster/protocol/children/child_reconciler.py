@@ -11,6 +11,8 @@
       there, or this node is no minority
     its owner is gone, and began the child  a running process    take it over with this process: the child was asked for
       before this one did                                          again before its record arrived here
+    an earlier life replaced this one,      a process            write its record again
+      and ended before it was reconciled
 
 ``reconcile`` does this for one child. Only a first start does not go through it. A temporary child is never taken over:
 it is away until its node is reached again, it is asked for again, or ``AWAY_MS_MAX`` is over.
@@ -324,7 +326,12 @@ class ChildReconciler:
     # --- one child
 
     def _reconcile_run(self, run: ChildRun, record: ChildRecord | None, now_ms: int) -> list[Effect]:
-        if record is None or not revokes(record, run.record):
+        if record is None:
+            return []
+        if not revokes(record, run.record):
+            was_written = run.has_run or run.record.generation != FIRST_GENERATION
+            if record.life != run.record.life and was_written and run.phase is not RunPhase.STOPPING:
+                run.record = self._hosted.write(run.record, now_ms)
             return []
         is_alive = run.phase in (RunPhase.STARTING, RunPhase.RUNNING)
         is_kept = record.state in (FAILED, WAITING) or (
