@@ -25,7 +25,7 @@ functions, one topic per file. Read the files in this order, which is also that 
     native/process: a process, from its first step to its end
         runnable.pxi            the base of everything that the run queue and the timers hold
         call.pxi                a request, and the future of its reply
-        call_freelist.pxi       uses calls again
+        freelists.pxi           uses calls and casts again
         process.pxi             the state of a process, and its interface of asyncio.Task
         delivery.pxi            delivery into a mailbox, which may be full
         receive.pxi             the awaitables of receive()
@@ -120,8 +120,15 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed, ExitReason, Kill, Killed, NoConnection, NoProcess, Normal, Shutdown
 
 cdef extern from "pthread.h":
-    ctypedef void* Thread "pthread_t"
-    Thread current_thread "pthread_self"() noexcept nogil
+    """
+    #if __linux__ && __GNUC__ >= 11 && (__x86_64__ || __aarch64__)
+    #define zc_current_thread() __builtin_thread_pointer()      /* one instruction; each message asks twice */
+    #else
+    #define zc_current_thread() ((void *)pthread_self())
+    #endif
+    """
+    ctypedef void* Thread "void*"
+    Thread current_thread "zc_current_thread"() noexcept nogil
 
 cdef extern from "Python.h":
     ctypedef struct PyTypeObject:
@@ -135,11 +142,11 @@ cdef extern from "Python.h":
     int PyContext_Exit(object) except -1
     object PyContext_Copy(object)
     object PyContext_CopyCurrent()
-    PyObject* PyObject_Vectorcall(PyObject* callable, PyObject** arguments, size_t count, PyObject* names)
     PyObject* PyObject_Call(PyObject* callable, PyObject* arguments, PyObject* keywords)
     PyObject* Py_None
     void PyErr_SetObject(object, object)
     PyObject* PyErr_Occurred()
+    PyObject* PyDict_GetItemWithError(PyObject*, PyObject*)
     int PyDict_SetItem(PyObject*, PyObject*, PyObject*) except -1
     tuple PyTuple_New(Py_ssize_t)
     void PyTuple_SET_ITEM(object, Py_ssize_t, object)
@@ -167,7 +174,7 @@ include "native/process/messages.pxi"
 include "native/process/behaviour.pxi"
 include "native/process/runnable.pxi"
 include "native/process/call.pxi"
-include "native/process/call_freelist.pxi"
+include "native/process/freelists.pxi"
 include "native/process/process.pxi"
 include "native/process/delivery.pxi"
 include "native/process/receive.pxi"

@@ -54,7 +54,6 @@ cdef class UndroppableMessage(LocalMessage):
 
 
 @cython.no_gc               # the mailbox that holds it shows its contents, see visit_message
-@cython.freelist(2048)
 cdef class Cast:
     """A request without a reply. ``method`` names a @cast method, or is None for handle_cast."""
     __match_args__ = ("request",)
@@ -64,14 +63,6 @@ cdef class Cast:
 
     def __repr__(self):
         return f"Cast({shown_request(self.method, self.request, self.keywords)})"
-
-
-cdef inline Cast new_cast(object request, str method, dict keywords):
-    cdef Cast cast = Cast.__new__(Cast)
-    cast.request = request
-    cast.method = method
-    cast.keywords = keywords
-    return cast
 
 
 cdef str shown_request(str method, object request, dict keywords):

@@ -23,7 +23,13 @@ cdef extern from *:
         Py_XDECREF(equal);
         return equal == Py_True;
     }
+    /* PyObject_Vectorcall, without its checks for a function that is written in Python. */
+    static inline PyObject *zc_vectorcall(PyObject *callable, PyObject **arguments, size_t count) {
+        vectorcallfunc call = PyFunction_Check(callable) ? ((PyFunctionObject *)callable)->vectorcall : NULL;
+        return (call ? call : PyObject_Vectorcall)(callable, arguments, count, NULL);
+    }
     """
+    PyObject* zc_vectorcall(PyObject* callable, PyObject** arguments, size_t count) noexcept
     bint zc_are_contexts_equal(PyObject* one, PyObject* other) noexcept
 
 
@@ -79,43 +85,31 @@ cdef inline int wait_or_requeue(Process process) except -1:
     return 0
 
 
-cdef int handle(Process process, object message) except -1:
+cdef inline int handle(Process process, object message) except -1:
     """Call the handler for ``message``, and handle its result."""
-    global current_call, current_server
-    cdef PyObject* result = NULL
-    cdef PyObject* outer_call = current_call
-    cdef PyObject* outer_server = current_server
-    cdef Behaviour behaviour = process.behaviour
+    cdef PyObject* result
+    cdef Behaviour behaviour = process.behaviour    # held: the handler may become another, or end its node
     if process.flags & OBSERVED:
         call_observer(process, "in", message, None)
-    if type(message) is Call:                       # handled even if the caller has given up
+    if type(message) is Cast:
+        result = invoke_cast(behaviour, <PyObject*>process.server, <Cast>message)
+    elif type(message) is Call:                     # handled even if the caller has given up
         if behaviour.is_durable:
             (<Call>message).changes_before = state_of(process.server)._changed
-        current_call, current_server = <PyObject*>message, <PyObject*>process
-        if (<Call>message).method is None:
-            result = invoke(<PyObject*>behaviour.handle_call, <PyObject*>process.server,
-                            <PyObject*>(<Call>message).request, <PyObject*>message)
-        else:
-            result = invoke_method(behaviour.calls, (<Call>message).method, process.server, (<Call>message).request,
-                                   (<Call>message).keywords)
-        current_call, current_server = outer_call, outer_server
-    elif type(message) is Cast:
-        if (<Cast>message).method is None:
-            result = invoke(<PyObject*>behaviour.handle_cast, <PyObject*>process.server,
-                            <PyObject*>(<Cast>message).request, NULL)
-        else:
-            result = invoke_method(behaviour.casts, (<Cast>message).method, process.server, (<Cast>message).request,
-                                   (<Cast>message).keywords)
+        result = invoke_call(behaviour, process, <Call>message)
     elif is_parent_exit(process, message):
         return run_slow_path(process, behaviour.on_parent_exit(process.server, (<Exit>message).reason), message)
     else:
         result = invoke(<PyObject*>behaviour.handle_info, <PyObject*>process.server, <PyObject*>message, NULL)
     if result == NULL:
         return handle_no_result(process, message)
-    if must_isolate_context(<PyObject*>process.scheduler):
-        renew_handler_context(process.scheduler)
     value = <object>result
     Py_DECREF(value)
+    if must_isolate_context(<PyObject*>process.scheduler):
+        renew_handler_context(process.scheduler)
+    if value is None and type(message) is not Call and not (
+            process.exiting or process.flags or process.behaviour.is_durable):
+        return 0                                    # nobody asks for this result
     return handle_result(process, message, value)
 
 
@@ -141,33 +135,58 @@ cdef inline bint must_isolate_context(PyObject* scheduler) noexcept:
         <PyObject*>(<Scheduler>scheduler).handler_context, <PyObject*>(<Scheduler>scheduler).context))
 
 
-cdef inline PyObject* invoke(PyObject* function, PyObject* server, PyObject* first, PyObject* second) noexcept:
-    """Call function(server, first), or function(server, first, second) unless ``second`` is NULL.
+# --- calling handlers
+#
+# These functions return NULL, and leave the exception set, when the handler raised: this takes less time than ``try``.
 
-    Returns NULL, and leaves the exception set, when it raised: this takes less time than ``try``.
-    """
+cdef inline PyObject* invoke_cast(Behaviour behaviour, PyObject* server, Cast cast) noexcept:
+    if cast.method is None:
+        return invoke(<PyObject*>behaviour.handle_cast, server, <PyObject*>cast.request, NULL)
+    return invoke_method(<PyObject*>behaviour.casts, <PyObject*>cast.method, server, <PyObject*>cast.request,
+                         <PyObject*>cast.keywords)
+
+
+cdef inline PyObject* invoke_call(Behaviour behaviour, Process process, Call call) noexcept:
+    global current_call, current_server
+    cdef PyObject* result
+    cdef PyObject* outer_call = current_call
+    cdef PyObject* outer_server = current_server
+    current_call, current_server = <PyObject*>call, <PyObject*>process
+    if call.method is None:
+        result = invoke(<PyObject*>behaviour.handle_call, <PyObject*>process.server, <PyObject*>call.request,
+                        <PyObject*>call)
+    else:
+        result = invoke_method(<PyObject*>behaviour.calls, <PyObject*>call.method, <PyObject*>process.server,
+                               <PyObject*>call.request, <PyObject*>call.keywords)
+    current_call, current_server = outer_call, outer_server
+    return result
+
+
+cdef inline PyObject* invoke(PyObject* function, PyObject* server, PyObject* first, PyObject* second) noexcept:
+    """Call function(server, first), or function(server, first, second) unless ``second`` is NULL."""
     cdef PyObject* arguments[3]
     arguments[0] = server
     arguments[1] = first
     arguments[2] = second
-    return PyObject_Vectorcall(function, arguments, 2 if second == NULL else 3, NULL)
+    return zc_vectorcall(function, arguments, 2 if second == NULL else 3)
 
 
-cdef PyObject* invoke_method(dict methods, str name, object server, object positional, dict keywords) noexcept:
-    """Call a typed method: function(server, *positional, **keywords). Returns NULL as ``invoke``, or if none exists."""
+cdef PyObject* invoke_method(PyObject* methods, PyObject* name, PyObject* server, PyObject* positional,
+                             PyObject* keywords) noexcept:
+    """Call a typed method: function(server, *positional, **keywords). NULL without an exception if none exists."""
     cdef PyObject* arguments[7]
-    cdef Py_ssize_t count = len(<tuple>positional)
+    cdef Py_ssize_t count = PyTuple_GET_SIZE(<object>positional)
     cdef Py_ssize_t position
-    function = methods.get(name)
-    if function is None:
+    cdef PyObject* function = PyDict_GetItemWithError(methods, name)
+    if function == NULL:
         return NULL
-    if keywords is None and count < 7:
-        arguments[0] = <PyObject*>server
-        for position in range(count):
-            arguments[position + 1] = PyTuple_GET_ITEM(positional, position)
-        return PyObject_Vectorcall(<PyObject*>function, arguments, count + 1, NULL)
-    full = (server, *positional)
-    return PyObject_Call(<PyObject*>function, <PyObject*>full, NULL if keywords is None else <PyObject*>keywords)
+    if keywords != Py_None or count >= 7:
+        full = (<object>server, *<tuple>positional)
+        return PyObject_Call(function, <PyObject*>full, NULL if keywords == Py_None else keywords)
+    arguments[0] = server
+    for position in range(count):
+        arguments[position + 1] = PyTuple_GET_ITEM(<object>positional, position)
+    return zc_vectorcall(function, arguments, count + 1)
 
 
 # --- errors of the caller: no handler ran, and the server goes on

@@ -1,5 +1,5 @@
-# Fast paths of send, receive, cast and call: for positional arguments, and a process of the same node whose mailbox has
-# room.
+# Fast paths of send, receive, cast, call and typed methods: for positional arguments, and most of them for a process of
+# the same node whose mailbox has room.
 #
 #    zc.send ──> fast_send ──┬─> into the mailbox
 #                            └─> send(), the function that Cython has compiled: everything else, and all errors
@@ -21,7 +21,14 @@ cdef extern from *:
         definition->ml_meth = (PyCFunction)(void (*)(void))fast;
         return PyCFunction_NewEx(definition, built_in->m_self, built_in->m_module);
     }
+    static ternaryfunc zc_replace_call(PyTypeObject *type, ternaryfunc fast) {
+        ternaryfunc slow = type->tp_call;
+        type->tp_call = fast;
+        return slow;
+    }
     """
+    ctypedef object (*ternaryfunc)(object, object, PyObject*)
+    ternaryfunc zc_replace_call(PyTypeObject*, ternaryfunc)
     ctypedef PyObject* (*zc_function)(PyObject*, PyObject**, Py_ssize_t, PyObject*) except NULL
     zc_function zc_slow_send, zc_slow_receive, zc_slow_cast, zc_slow_call
     PyObject* Py_Ellipsis
@@ -48,6 +55,10 @@ cdef inline PyObject* put(PyObject* receiver, PyObject* message) except NULL:
     if (<Process>receiver).waiting:
         (<Process>receiver).waiting = 0
         enqueue(<Runnable>receiver)
+    return new_none()
+
+
+cdef inline PyObject* new_none() noexcept:
     Py_INCREF(None)
     return Py_None
 
@@ -72,14 +83,14 @@ cdef PyObject* fast_receive(PyObject* module, PyObject** arguments, Py_ssize_t c
 
 
 cdef PyObject* fast_cast(PyObject* module, PyObject** arguments, Py_ssize_t count, PyObject* names) except NULL:
-    cdef PyObject* receiver = NULL
-    cdef Cast cast
-    if count == 2 and names == NULL and tracer is None and is_in_process():
-        receiver = find_receiver(arguments[0])
-    if receiver == NULL:
+    cdef PyObject* receiver
+    if count != 2 or names != NULL or arguments[1] == Py_Ellipsis or not is_in_process():
         return zc_slow_cast(module, arguments, count, names)
-    cast = Cast.__new__(Cast)                       # its other fields are None
-    cast.request = <object>arguments[1]
+    receiver = find_receiver(arguments[0]) if tracer is None else NULL
+    if receiver == NULL:
+        cast_to(running.scheduler, <object>arguments[0], <object>arguments[1], None, None)
+        return new_none()
+    cast = new_cast(<object>arguments[1], None, None)
     Py_INCREF(cast)
     return put(receiver, <PyObject*>cast)
 
@@ -94,6 +105,20 @@ cdef PyObject* fast_call(PyObject* module, PyObject** arguments, Py_ssize_t coun
     return <PyObject*>call
 
 
+# Typed methods. Their ``__call__`` makes a dict for the keywords, also if there are none.
+
+cdef object fast_typed_call(BoundCall bound, tuple arguments, PyObject* keywords):
+    return bound.send(arguments, None) if keywords == NULL else slow_typed_call(bound, arguments, keywords)
+
+
+cdef object fast_typed_cast(BoundCast bound, tuple arguments, PyObject* keywords):
+    if keywords != NULL:
+        return slow_typed_cast(bound, arguments, keywords)
+    bound.send(arguments, None)
+
+
+cdef ternaryfunc slow_typed_call = zc_replace_call(<PyTypeObject*>BoundCall, <ternaryfunc>fast_typed_call)
+cdef ternaryfunc slow_typed_cast = zc_replace_call(<PyTypeObject*>BoundCast, <ternaryfunc>fast_typed_cast)
 send = zc_with_fast_path(send, <zc_function>fast_send, &zc_slow_send)
 receive = zc_with_fast_path(receive, <zc_function>fast_receive, &zc_slow_receive)
 cast = zc_with_fast_path(cast, <zc_function>fast_cast, &zc_slow_cast)

@@ -23,11 +23,13 @@ cdef class BoundCall:
 
     def __call__(self, *arguments, **keywords):
         """Send the request; await the reply. Raises ServerExited, NoProcessError, NoConnectionError, CallTimeout."""
+        return self.send(arguments, keywords if keywords else None)
+
+    cdef inline Call send(self, tuple arguments, dict keywords):
         name = self.name
         if self.once_key is not None:
             name, arguments = "@once", (name, self.once_key, *arguments)
-        return call_to(require_scheduler("a call"), self.dest, arguments, self.timeout_s, name,
-                       keywords if keywords else None, self.number)
+        return call_to(require_scheduler("a call"), self.dest, arguments, self.timeout_s, name, keywords, self.number)
 
     def within(self, timeout_s):
         """Return the same method with another time-out in seconds; None waits for ever."""
@@ -50,7 +52,10 @@ cdef class BoundCast:
 
     def __call__(self, *arguments, **keywords):
         """Send the request. There is no reply and no error, even if the server does not exist."""
-        cast_to(require_scheduler("a cast"), self.dest, arguments, self.name, keywords if keywords else None)
+        self.send(arguments, keywords if keywords else None)
+
+    cdef inline int send(self, tuple arguments, dict keywords) except -1:
+        return cast_to(require_scheduler("a cast"), self.dest, arguments, self.name, keywords)
 
 
 cdef BoundCall bound_call(object dest, str name, object timeout_s, uint32_t number, str once_key=None):
@@ -60,6 +65,13 @@ cdef BoundCall bound_call(object dest, str name, object timeout_s, uint32_t numb
     bound.timeout_s = timeout_s
     bound.number = number
     bound.once_key = once_key
+    return bound
+
+
+cdef inline BoundCast bound_cast(object dest, str name):
+    cdef BoundCast bound = BoundCast.__new__(BoundCast)
+    bound.dest = dest
+    bound.name = name
     return bound
 
 
@@ -134,13 +146,11 @@ cdef class CastMethod:
         return self.function
 
     def __get__(self, handle, owner):
-        cdef BoundCast bound
-        if handle is None:
-            return self
-        bound = BoundCast.__new__(BoundCast)
-        bound.dest = dest_of(handle)
-        bound.name = self.name
-        return bound
+        return self if handle is None else bound_cast(dest_of(handle), self.name)
+
+    def bind(self, dest):
+        """Return the method of the server at ``dest``, as its handle would."""
+        return bound_cast(dest, self.name)
 
     def __call__(self, *arguments, **keywords):
         raise_without_handle(self.function)

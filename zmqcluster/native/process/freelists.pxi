@@ -1,25 +1,29 @@
-# Freelist of calls. A call that was replied to keeps its empty fields, and only those are reset that it has used.
+# Freelists of calls and casts. One that is not used any more keeps its empty fields, and only those are reset that it
+# has used.
 #
-# @cython.freelist does not work for a class with a base. And to clear all fields and set them again took a twelfth of
-# the time of a call.
+# @cython.freelist does not work for a class with a base, and it clears all fields and sets them again. That took a
+# twelfth of the time of a call, and a twentieth of that of a cast.
 
 cdef extern from *:
     """
-    static destructor zc_free_call_slowly;
-    static void zc_replace_call_destructor(PyTypeObject *type, destructor recycle) {
-        zc_free_call_slowly = type->tp_dealloc;
+    static destructor zc_replace_destructor(PyTypeObject *type, destructor recycle) {
+        destructor replaced = type->tp_dealloc;
         type->tp_dealloc = recycle;
+        return replaced;
     }
     """
     ctypedef void (*destructor)(PyObject*) noexcept
-    destructor zc_free_call_slowly
-    void zc_replace_call_destructor(PyTypeObject*, destructor)
+    destructor zc_replace_destructor(PyTypeObject*, destructor)
 
 cdef enum:
     FREE_CALLS_MAX = 1024
+    FREE_CASTS_MAX = 2048
 
 cdef PyObject* free_calls[FREE_CALLS_MAX]
-cdef int free_calls_count = 0
+cdef PyObject* free_casts[FREE_CASTS_MAX]
+cdef int free_calls_count = 0, free_casts_count = 0
+cdef destructor free_call = zc_replace_destructor(<PyTypeObject*>Call, recycle_call)
+cdef destructor free_cast = zc_replace_destructor(<PyTypeObject*>Cast, recycle_cast)
 
 
 cdef inline Call new_call(Scheduler scheduler):
@@ -39,7 +43,7 @@ cdef void recycle_call(PyObject* call) noexcept:
     """The destructor of Call."""
     global free_calls_count
     if not is_recyclable(call):
-        zc_free_call_slowly(call)
+        free_call(call)
         return
     PyObject_GC_UnTrack(call)
     (<Call>call).state = OPEN
@@ -50,7 +54,7 @@ cdef void recycle_call(PyObject* call) noexcept:
     (<Call>call).request = (<Call>call).server = (<Call>call).value = None     # this may free other calls
     (<Call>call).scheduler = None
     if free_calls_count == FREE_CALLS_MAX:
-        zc_free_call_slowly(call)
+        free_call(call)
         return
     free_calls[free_calls_count] = call
     free_calls_count += 1
@@ -64,4 +68,28 @@ cdef inline bint is_recyclable(PyObject* call) noexcept:
             and (<Call>call).timer.next == NULL and not (<Call>call).queued)
 
 
-zc_replace_call_destructor(<PyTypeObject*>Call, recycle_call)
+cdef inline Cast new_cast(object request, str method, dict keywords):
+    global free_casts_count
+    cdef Cast cast
+    if free_casts_count:
+        free_casts_count -= 1
+        cast = <Cast>free_casts[free_casts_count]   # its only reference
+    else:
+        cast = Cast.__new__(Cast)
+    cast.request = request
+    if method is not None:
+        cast.method, cast.keywords = method, keywords
+    return cast
+
+
+cdef void recycle_cast(PyObject* cast) noexcept:
+    """The destructor of Cast."""
+    global free_casts_count
+    (<Cast>cast).request = None                     # this may free other casts
+    if (<Cast>cast).method is not None:
+        (<Cast>cast).method = (<Cast>cast).keywords = None
+    if free_casts_count == FREE_CASTS_MAX or Py_TYPE(cast) != <PyTypeObject*>Cast:
+        free_cast(cast)
+        return
+    free_casts[free_casts_count] = cast
+    free_casts_count += 1
