@@ -32,8 +32,10 @@ setup(
             # -g0: debug information, which Python's own flags ask for, takes a third of the time to compile
             # -Wno-all: to look for warnings takes a sixth, and without optimisation a third; -w would only hide them
             # -fno-plt: calls into a shared libpython without a detour, 5 % of a message's time
+            # --param: Cython's code for errors makes our inline functions look too long to gcc; 6 % of a message's time
             extra_compile_args=[
                 *(OPTIMISATION, "-g0", "-Wno-all", "-Wno-sign-compare", "-fno-strict-aliasing", "-fno-plt"),
+                *("--param=max-inline-insns-single=500", "--param=inline-unit-growth=100"),
             ],
             libraries=["dl", "pthread"],
         )

@@ -16,13 +16,13 @@ malformed value. ``zmqcluster/reference`` implements the same in plain Python, a
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_Copy, PyDict_Next, PyDict_SetItem, PyDict_Size
+from cpython.dict cimport PyDict_Copy, PyDict_Next, PyDict_SetItem
 from cpython.float cimport PyFloat_AS_DOUBLE
-from cpython.list cimport PyList_GET_SIZE, PyList_New, PyList_SET_ITEM
+from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE, PyList_New, PyList_SET_ITEM
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.object cimport PyObject, PyTypeObject
 from cpython.ref cimport Py_INCREF
-from cpython.tuple cimport PyTuple_GET_SIZE, PyTuple_New, PyTuple_SET_ITEM
+from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE, PyTuple_New, PyTuple_SET_ITEM
 from libc.stdint cimport INT32_MIN, UINT32_MAX, int8_t, int16_t, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memcpy, memmove
@@ -105,6 +105,7 @@ cdef extern from *:
     object text_or_none "zc_text"(const char* at, Py_ssize_t size_bytes)
     void copy_few "zc_copy_few"(char* to, const char* start, size_t size_bytes) noexcept  # fast up to 16 bytes
     bint equal_bytes "zc_equal_bytes"(const char* one, const char* other, size_t size_bytes) noexcept
+    Py_ssize_t PyDict_GET_SIZE(dict) noexcept
     void store_double "zc_store_double"(char* at, double value) noexcept
     double double_of "zc_double"(uint64_t bits) noexcept
     double float_of "zc_float"(uint32_t bits) noexcept

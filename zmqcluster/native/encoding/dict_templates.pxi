@@ -41,7 +41,7 @@ cdef dict get_dict(Cursor* cursor, const char* start, size_t count, int depth):
     slot = <uint32_t>(load64(start) * <uint64_t>0x9E3779B97F4A7C15 >> (64 - SLOT_BITS))
     template = <Template>templates[slot]
     pairs = cursor[0]
-    if template is not None and template.value is not None and <size_t>PyDict_Size(template.value) == count:
+    if template is not None and template.value is not None and <size_t>PyDict_GET_SIZE(template.value) == count:
         value = get_by_template(template, cursor, count, depth + 1)
     if value is None:
         value = get_pairs(cursor, count, depth + 1)

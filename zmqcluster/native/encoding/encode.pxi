@@ -89,17 +89,17 @@ cdef int raise_encode_error(object problem) except -1:
 
 
 cdef int put(Buffer* buffer, object value, int depth) except -1:
-    cls = type(value)
-    if cls is str:
+    if type(value) is str:
         return put_str(buffer, <str>value)
-    if cls is int:
-        return put_int(buffer, value)
-    if cls is dict:
+    if type(value) is dict:
         return put_dict(buffer, <dict>value, depth)
-    if cls is tuple:
+    if type(value) is tuple:
         return put_tuple(buffer, <tuple>value, depth)
+    if type(value) is int:
+        return put_int(buffer, value)
     if value is None:
         return put_byte(buffer, 0xc0)
+    cls = type(value)
     if cls is bool:
         return put_byte(buffer, 0xc3 if value is True else 0xc2)
     if cls is float:
@@ -115,9 +115,16 @@ cdef int put(Buffer* buffer, object value, int depth) except -1:
     return put_other(buffer, value, cls, depth)
 
 
-cdef inline int put_part(Buffer* buffer, object part, int depth) except -1:
-    """``put`` for a part of a value. Most parts are strings, which take this short way."""
-    return put_str(buffer, <str>part) if type(part) is str else put(buffer, part, depth)
+cdef inline int put_part(Buffer* buffer, PyObject* part, int depth) except -1:
+    """``put`` for a borrowed part of a value. Most parts are strings and numbers, which take this short way."""
+    if type(<object>part) is str:
+        return put_str(buffer, <str>part)
+    if type(<object>part) is int:
+        return put_int(buffer, <object>part)
+    if type(<object>part) is float:
+        return put_float(buffer, <object>part)
+    held = <object>part
+    return put(buffer, held, depth)
 
 
 cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -1:
@@ -171,7 +178,7 @@ cdef inline int put_count(Buffer* buffer, Py_ssize_t count, uint8_t short_tag, u
     return 0
 
 
-cdef int put_str(Buffer* buffer, str value) except -1:
+cdef inline int put_str(Buffer* buffer, str value) except -1:
     cdef Py_ssize_t size_bytes
     cdef const char* text = utf8(value, &size_bytes)
     cdef char* at
@@ -193,7 +200,7 @@ cdef int put_bytes(Buffer* buffer, bytes value) except -1:
     return 0
 
 
-cdef int put_float(Buffer* buffer, object value) except -1:
+cdef inline int put_float(Buffer* buffer, object value) except -1:
     cdef char* at = reserve(buffer, 9)
     at[0] = <char>0xcb
     store_double(at + 1, PyFloat_AS_DOUBLE(value))
@@ -201,7 +208,7 @@ cdef int put_float(Buffer* buffer, object value) except -1:
     return 0
 
 
-cdef int put_int(Buffer* buffer, object value) except -1:
+cdef inline int put_int(Buffer* buffer, object value) except -1:
     cdef int overflow = 0
     cdef int64_t number = PyLong_AsLongLongAndOverflow(value, &overflow)
     return put_big_int(buffer, value) if overflow != 0 else put_number(buffer, number)
@@ -340,7 +347,7 @@ cdef int put_tuple(Buffer* buffer, tuple value, int depth) except -1:
     start = open_extension(buffer, wide)
     put_count(buffer, count, 0x90, 0xdc)
     for i in range(count):
-        put_part(buffer, value[i], depth + 1)
+        put_part(buffer, PyTuple_GET_ITEM(value, i), depth + 1)
     guess[0] = close_extension(buffer, 1, start, wide)
     return 0
 
@@ -354,23 +361,22 @@ cdef int put_list(Buffer* buffer, list value, int depth) except -1:
     for i in range(count):
         if i >= PyList_GET_SIZE(value):
             break
-        put_part(buffer, value[i], depth + 1)
+        put_part(buffer, PyList_GET_ITEM(value, i), depth + 1)
     if PyList_GET_SIZE(value) != count:
         raise_encode_error("it changed while it was being encoded")
     return 0
 
 
 cdef int put_dict(Buffer* buffer, dict value, int depth) except -1:
-    cdef Py_ssize_t count = PyDict_Size(value), written = 0, at = 0
-    cdef PyObject* key_borrowed
-    cdef PyObject* part_borrowed
+    cdef Py_ssize_t count = PyDict_GET_SIZE(value), written = 0, at = 0
+    cdef PyObject* key
+    cdef PyObject* part
     check_depth(depth)
     put_count(buffer, count, 0x80, 0xde)
-    while PyDict_Next(value, &at, &key_borrowed, &part_borrowed):
-        key = <object>key_borrowed
-        part = <object>part_borrowed
+    while PyDict_Next(value, &at, &key, &part):
+        held = <object>part  # while its key is written
         put_part(buffer, key, depth + 1)
-        put_part(buffer, part, depth + 1)
+        put_part(buffer, <PyObject*>held, depth + 1)
         written += 1
     if written != count:
         raise_encode_error("it changed while it was being encoded")
@@ -433,7 +439,7 @@ cdef int put_fields(Buffer* buffer, object value, CompiledType compiled, int dep
         part = getattr(value, name, NOT_SET)
         if part is NOT_SET:
             return raise_encode_error(f"its field {name!r} is not set")
-        put_part(buffer, part, depth + 1)
+        put_part(buffer, <PyObject*>part, depth + 1)
     return 0
 
 
