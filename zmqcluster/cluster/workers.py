@@ -19,7 +19,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import signature
-from operator import methodcaller
 from typing import Any, Generic, TypeVar, Unpack, cast
 
 from zmqcluster import _core
@@ -57,6 +56,7 @@ ALARM_CHECK_S = 5.0  # so late may an alarm ring
 START_S_MAX = 5.0  # of one try to start a worker, unless ``timeout_s`` is an option
 WOKEN_MAX = 1_000  # workers with an alarm that are started at a time
 CASTS = "workers.casts"  # key in ``node_local``: the casts that wait until their worker has started, by its name
+TYPED_METHODS = (CallMethod, CastMethod)
 NOT_DONE = (NoProcessError, NotRegistered, NotSaved, NoMember)  # errors of a call that had no effect
 MAYBE_DONE = (NoConnectionError, CallTimeout)
 PAUSES_S = (0.0, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)  # between two tries of a call
@@ -189,35 +189,30 @@ class AlarmClock(GenServer):
 class WorkerHandle:
     """Has the typed methods of the server class."""
 
-    __slots__ = ("_key", "_workers")
+    __slots__ = ("_via", "_workers")
 
     def __init__(self, workers: Workers[Any], key: str) -> None:
         if not isinstance(key, str) or not key:
             raise ConfigError(f"a worker is named by a non-empty string, not {key!r}")
         self._workers = workers
-        self._key = key
+        self._via = RegistryVia(workers.names.scope, key)
 
     def __getattr__(self, name: str) -> Any:
-        workers = self._workers
-        method = getattr(workers.server, name, None)
-        if isinstance(method, CallMethod):
-            return WorkerCall(workers, method.bind(RegistryVia(workers.names.scope, self._key)))
-        if isinstance(method, CastMethod):
-            return partial(self._cast, name)
-        raise AttributeError(f"{self._workers.server.__name__} has no call or cast {name!r}")
+        method = getattr(self._workers.server, name, None)
+        if not isinstance(method, TYPED_METHODS):
+            raise AttributeError(f"{self._workers.server.__name__} has no call or cast {name!r}")
+        return _binder(method)(self)
 
-    def _cast(self, name: str, /, *arguments: Any, **keywords: Any) -> None:
+    def _cast(self, method: CastMethod[...], /, *arguments: Any, **keywords: Any) -> None:
         """Cast at once if the worker is known to run, else when it has started. Casts of a node arrive in order."""
-        via = self._workers.names.via(self._key)
-        cast_now = partial(getattr(self._workers.server.at(via), name), *arguments, **keywords)
-        waiting = _waiting_casts()
-        if via in waiting:
-            waiting[via].casts.append(cast_now)
-        elif via.whereis() is None:
-            waiting[via] = WaitingCasts([cast_now])
+        via, waiting = self._via, _waiting_casts()
+        if not (waiting and via in waiting):
+            if (pid := via.whereis()) is not None:
+                method.bind(pid)(*arguments, **keywords)
+                return
+            waiting[via] = WaitingCasts()
             _core.current_scheduler().spawn(self._cast_when_started(via))
-        else:
-            cast_now()
+        waiting[via].casts.append(partial(method.bind(via), *arguments, **keywords))
 
     async def _cast_when_started(self, via: RegistryVia) -> None:
         try:
@@ -235,27 +230,34 @@ class WorkerHandle:
     async def _has_started(self) -> bool:
         """Start the worker. False: it may still start, for example when its store is back."""
         try:
-            await self._workers.start(self._key)
+            await self._workers.start(self._via.key)
         except MAYBE_DONE:
             return False
         return True
 
     def __repr__(self) -> str:
-        return f"{self._workers!r}[{self._key!r}]"
+        return f"{self._workers!r}[{self._via.key!r}]"
 
 
 def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:
     """Return a class with a property for each typed method: before ``__getattr__`` Python would make an exception."""
-    names = [name for name in dir(server) if isinstance(getattr(server, name, None), CallMethod | CastMethod)]
-    methods = {name: property(methodcaller("__getattr__", name)) for name in names if not hasattr(WorkerHandle, name)}
+    members = {name: getattr(server, name, None) for name in dir(server) if not hasattr(WorkerHandle, name)}
+    methods = {name: property(_binder(each)) for name, each in members.items() if isinstance(each, TYPED_METHODS)}
     return type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **methods})
+
+
+def _binder(method: CallMethod[..., Any] | CastMethod[...]) -> Callable[[WorkerHandle], object]:
+    """Return the function that makes ``method`` one of a worker."""
+    if isinstance(method, CallMethod):
+        return lambda handle: WorkerCall(handle._workers, method.bind(handle._via))
+    return lambda handle: partial(WorkerHandle._cast, handle, method)
 
 
 @dataclass(slots=True)
 class WaitingCasts:
     """Casts that wait until their worker has started, the first one first. If it cannot start they are dropped."""
 
-    casts: list[Callable[[], None]]
+    casts: list[Callable[[], None]] = field(default_factory=list)
     have_left: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def wait(self, via: RegistryVia, timeout_s: float | None) -> None:

@@ -97,3 +97,30 @@ async def test_casts_wait_for_a_worker_whose_store_is_slow(node: zc.Node) -> Non
     await zc.Supervisor.start_link([counters])
     counters["x"].note()
     assert await counters["x"].add.within(60.0)() == 2
+
+
+class Log(zc.GenServer, durable="test logs"):
+    lines: tuple[str, ...] = ()
+
+    @zc.cast
+    def write(self, text: str, method: str = "") -> None:
+        self.lines += (text + method,)
+
+    @zc.call
+    def read(self) -> tuple[str, ...]:
+        return self.lines
+
+
+async def test_casts_before_while_and_after_a_worker_starts_arrive_in_order(node: zc.Node) -> None:
+    node.store = MemoryStore(delay_s=0.01)
+    logs = zc.Workers(Log)
+    await zc.Supervisor.start_link([logs])
+    for number in range(100):
+        logs["x"].write(str(number), method="!")
+        await asyncio.sleep(0.001)
+    assert await logs["x"].read() == tuple(f"{number}!" for number in range(100))
+
+
+def test_a_worker_has_only_the_typed_methods_of_its_class() -> None:
+    with pytest.raises(AttributeError, match="Log has no call or cast 'lines'"):
+        _ = zc.Workers(Log)["x"].lines
