@@ -78,6 +78,7 @@ MEASURES += [  # what uvloop is good for, on which the others run where it is in
 
 MEASURES += [  # sleeping: busy_poll=False
     Measure("polling.call", TIME, "us", ("sleeping",), names=("polling.call_p50_us", "polling.call_p99_us")),
+    Measure("polling.call_100", RATE, "calls/s", ("sleeping",)),
 ]
 
 MEASURES += [
@@ -189,6 +190,7 @@ FLOORS: dict[tuple[str, str | None], float] = {
     ("link.payload_1m", "beam"): 1,
     ("link.payload_1m", "zmq_blocking"): 1,
     ("polling.call_p50_us", "sleeping"): 1,
+    ("polling.call_100", "sleeping"): 1,
     ("remote.spawn_awaited", "epoll_echo"): 1,
     ("tcp.one_way", "plain"): 0.75,  # of payloads it costs more, see docs/decisions/security.md
     ("tcp.call_p50_us", "plain"): 1.25,

@@ -119,8 +119,8 @@ class Node:
         spawn_allow: modules whose public functions other nodes may run here, besides those decorated with ``remote``.
         direct_ipc: the event loop itself reads and writes the sockets to the nodes of this host, without libzmq and its
             thread. This makes calls between them faster; the other node may or may not do so too.
-        busy_poll: while calls to other nodes follow each other, the event loop polls for a quarter of a millisecond for
-            each reply before it sleeps. This halves their time within a host, and costs CPU time.
+        busy_poll: while calls between nodes follow each other, the event loop polls for up to a millisecond for the
+            next reply, or the next batch of calls, before it sleeps. This makes them faster, and costs CPU time.
     Raises:
         ConfigError: an argument is malformed or of a wrong kind, or the node needs a name for it.
         CookieFileError: the file cannot be used, such as one that other users may read.

@@ -1,31 +1,36 @@
-# Busy polling: while calls to other nodes follow each other, the event loop does not sleep until the next reply.
+# Busy polling: while calls between nodes follow each other, the event loop does not sleep until the next frame.
 #
-#    a batch of frames has a reply, and a new call leaves ──> the loop polls ──┬─ a reply within poll_ns
-#                                                                              └─ none: the next 1, 2, 4 ... calls sleep
+#    a batch has a reply, and a new call leaves ──┬──> the loop polls ──┬─ such a batch, or a reply, comes in time
+#    a batch has many calls ──────────────────────┘                     └─ none: the next 1, 2, 4 ... calls sleep
 #
-# To wake a core that sleeps takes longer than all the work of a call. Only a chain of calls polls, because only there
-# the work is done sooner by it: a single call, or a thousand unrelated ones, cost no more CPU time than without. The
-# loop goes on serving its other sockets and its timers, since all that keeps it awake is a callback that is ready.
+# To wake a core that sleeps takes longer than all the work of a call, and on a virtual machine longer than that of
+# fifty. The caller polls only in a chain of calls, because only there the work is done sooner by it: a single call, or
+# a thousand unrelated ones, cost no more CPU time than without. The node that is called cannot know whether more will
+# follow, so it polls only for POLL_CALLS together. The loop goes on serving its other sockets and its timers, since all
+# that keeps it awake is a callback that is ready.
 # Source: the scheduler busy wait of BEAM; halt polling of Linux, which backs off in the same way.
 
 cdef extern from "<sched.h>" nogil:
     int sched_yield()
 
+cdef uint32_t POLL_CALLS = constants.POLL_CALLS
+cdef uint32_t POLLS_MAX = constants.POLLS_MAX
 cdef uint32_t SKIPPED_POLLS_MAX = constants.SKIPPED_POLLS_MAX
 
 
 @cython.final
 cdef class BusyPoll:
-    """The busy polling of one node, for at most ``poll_ns`` after each call."""
+    """The busy polling of one node, for ``poll_ns`` after a call, or after each POLL_CALLS of a batch."""
     cdef object call_soon
     cdef object context
     cdef uint64_t poll_ns
     cdef bint has_reply             # in this batch
-    cdef bint has_call              # sent in this batch, after a reply
+    cdef uint32_t chained_count     # calls sent in this batch, after a reply
+    cdef uint32_t received_count    # calls in this batch
     cdef bint is_scheduled
-    cdef uint64_t until_ns          # 0: no reply is polled for
-    cdef uint32_t skipped_count     # chained calls that still sleep
-    cdef uint32_t backoff_count     # so many sleep after the next poll without a reply
+    cdef uint64_t until_ns          # 0: nothing is polled for
+    cdef uint32_t skipped_count     # calls that still sleep
+    cdef uint32_t backoff_count     # so many sleep after the next poll in vain
 
     def __init__(self, loop, uint64_t poll_ns):
         self.poll_ns = poll_ns
@@ -35,27 +40,26 @@ cdef class BusyPoll:
 
     cdef int end_batch(self) except -1:
         """A batch of frames was handled, and the processes that it woke have run."""
-        if not self.has_reply:
-            return 0
-        if self.until_ns:
+        cdef bint has_many = self.received_count >= POLL_CALLS
+        if self.until_ns and (self.has_reply or has_many):
             self.count_poll(monotonic_ns() <= self.until_ns)
-        if self.has_call:
-            self.begin_poll()
-        self.has_reply = self.has_call = False
+        if self.chained_count or has_many:
+            self.begin_poll(self.chained_count + self.received_count)
+        self.has_reply = self.chained_count = self.received_count = 0
         return 0
 
-    cdef int begin_poll(self) except -1:
+    cdef int begin_poll(self, uint32_t calls_count) except -1:
         if self.skipped_count:
-            self.skipped_count -= 1
+            self.skipped_count -= min(calls_count, self.skipped_count)
             return 0
-        self.until_ns = monotonic_ns() + self.poll_ns
+        self.until_ns = monotonic_ns() + self.poll_ns * min(max(calls_count // POLL_CALLS, <uint32_t>1), POLLS_MAX)
         if not self.is_scheduled:
             self.is_scheduled = True
             self.call_soon(self.poll, context=self.context)
         return 0
 
     def poll(self):
-        """Called in each iteration of the loop, until the reply is there or the time is over."""
+        """Called in each iteration of the loop, until the frame is there or the time is over."""
         if self.until_ns and monotonic_ns() > self.until_ns:
             self.count_poll(False)
         self.is_scheduled = self.until_ns != 0

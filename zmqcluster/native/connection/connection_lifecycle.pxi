@@ -18,7 +18,6 @@ cdef PeerConnection open_connection(Scheduler scheduler, str node):
     connection.paused_senders = {}
     connection.partial_envelopes = {}
     connection.window_bytes = WINDOW_BYTES_MIN
-    connection.flush_bytes = FRAME_BYTES_FIRST
     connection.calls = OpenCalls.__new__(OpenCalls)
     connection.remote_links = {}
     connection.pending_unlinks = {}

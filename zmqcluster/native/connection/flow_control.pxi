@@ -6,11 +6,11 @@
 #    a long envelope, and later ones ──> SenderQueue ──parts────┘
 #    of the same sender
 #
-# ``out`` is sent at the end of the turn, or earlier when it is long: first from 2 KiB on, so that the peer can start
-# while the turn goes on, then each time at four times that length, up to 64 KiB, or 512 KiB of payloads if the window
-# is large. An envelope above LONG_ENVELOPE_BYTES goes into a queue of its sender, and is sent in parts between the
-# frames of others. So a long message does not delay other processes, and the later messages of its sender still arrive
-# after it.
+# ``out`` is sent at the end of the turn, or earlier when it is long. A peer that has acknowledged all gets it from
+# 2 KiB on, so that it can start while the turn goes on. One that has work gets three times as much as that, up to
+# 64 KiB, or 512 KiB of payloads if the window is large. An envelope above LONG_ENVELOPE_BYTES goes into a queue of its
+# sender, and is sent in parts between the frames of others. So a long message does not delay other processes, and the
+# later messages of its sender still arrive after it.
 #
 # The window is the number of bytes that may be sent without an acknowledgement. It grows while acknowledgements take
 # about as long as the fastest one: it doubles, or grows by an eighth after it was too large once. It shrinks when they
@@ -167,7 +167,6 @@ cdef int flush_connections(Scheduler scheduler) except -1:
     dirty, scheduler.dirty = scheduler.dirty, []
     for connection in dirty:
         connection.dirty = 0
-        connection.flush_bytes = FRAME_BYTES_FIRST
         flush_connection(connection)
         release_out(connection)
     return 0

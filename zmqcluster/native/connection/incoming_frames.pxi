@@ -243,6 +243,8 @@ cdef int receive_call(Scheduler scheduler, PeerConnection connection, Cursor* cu
     cdef Call call = new_call(scheduler)
     call.connection = connection
     call.incoming = 1
+    if scheduler.busy_poll is not None:
+        scheduler.busy_poll.received_count += 1
     get_varint(cursor, &call.number)
     try:
         if kind == CALL_METHOD:

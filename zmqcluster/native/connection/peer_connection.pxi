@@ -101,7 +101,6 @@ cdef class PeerConnection:
     cdef readonly uint64_t sent_count, acked_count, received_count     # in envelopes
     cdef uint8_t status
     cdef uint8_t blocked                    # frame_sender is full
-    cdef uint64_t flush_bytes               # when ``out`` is this long, it is sent before the end of the turn
     cdef uint8_t dirty                      # is in scheduler.dirty
     cdef uint8_t writing                    # between begin_envelope and end_envelope
     cdef uint8_t flushing
@@ -238,17 +237,19 @@ cdef class PeerConnection:
         if length > LONG_ENVELOPE_BYTES or (self.sender_queues is not None and sender in self.sender_queues):
             move_to_sender_queue(self, sender, mark)
         self.mark_dirty()
-        if self.out.used >= self.flush_bytes and not self.collects_payloads(length):
-            self.flush_bytes = min(4 * self.flush_bytes, FRAME_BYTES_FLUSH)
+        if self.out.used >= FRAME_BYTES_FIRST and self.out.used >= self.flush_bytes(length):
             flush_connection(self)
             if self.out.used >= FRAME_BYTES_FLUSH:
                 finish_frame(self)
         return 0
 
-    cdef inline bint collects_payloads(self, size_t length) noexcept:
-        """Whether ``out`` waits for more, because the last envelope in it is a payload of this length."""
-        return length >= PAYLOAD_BYTES and self.flush_bytes == FRAME_BYTES_FLUSH \
-            and self.out.used < min(PAYLOADS_BYTES_FLUSH, self.frame_sender.part_bytes_max, self.window_bytes // 4)
+    cdef inline uint64_t flush_bytes(self, size_t last_bytes) noexcept:
+        """When ``out``, whose last envelope has ``last_bytes``, is this long, it is sent before the end of the turn."""
+        cdef uint64_t limit_bytes = 3 * (self.sent_bytes - self.acked_bytes)
+        if limit_bytes < FRAME_BYTES_FLUSH or last_bytes < PAYLOAD_BYTES:
+            return min(limit_bytes, FRAME_BYTES_FLUSH)
+        limit_bytes = min(PAYLOADS_BYTES_FLUSH, self.frame_sender.part_bytes_max, self.window_bytes // 4)
+        return max(limit_bytes, FRAME_BYTES_FLUSH)
 
     cdef inline bint must_defer(self, Py_ssize_t mark) noexcept:
         """Whether the envelope that begins at ``mark`` is to be deferred: it is long, and many bytes are queued."""

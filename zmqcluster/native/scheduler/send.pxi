@@ -232,7 +232,7 @@ cdef int call_remote(Scheduler scheduler, object dest, Call call) except -1:
         return not_sent(call, NoConnectionError(node_of(dest), scheduler.hooks.why_unreachable(node_of(dest))))
     call.server = dest                              # resolved: a pid of an earlier incarnation fails the call
     if scheduler.busy_poll is not None:
-        scheduler.busy_poll.has_call = scheduler.busy_poll.has_reply
+        scheduler.busy_poll.chained_count += scheduler.busy_poll.has_reply
     return connection.send_call(dest, call)
 
 

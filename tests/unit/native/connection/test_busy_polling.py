@@ -5,37 +5,24 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 
+import pytest
+
 from tests.support.scheduler_network import SchedulerNetwork, start_echo
 from zmqcluster import _core as core
-from zmqcluster.constants import SKIPPED_POLLS_MAX
+from zmqcluster.constants import POLL_CALLS, SKIPPED_POLLS_MAX
 
 FOR_EVER_NS, NO_TIME_NS = 3_600 * 10**9, 0
 
 
-class Caller:
-    """A process of ``a`` that calls ``b`` so many times, one after the other; and the loop that polls for it."""
+class Loop:
+    """The loop that polls for a node."""
 
-    def __init__(self, network: SchedulerNetwork, poll_ns: int, calls_count: int) -> None:
-        self.network = network
+    def __init__(self, node: core.Scheduler, poll_ns: int) -> None:
         self.ready: list[Callable[[], None]] = []
-        network["a"].busy_poll = core.BusyPoll(self, poll_ns)
-        self.echo = start_echo(network["b"])
-        network["a"].spawn(self.call(calls_count))
-        network.turn()
-
-    async def call(self, count: int) -> None:
-        for number in range(count):
-            await core.call(self.echo, number)
+        node.busy_poll = core.BusyPoll(self, poll_ns)
 
     def call_soon(self, callback: Callable[[], None], context: object) -> None:
         self.ready.append(callback)
-
-    def answer(self) -> None:
-        """Let the open call be answered."""
-        for sender, receiver in ("ab", "ba"):
-            wire = self.network.wires[sender, receiver]
-            frames, wire.frames = wire.frames, []
-            self.network.deliver(sender, receiver, frames)
 
     def is_polling(self) -> bool:
         """Run an iteration of the loop; return whether another follows without a sleep."""
@@ -44,6 +31,29 @@ class Caller:
             callback()
         assert len(self.ready) <= 1
         return bool(self.ready)
+
+
+class Caller(Loop):
+    """Processes of ``a`` that call ``b`` so many times, one after the other; and the loop that polls for them."""
+
+    def __init__(self, network: SchedulerNetwork, poll_ns: int, calls_count: int, callers_count: int = 1) -> None:
+        super().__init__(network["a"], poll_ns)
+        self.network = network
+        self.echo = start_echo(network["b"])
+        for _ in range(callers_count):
+            network["a"].spawn(self.call(calls_count))
+        network.turn()
+
+    async def call(self, count: int) -> None:
+        for number in range(count):
+            await core.call(self.echo, number)
+
+    def answer(self) -> None:
+        """Let the open calls be answered."""
+        for sender, receiver in ("ab", "ba"):
+            wire = self.network.wires[sender, receiver]
+            frames, wire.frames = wire.frames, []
+            self.network.deliver(sender, receiver, frames)
 
 
 def test_single_call_then_the_loop_sleeps(connected: SchedulerNetwork) -> None:
@@ -72,3 +82,37 @@ def test_replies_come_too_late_then_ever_fewer_calls_poll(connected: SchedulerNe
         assert not caller.is_polling()
     skipped = [later - earlier - 1 for earlier, later in itertools.pairwise(polled)]
     assert skipped[:4] == [1, 2, 4, 8] and skipped[-2:] == [SKIPPED_POLLS_MAX] * 2
+
+
+@pytest.mark.parametrize(("callers_count", "polls"), [(1, False), (POLL_CALLS - 1, False), (POLL_CALLS, True)])
+def test_calls_come_in_one_batch_then_the_called_node_polls_if_they_are_many(
+    connected: SchedulerNetwork, callers_count: int, polls: bool
+) -> None:
+    called, callers = Loop(connected["b"], FOR_EVER_NS), Caller(connected, FOR_EVER_NS, 3, callers_count)
+    for _ in range(3):
+        callers.answer()
+        assert called.is_polling() == polls
+
+
+def test_many_casts_in_one_batch_then_their_receiver_sleeps(connected: SchedulerNetwork) -> None:
+    receiver, echo = Loop(connected["b"], FOR_EVER_NS), start_echo(connected["b"])
+
+    async def cast() -> None:
+        for number in range(10 * POLL_CALLS):
+            core.cast(echo, number)
+
+    connected["a"].spawn(cast())
+    connected.run()
+    assert not receiver.ready
+
+
+def test_batches_come_too_late_then_the_called_node_polls_once_in_so_many_calls(connected: SchedulerNetwork) -> None:
+    callers_count, rounds_count = SKIPPED_POLLS_MAX // 64, 400
+    called, callers = Loop(connected["b"], NO_TIME_NS), Caller(connected, FOR_EVER_NS, rounds_count, callers_count)
+    polled = []
+    for number in range(rounds_count):
+        callers.answer()
+        if called.ready:
+            polled.append(number)
+        assert not called.is_polling()
+    assert polled[-1] - polled[-2] - 1 == 64

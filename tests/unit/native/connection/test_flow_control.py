@@ -77,9 +77,22 @@ def test_long_turn_then_frames_are_sent_before_its_end_and_grow(connected: Sched
     recorder, sender = Recorder(connected["b"]), Recorder(connected["a"])
     sender.run(lambda: [core.send(recorder.pid, number) for number in range(10_000)])
     sizes = [len(frame) for frame in connected.wires["a", "b"].frames]
-    assert 2048 <= sizes[0] < 2100 and 8192 <= sizes[1] < 8250 and 32_768 <= sizes[2] < 32_850
+    assert 2048 <= sizes[0] < 2100 and 3 * sizes[0] <= sizes[1] < 6300 and 12 * sizes[0] <= sizes[2] < 25_000
     connected.run()
     assert recorder.messages == list(range(10_000))
+
+
+def test_peer_has_work_from_an_earlier_turn_then_the_next_turn_is_one_frame(connected: SchedulerNetwork) -> None:
+    recorder, sender, wire = Recorder(connected["b"]), Recorder(connected["a"]), connected.wires["a", "b"]
+
+    def frames_of_a_turn() -> int:
+        before = len(wire.frames)
+        sender.run(send_all, recorder.pid, [bytes(100)] * 200)
+        return len(wire.frames) - before
+
+    assert [frames_of_a_turn(), frames_of_a_turn(), frames_of_a_turn()] == [3, 1, 1]
+    connected.run()
+    assert frames_of_a_turn() == 3
 
 
 def test_payloads_in_one_turn_then_they_are_collected_if_the_window_is_large(connected: SchedulerNetwork) -> None:
@@ -91,10 +104,10 @@ def test_payloads_in_one_turn_then_they_are_collected_if_the_window_is_large(con
         connected.run()
         return counts
 
-    assert payloads_per_frame() == [1, 1, 1, 2]  # then the window is full
+    assert payloads_per_frame() == [1, 2, 2]  # then the window is full
     sender.run(send_all, receiver.pid, [MEBIBYTE] * 20)
     connected.run()
-    assert payloads_per_frame() == [1, 1, 1, 7, 6]
+    assert payloads_per_frame() == [1, 7, 7, 1]
 
 
 def test_frames_written_while_blocked_then_acknowledgements_never_decrease(connected: SchedulerNetwork) -> None:
