@@ -19,6 +19,7 @@ BATCH_NS_MAX = 3 * TURN_NS_MAX  # the same for reading frames of peers; a frame 
 BUSY_POLL_NS = 250_000  # for a reply; about the round trip of a call within a host, if all its threads sleep
 POLL_CALLS = 10  # so many in a batch have the node poll that is called, too; and both as long again for each so many
 POLLS_MAX = 4  # ... up to this many times BUSY_POLL_NS
+REST_POLLS = 400  # times BUSY_POLL_NS without a poll, after one has lost its core for a time slice of some 3 ms
 SKIPPED_POLLS_MAX = 1_024  # after a poll without a reply: a peer that is far away or slow costs 0.25 us for each call
 SERVER_MESSAGES_MAX = 64  # messages that one server handles before the next process runs
 RECEIVES_MAX = 256  # receives of one coroutine before the next process runs

@@ -8,6 +8,11 @@
 # a thousand unrelated ones, cost no more CPU time than without. The node that is called cannot know whether more will
 # follow, so it polls only for POLL_CALLS together. The loop goes on serving its other sockets and its timers, since all
 # that keeps it awake is a callback that is ready.
+#
+# A polling loop yields its core to the threads that carry the calls. If another program takes it instead, that keeps it
+# for a time slice, whereas a loop that sleeps would be woken at once. So after a poll that ends far too late none
+# begins for a while.
+#
 # Source: the scheduler busy wait of BEAM; halt polling of Linux, which backs off in the same way.
 
 cdef extern from "<sched.h>" nogil:
@@ -15,6 +20,7 @@ cdef extern from "<sched.h>" nogil:
 
 cdef uint32_t POLL_CALLS = constants.POLL_CALLS
 cdef uint32_t POLLS_MAX = constants.POLLS_MAX
+cdef uint32_t REST_POLLS = constants.REST_POLLS
 cdef uint32_t SKIPPED_POLLS_MAX = constants.SKIPPED_POLLS_MAX
 
 
@@ -29,6 +35,7 @@ cdef class BusyPoll:
     cdef uint32_t received_count    # calls in this batch
     cdef bint is_scheduled
     cdef uint64_t until_ns          # 0: nothing is polled for
+    cdef uint64_t rests_until_ns    # so long no poll begins
     cdef uint32_t skipped_count     # calls that still sleep
     cdef uint32_t backoff_count     # so many sleep after the next poll in vain
 
@@ -42,17 +49,18 @@ cdef class BusyPoll:
         """A batch of frames was handled, and the processes that it woke have run."""
         cdef bint has_many = self.received_count >= POLL_CALLS
         if self.until_ns and (self.has_reply or has_many):
-            self.count_poll(monotonic_ns() <= self.until_ns)
+            self.end_poll()
         if self.chained_count or has_many:
             self.begin_poll(self.chained_count + self.received_count)
         self.has_reply = self.chained_count = self.received_count = 0
         return 0
 
     cdef int begin_poll(self, uint32_t calls_count) except -1:
-        if self.skipped_count:
+        cdef uint64_t now_ns = monotonic_ns()
+        if self.skipped_count or now_ns < self.rests_until_ns:
             self.skipped_count -= min(calls_count, self.skipped_count)
             return 0
-        self.until_ns = monotonic_ns() + self.poll_ns * min(max(calls_count // POLL_CALLS, <uint32_t>1), POLLS_MAX)
+        self.until_ns = now_ns + self.poll_ns * min(max(calls_count // POLL_CALLS, <uint32_t>1), POLLS_MAX)
         if not self.is_scheduled:
             self.is_scheduled = True
             self.call_soon(self.poll, context=self.context)
@@ -61,17 +69,20 @@ cdef class BusyPoll:
     def poll(self):
         """Called in each iteration of the loop, until the frame is there or the time is over."""
         if self.until_ns and monotonic_ns() > self.until_ns:
-            self.count_poll(False)
+            self.end_poll()
         self.is_scheduled = self.until_ns != 0
         if self.is_scheduled:
             with nogil:
                 sched_yield()       # the threads that carry the call may wait for this core
             self.call_soon(self.poll, context=self.context)
 
-    cdef void count_poll(self, bint has_paid) noexcept:
-        self.until_ns = 0
-        if has_paid:
+    cdef void end_poll(self) noexcept:
+        cdef uint64_t now_ns = monotonic_ns()
+        if now_ns <= self.until_ns:
             self.backoff_count = max(self.backoff_count // 2, <uint32_t>1)
         else:
             self.skipped_count = self.backoff_count
             self.backoff_count = min(2 * self.backoff_count, SKIPPED_POLLS_MAX)
+        if now_ns > self.until_ns + POLLS_MAX * self.poll_ns:
+            self.rests_until_ns = now_ns + REST_POLLS * self.poll_ns
+        self.until_ns = 0

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import itertools
+import time
 from collections.abc import Callable
 
 import pytest
 
 from tests.support.scheduler_network import SchedulerNetwork, start_echo
 from zmqcluster import _core as core
-from zmqcluster.constants import POLL_CALLS, SKIPPED_POLLS_MAX
+from zmqcluster.constants import POLL_CALLS, POLLS_MAX, SKIPPED_POLLS_MAX
 
 FOR_EVER_NS, NO_TIME_NS = 3_600 * 10**9, 0
 
@@ -116,3 +117,14 @@ def test_batches_come_too_late_then_the_called_node_polls_once_in_so_many_calls(
             polled.append(number)
         assert not called.is_polling()
     assert polled[-1] - polled[-2] - 1 == 64
+
+
+def test_poll_loses_its_core_for_long_then_no_call_polls_for_a_while(connected: SchedulerNetwork) -> None:
+    poll_ns = 100_000_000  # then the rest takes 40 s
+    caller = Caller(connected, poll_ns, 20)
+    caller.answer()
+    assert caller.ready
+    time.sleep((POLLS_MAX + 1.1) * poll_ns / 1e9)  # another program runs
+    for _ in range(10):
+        assert not caller.is_polling()
+        caller.answer()
