@@ -16,7 +16,7 @@ class Measure:
     unit: str
     baselines: tuple[str, ...]
     names: tuple[str, ...] = ()  # of its figures, where not the request itself
-    needs: str = ""  # a program; without it the row is left out
+    needs: str = ""  # a program or a package; without it the row is left out
     fresh: bool = False  # each round in new processes: memory that was freed and taken again would not be seen
     row_s: float = 0.0  # for a slow row that is too noisy with few rounds: so long it may take
     like: str = ""  # the family whose baselines it has, with the same names of figures there
@@ -71,9 +71,11 @@ MEASURES += [  # as between two hosts: what encryption costs
     Measure("tcp.payload_1m", RATE, "MB/s", ("plain",)),
 ]
 
+UVLOOP_CALLS = ("uvloop.call_p50_us", "uvloop.call_p99_us")
+
 MEASURES += [  # what uvloop is good for, on which the others run where it is installed, as programs do
-    Measure("uvloop.call", TIME, "us", ("asyncio",), names=("uvloop.call_p50_us", "uvloop.call_p99_us")),
-    Measure("uvloop.call_100", RATE, "calls/s", ("asyncio",)),
+    Measure("uvloop.call", TIME, "us", ("asyncio",), names=UVLOOP_CALLS, needs="uvloop"),
+    Measure("uvloop.call_100", RATE, "calls/s", ("asyncio",), needs="uvloop"),
 ]
 
 MEASURES += [  # sleeping: busy_poll=False

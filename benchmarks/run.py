@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import importlib.metadata
+import importlib.util
 import json
 import math
 import os
@@ -23,7 +24,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -95,6 +96,10 @@ MODULES = {
 PEERS = {  # optional baselines: the interpreter of each, and a file that is there where it is installed
     "casty": (CASTY_PYTHON, CASTY_PYTHON),
     "nats": (Path(sys.executable), Path(sys.executable).with_name("nats-server")),
+}
+NEEDS: dict[str, tuple[Callable[[str], object], str]] = {  # of some rows: what finds it, and how to get it
+    "initdb": (postgres_program, "on Debian: apt-get install postgresql"),
+    "uvloop": (importlib.util.find_spec, "pip install uvloop"),
 }
 Row = dict[str, Any]
 Rounds = dict[str, dict[str, list[float]]]  # contender -> figure -> one value per round
@@ -304,7 +309,8 @@ def print_row(row: Row, mark: str) -> None:
 
 
 def versions_here() -> dict[str, str]:
-    versions = {"zmqcluster": zc.__version__, **{package: importlib.metadata.version(package) for package in PACKAGES}}
+    installed = {each.name: each.version for each in importlib.metadata.distributions()}
+    versions = {"zmqcluster": zc.__version__, **{name: installed[name] for name in PACKAGES if name in installed}}
     if shutil.which("erl"):
         release = ["erl", "-noshell", "-eval", 'io:format("~s", [erlang:system_info(otp_release)]), halt().']
         versions["otp"] = subprocess.run(release, capture_output=True, text=True, check=True).stdout
@@ -354,9 +360,9 @@ def main(arguments: list[str]) -> int:
 def measure_all(options: argparse.Namespace, baselines: Baselines) -> int:
     """Print all rows, write them to the results file unless only a part was measured, and return the exit code."""
     print(f"{'':32}{'zmqcluster':>14}{'':15}{'baseline':>14}{'':23}{'ratio':>8}  (rates: more is better, else less)")
-    missing = {each.needs for each in MEASURES if each.needs and postgres_program(each.needs) is None}
-    for program in missing:
-        print(f"no {program} here: the rows that need it are left out (on Debian: apt-get install postgresql)")
+    missing = [name for name, (find, _) in NEEDS.items() if find(name) is None]
+    for name in missing:
+        print(f"no {name} here: the rows that need it are left out ({NEEDS[name][1]})")
     pace = Pace(ROUNDS_COUNT, ROW_S) if options.rounds is None else Pace(options.rounds, math.inf)
     rows: list[Row] = []
     floors = Floors()
