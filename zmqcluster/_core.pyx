@@ -77,6 +77,7 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_DECREF, Py_INCREF, Py_XDECREF
 from cpython.sequence cimport PySequence_GetItem
+from cpython.version cimport PY_VERSION_HEX
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc, realloc
 from libc.string cimport memcmp, memcpy, memset
@@ -144,6 +145,7 @@ cdef extern from "Python.h":
     object PyContext_CopyCurrent()
     PyObject* PyObject_Call(PyObject* callable, PyObject* arguments, PyObject* keywords)
     PyObject* Py_None
+    object steal "(PyObject *)"(PyObject* owned)    # the object of a reference that the caller owns, and gives up
     void PyErr_SetObject(object, object)
     PyObject* PyErr_Occurred()
     PyObject* PyDict_GetItemWithError(PyObject*, PyObject*)

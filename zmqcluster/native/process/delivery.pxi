@@ -86,8 +86,7 @@ cdef int drop_oldest(Process process) except -1:
         message = ring_at(&process.mailbox, position)
         if message == NULL or is_undroppable(process, <object>message):
             continue
-        dropped = <object>ring_take(&process.mailbox, position)
-        Py_DECREF(dropped)
+        dropped = steal(ring_take(&process.mailbox, position))
         process.extras.dropped_count += 1
         if type(dropped) is Call:
             (<Call>dropped).fail_with(MailboxFull(process.pid(), process.extras.bound))

@@ -163,10 +163,7 @@ cdef class Mailbox:
         """Remove and return the first message; LookupError when there is none."""
         if self.ring.used == 0:
             raise LookupError("the mailbox is empty")
-        cdef PyObject* message = ring_pop(&self.ring)
-        taken = <object>message
-        Py_DECREF(taken)
-        return taken
+        return steal(ring_pop(&self.ring))
 
     def take_match(self, match):
         """Remove and return the first message that ``match`` accepts: a type, a pattern or a predicate.

@@ -34,8 +34,7 @@ cdef int step(Process process) except -1:
             result = zc_take_exception()
     process.stepping = outer_stepping
     running = outer
-    value = <object>result
-    Py_DECREF(value)
+    value = steal(result)
     if context is not None:
         PyContext_Exit(context)
     if outer is not None:

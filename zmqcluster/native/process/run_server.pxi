@@ -54,8 +54,7 @@ cdef int serve(Process process) except -1:
                     break
             else:
                 message = ring_pop(&process.mailbox)
-            taken = <object>message
-            Py_DECREF(taken)
+            taken = steal(message)
             count += 1
             process.hibernated = 0
             handle(process, taken)
@@ -103,8 +102,7 @@ cdef inline int handle(Process process, object message) except -1:
         result = invoke(<PyObject*>behaviour.handle_info, <PyObject*>process.server, <PyObject*>message, NULL)
     if result == NULL:
         return handle_no_result(process, message)
-    value = <object>result
-    Py_DECREF(value)
+    value = steal(result)
     if must_isolate_context(<PyObject*>process.scheduler):
         renew_handler_context(process.scheduler)
     if value is None and type(message) is not Call and not (

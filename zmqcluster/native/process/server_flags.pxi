@@ -38,9 +38,7 @@ cdef PyObject* take_allowed(Process process) except? NULL:
         if not is_system_message(process, <object>message):
             process.flags &= ~HAS_TIMEOUT
     if process.flags & TRACED:
-        taken = <object>message
-        Py_DECREF(taken)
-        taken = enter_trace(process, taken)
+        taken = enter_trace(process, steal(message))
         Py_INCREF(taken)
         return <PyObject*>taken
     return message

@@ -2,13 +2,15 @@
 #
 # Until Python 3.13 asyncio looks the loop up in the dict ``_current_tasks``. Writing the dict whenever another process
 # runs took a tenth of a message's time. So the key there is a CurrentTask, which is equal to the loop: each look-up
-# compares the two, and only then the process becomes the value.
+# compares the two, and only then the process becomes the value. Since Python 3.14 the task is in the state of the
+# thread, where only a function of asyncio can set it.
 
-cdef object _enter_task = asyncio._enter_task       # documented, for other implementations of tasks
-cdef object _leave_task = asyncio._leave_task
 cdef object _current_tasks = None
+cdef object _swap_current_task = None
 if sys.version_info < (3, 14):
     from _asyncio import _current_tasks
+else:
+    from _asyncio import _swap_current_task
 
 
 @cython.final
@@ -36,15 +38,15 @@ cdef inline int set_current_task(Scheduler scheduler, object process) except -1:
     cdef PyObject* task = <PyObject*>(<CurrentTask>current).task
     if <PyObject*>process == task:
         return 0
-    if task == Py_None or process is None or (<CurrentTask>current).was_read or _current_tasks is None:
+    if PY_VERSION_HEX >= 0x030E0000:
+        swap_task(<PyObject*>(<CurrentTask>current).loop, <PyObject*>process)
+    elif task == Py_None or process is None or (<CurrentTask>current).was_read:
         replace_entry(<CurrentTask>current, process)
     (<CurrentTask>current).task = process
     return 0
 
 
 cdef int replace_entry(CurrentTask current, object process) except -1:
-    if _current_tasks is None:
-        return switch_task(current.loop, current.task, process)
     (<dict>_current_tasks).pop(current.loop, None)
     current.was_read = False
     if process is not None:
@@ -52,17 +54,21 @@ cdef int replace_entry(CurrentTask current, object process) except -1:
     return 0
 
 
-cdef int switch_task(object loop, object left, object entered) except -1:
-    """Set the current task of ``loop``, if it runs.
+cdef inline int swap_task(PyObject* loop, PyObject* task) except -1:
+    cdef PyObject* left = invoke(<PyObject*>_swap_current_task, loop, task, NULL)
+    if left == NULL:
+        return raise_if_running(<object>loop)
+    Py_XDECREF(left)
+    return 0
 
-    If it does not, as in a forked child or a simulation that is closed, asyncio.current_task() raises, so there is
-    nothing to set, and since Python 3.14 the functions raise too.
+
+cdef int raise_if_running(object loop) except -1:
+    """Raise the error that is set, unless it is that ``loop`` does not run.
+
+    Then, as in a forked child or a closed simulation, asyncio.current_task() raises, so there is nothing to set.
     """
     try:
-        if left is not None:
-            _leave_task(loop, left)
-        if entered is not None:
-            _enter_task(loop, entered)
+        raise_current_error()
     except RuntimeError:
         if asyncio._get_running_loop() is loop:
             raise

@@ -100,11 +100,11 @@ cdef object call_outside_task(object function):
     task = None if loop is None else asyncio.current_task(loop)
     if task is None:
         return function()
-    _leave_task(loop, task)
+    asyncio._leave_task(loop, task)
     try:
         return function()
     finally:
-        _enter_task(loop, task)
+        asyncio._enter_task(loop, task)
 
 
 def reset_after_fork():

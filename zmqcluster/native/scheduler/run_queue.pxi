@@ -136,14 +136,11 @@ cdef int run_some(Scheduler scheduler, uint32_t* total) except -1:
 
     It is not read after each one, because code written for asyncio depends on what happens within one ``sleep(0)``.
     """
-    cdef Runnable runnable
     cdef uint32_t next_check = total[0] + 64
     while scheduler.ready.used:
-        taken = <object>ring_pop(&scheduler.ready)
-        Py_DECREF(taken)
-        runnable = <Runnable>taken
-        runnable.queued = 0
-        total[0] += runnable.run()
+        runnable = steal(ring_pop(&scheduler.ready))
+        (<Runnable>runnable).queued = 0
+        total[0] += (<Runnable>runnable).run()
         if total[0] >= next_check:
             next_check = total[0] + 64
             if total[0] > VIRTUAL_TURN_MAX if scheduler.virtual else is_turn_over(scheduler):

@@ -409,13 +409,13 @@ cdef class Scheduler(FrameReceiver):
         """
         caller = asyncio.current_task(self.loop) if running is None else None
         if caller is not None:
-            _leave_task(self.loop, caller)
+            asyncio._leave_task(self.loop, caller)
         self.closing = 1
         try:
             self.end_all()
         finally:
             if caller is not None:
-                _enter_task(self.loop, caller)
+                asyncio._enter_task(self.loop, caller)
         if self.tick_handle is not None:
             self.tick_handle.cancel()
             self.tick_handle = None

@@ -97,11 +97,7 @@ cdef extern from *:
 cdef inline object dest_of(object handle):
     """The destination of a client handle. The state of a server has none: then the error of ``dest`` says so."""
     cdef PyObject* found = zc_dest(DEST_SLOT, handle)
-    if found == NULL:
-        return handle.dest
-    dest = <object>found
-    Py_DECREF(dest)
-    return dest
+    return handle.dest if found == NULL else steal(found)
 
 
 @cython.final
