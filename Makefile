@@ -64,7 +64,7 @@ fuzz: $(venv)/.built  ## feed decoders and handshakes with changed input: make f
 docs: $(venv)/.built $(venv)/.docs  ## write the documentation site to build/docs/html
 	@PYTHONPATH=. $(python) docs/site/build.py build/docs
 
-lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint
+lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint, and what Cython has warned of
 	@failed=0; \
 	$(python) -m mypy || failed=1; \
 	(cd examples && $(CURDIR)/$(python) -m mypy --strict *.py finance/*.py seed/*.py) || failed=1; \
@@ -72,6 +72,7 @@ lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint
 	$(python) -m pytest --timeout 0 -k pyright tests/typing || failed=1; \
 	$(python) -m ruff check . || failed=1; \
 	PATH="$(CURDIR)/$(venv)/bin:$$PATH" cython-lint zmqcluster && echo "cython-lint: no findings" || failed=1; \
+	! grep '^warning: ' $(venv)/build.log || failed=1; \
 	exit $$failed
 
 lint-tools: $(venv)/.lint

@@ -26,7 +26,6 @@ cdef class Fields:
 
 
 @cython.final
-@cython.freelist(128)
 cdef class Send(Fields):
     """Send ``message`` to the same core on the node ``peer``."""
 
@@ -38,7 +37,6 @@ cdef class Send(Fields):
 
 
 @cython.final
-@cython.freelist(128)
 cdef class Broadcast(Fields):
     """Publish ``message`` to the same core on every connected node. It may be lost."""
 
@@ -49,7 +47,6 @@ cdef class Broadcast(Fields):
 
 
 @cython.final
-@cython.freelist(128)
 cdef class Emit(Fields):
     """Pass ``event`` to the driver on this node."""
 
@@ -60,7 +57,6 @@ cdef class Emit(Fields):
 
 
 @cython.final
-@cython.freelist(128)
 cdef class Reply(Fields):
     """Reply ``value`` to the request that came with ``ref``."""
 

@@ -4,7 +4,6 @@
 
 Compiled, because a frozen dataclass takes ten times as long to make. Its uses are in cluster/registry.py.
 """
-cimport cython
 from libc.stdint cimport int64_t
 
 from zmqcluster.native.codec cimport Buffer, Cursor, OwnFields, decode_value, get_text, put
@@ -12,7 +11,6 @@ from zmqcluster.native.codec cimport Buffer, Cursor, OwnFields, decode_value, ge
 __all__ = ["ScopedName"]
 
 
-@cython.freelist(64)
 cdef class ScopedName(OwnFields):
     """Base class of ``RegistryVia``.
 

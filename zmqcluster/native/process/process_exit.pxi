@@ -239,16 +239,13 @@ cdef int fail_callers(Process process, object reason) except -1:
 
 def take_calls(Process process):
     """Take the calls without a reply: that of the current message, those put off, and those in the mailbox."""
-    cdef PyObject* taken
     message, process.current_message = process.current_message, None
     if type(message) is Call:
         yield message
     while process.open_calls is not None:
         yield process.open_calls                    # when it has failed, it is one no more
     while process.mailbox.used:
-        taken = ring_pop(&process.mailbox)
-        message = <object>taken
-        Py_DECREF(message)
+        message = steal(ring_pop(&process.mailbox))
         if type(message) is Call:
             yield message
 
@@ -256,13 +253,10 @@ def take_calls(Process process):
 def take_refused_calls(Process process):
     """Take the calls out of the mailbox of a process that cleans up, except those of the system."""
     cdef Ring mailbox = process.mailbox
-    cdef PyObject* taken
     calls = []
-    process.mailbox = Ring(NULL, 0, 0, 0)
+    process.mailbox = Ring(slots=NULL, capacity=0, head=0, used=0, holes=0)
     while mailbox.used:
-        taken = ring_pop(&mailbox)
-        message = <object>taken
-        Py_DECREF(message)
+        message = steal(ring_pop(&mailbox))
         if type(message) is Call and not is_system_message(process, message):
             calls.append(message)
         else:

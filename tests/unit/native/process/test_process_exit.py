@@ -78,6 +78,22 @@ def test_exit_signal_when_finally_awaits_then_down_follows_at_its_end_and_the_na
     run(main)
 
 
+def test_cleanup_begins_then_the_mailbox_counts_what_has_stayed_in_it() -> None:
+    async def main() -> None:
+        pid = zc.spawn(guarded, [], 1.0)
+        zc.send(pid, "first")
+        call = asyncio.ensure_future(zc.call(pid, "a question"))
+        zc.send(pid, "second")
+        await asyncio.sleep(0.1)
+        zc.exit(pid, zc.Shutdown())
+        with pytest.raises(zc.ServerExited):
+            await call
+        info = zc.process_info(pid)
+        assert info is not None and info["queued"] == 2
+
+    run(main)
+
+
 def test_cleanup_when_nobody_gives_it_a_time_then_it_has_five_seconds() -> None:
     async def main() -> float:
         pid, _ = zc.spawn_monitor(guarded, [], 100.0)
