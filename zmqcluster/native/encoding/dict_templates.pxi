@@ -32,7 +32,7 @@ cdef class Template:
 cdef dict get_dict(Cursor* cursor, const char* start, size_t count, int depth):
     cdef uint32_t slot
     cdef Template template
-    cdef Cursor pairs
+    cdef const char* pairs = cursor.at
     cdef dict value = None
     check_nesting(cursor, start, depth)
     need(cursor, start, 2 * count)
@@ -40,7 +40,6 @@ cdef dict get_dict(Cursor* cursor, const char* start, size_t count, int depth):
         return get_pairs(cursor, count, depth + 1)
     slot = <uint32_t>(load64(start) * <uint64_t>0x9E3779B97F4A7C15 >> (64 - SLOT_BITS))
     template = <Template>templates[slot]
-    pairs = cursor[0]
     if template is not None and template.value is not None and <size_t>PyDict_GET_SIZE(template.value) == count:
         value = get_by_template(template, cursor, count, depth + 1)
     if value is None:
@@ -48,13 +47,13 @@ cdef dict get_dict(Cursor* cursor, const char* start, size_t count, int depth):
         if template is not None:
             template.differences_count += <uint32_t>count
     if template is None or template.differences_count > DIFFERENCES_MAX:
-        templates[slot] = make_template(&pairs, cursor.at, count, value)
+        templates[slot] = make_template(pairs, cursor.at, count, value)
     return value
 
 
 cdef dict get_by_template(Template template, Cursor* cursor, size_t count, int depth):
     """Read the dict at the cursor. If its keys are not those of the template, return None and read nothing."""
-    cdef Cursor pairs = cursor[0]
+    cdef const char* pairs = cursor.at
     cdef const char* expected = template.content
     cdef size_t i, key_bytes, pair_bytes
     cdef dict value = None
@@ -67,10 +66,10 @@ cdef dict get_by_template(Template template, Cursor* cursor, size_t count, int d
             cursor.at += key_bytes
             if value is None:
                 value = PyDict_Copy(template.value)
-            PyDict_SetItem(value, template.keys[i], decode_value(cursor, depth))
+            PyDict_SetItem(value, <object>PyTuple_GET_ITEM(template.keys, i), decode_value(cursor, depth))
             template.differences_count += 1
         else:
-            cursor[0] = pairs
+            cursor.at = pairs
             return None
         expected += pair_bytes
     return PyDict_Copy(template.value) if value is None else value
@@ -80,10 +79,10 @@ cdef inline bint begins_with(Cursor* cursor, const char* expected, size_t size_b
     return <size_t>(cursor.end - cursor.at) >= size_bytes and equal_bytes(cursor.at, expected, size_bytes)
 
 
-cdef Template make_template(Cursor* pairs, const char* end, size_t count, dict value):
-    """The template made of ``value``, whose bytes are those from ``pairs`` to ``end``."""
+cdef Template make_template(const char* start, const char* end, size_t count, dict value):
+    """The template made of ``value``, whose bytes are those from ``start`` to ``end``."""
     cdef Template template = Template.__new__(Template)
-    cdef const char* start = pairs.at
+    cdef Cursor pairs = Cursor(at=start, end=end, origin=start)
     cdef size_t i
     if end - start > TEMPLATE_BYTES_MAX or <size_t>len(value) != count:
         return template
@@ -92,7 +91,7 @@ cdef Template make_template(Cursor* pairs, const char* end, size_t count, dict v
             return template
     memcpy(template.content, start, end - start)
     for i in range(2 * count):
-        decode_value(pairs, 0)
+        decode_value(&pairs, 0)
         template.ends[i] = <uint8_t>(pairs.at - start)
     template.keys = tuple(value)
     template.value = PyDict_Copy(value)
