@@ -148,6 +148,36 @@ def check_monitors(program: Program) -> None:
             assert fired[ref] <= 1
 
 
+BACKLOG_STEPS = st.tuples(st.integers(0, 1), st.sampled_from([10, 60_000, 120_000, 140_000, 600_000, "transfer"]))
+
+
+@settings(max_examples=150)
+@given(st.lists(BACKLOG_STEPS, min_size=8, max_size=40), st.booleans(), st.booleans())
+def test_backlog_of_all_sizes_then_the_messages_of_each_sender_are_in_order(
+    steps: list[tuple[int, Any]], is_pending: bool, defers: bool
+) -> None:
+    network = SchedulerNetwork(*NODES)
+    senders, receiver, sent = [Recorder(network["a"]), Recorder(network["a"])], Recorder(network["b"]), []
+    connection = network["a"].open_connection("b")
+    if defers:
+        connection.encoded_bytes_max = 0
+    if not is_pending:
+        network.connect(*NODES)
+    for sender in senders:
+        sender.run(core.never_pause)
+    for number, (sender, size_bytes) in enumerate(steps):
+        if size_bytes == "transfer":
+            network.transfer()
+        else:
+            senders[sender].run(core.send, receiver.pid, (sender, number, bytes(size_bytes)))
+            sent.append((sender, number))
+    if is_pending:
+        network.connect(*NODES)
+    network.run()
+    network.close()
+    assert sorted((message[:2] for message in receiver.messages), key=lambda each: each[0]) == sorted(sent)
+
+
 # --- frames that no node would send
 
 

@@ -6,11 +6,13 @@
 #    a long envelope, and later ones ──> SenderQueue ──parts────┘
 #    of the same sender
 #
-# ``out`` is sent at the end of the turn, or earlier when it is long. A peer that has acknowledged all gets it from
-# 2 KiB on, so that it can start while the turn goes on. One that has work gets three times as much as that, up to
-# 64 KiB, or 512 KiB of payloads if the window is large. An envelope above LONG_ENVELOPE_BYTES goes into a queue of its
-# sender, and is sent in parts between the frames of others. So a long message does not delay other processes, and the
-# later messages of its sender still arrive after it.
+# ``out`` is sent at the end of the turn, or earlier when it is long: from 2 KiB on, so that the peer can start while the
+# turn goes on. If that has work, ``out`` first grows to three times the bytes that are not acknowledged: up to 64 KiB,
+# or 512 KiB of payloads if the window is large.
+#
+# An envelope above LONG_ENVELOPE_BYTES goes into a queue of its sender, and is sent in parts between the frames of
+# others, so it does not delay them. The order of its sender holds: the queue begins when the shared frames that were
+# written before it are sent, and takes the sender's later envelopes too.
 #
 # The window is the number of bytes that may be sent without an acknowledgement. It grows while acknowledgements take
 # about as long as the fastest one: it doubles, or grows by an eighth after it was too large once. It shrinks when they
@@ -47,6 +49,7 @@ cdef class SenderQueue:
     cdef object envelopes               # a deque: of each its Frame, or a DeferredEnvelope
     cdef size_t first_sent_bytes        # of the first envelope, without its length: sent in parts already
     cdef uint64_t size_bytes
+    cdef uint64_t after_shared_count    # it waits until the connection has sent so many shared frames
 
 
 cdef int move_to_sender_queue(PeerConnection connection, uint64_t sender, Py_ssize_t mark) except -1:
@@ -95,6 +98,8 @@ cdef int add_to_sender_queue(PeerConnection connection, uint64_t sender, object 
     if queue is None:
         queue = connection.sender_queues[sender] = SenderQueue.__new__(SenderQueue)
         queue.sender = sender
+        queue.after_shared_count = (
+            connection.shared_count + len(connection.shared_frames) + (connection.out.used > HEADER_BYTES))
         queue.envelopes = collections.deque((envelope,))
         schedule_queue(connection, queue)
     else:
@@ -197,7 +202,7 @@ cdef int send_frames(PeerConnection connection) except -1:
     cdef bint is_shared
     while may_send(connection):
         is_shared = connection.out.used > HEADER_BYTES or len(connection.shared_frames) > 0
-        if connection.sender_queues is not None and (connection.is_queue_next or not is_shared):
+        if connection.sender_queues is not None and (not is_shared or is_turn_of_queue(connection)):
             send_from_queue(connection)
             connection.is_queue_next = 0
         elif is_shared:
@@ -206,6 +211,11 @@ cdef int send_frames(PeerConnection connection) except -1:
         else:
             break
     return 0
+
+
+cdef inline bint is_turn_of_queue(PeerConnection connection) except -1:
+    return connection.is_queue_next \
+        and (<SenderQueue>connection.ready_queues[0]).after_shared_count <= connection.shared_count
 
 
 cdef int send_shared(PeerConnection connection) except -1:
@@ -220,10 +230,12 @@ cdef int send_shared(PeerConnection connection) except -1:
         if push_frame(connection, frame) and connection.status == UP:
             connection.shared_frames.popleft()
             connection.shared_bytes -= frame.size_bytes
+            connection.shared_count += 1
     else:
         write_header(connection, connection.out.bytes, connection.sequence + 1)
         if count_frame(connection, frame_sender.push(connection.out.bytes, connection.out.used), connection.out.used):
             connection.out.used = 0
+            connection.shared_count += 1
     return 0
 
 

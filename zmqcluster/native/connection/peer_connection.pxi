@@ -77,6 +77,7 @@ cdef class PeerConnection:
     cdef list pending_envelopes             # while pending: (incarnation of the destination or 0, sender, envelope)
     cdef object shared_frames               # a deque of finished frames that are not sent yet
     cdef uint64_t shared_bytes              # in shared_frames, and in short pending envelopes
+    cdef uint64_t shared_count              # frames that were sent from shared_frames or from ``out``
     cdef dict sender_queues                 # id of the sender -> SenderQueue; None when there is none
     cdef object ready_queues                # a deque of the queues whose first envelope is encoded
     cdef object deferred_queues             # a deque of the queues whose first envelope is deferred

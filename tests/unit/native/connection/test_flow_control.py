@@ -139,6 +139,13 @@ def test_long_message_then_a_short_one_of_another_process_overtakes_it(connected
     assert connected.connection("a", "b").unacked_count == 0
 
 
+def test_long_message_after_a_backlog_of_its_sender_then_it_stays_behind_that(connected: SchedulerNetwork) -> None:
+    receiver, sender = Recorder(connected["b"]), Recorder(connected["a"])
+    sender.run(send_all, receiver.pid, [*[SHORT] * 9, b"last short one", MEBIBYTE])
+    connected.run()
+    assert [len(message) for message in receiver.messages] == [*[len(SHORT)] * 9, 14, len(MEBIBYTE)]
+
+
 def test_messages_and_signals_after_a_long_message_then_they_stay_behind_it(connected: SchedulerNetwork) -> None:
     """Signals of all kinds keep their order, until the end of the process. Those of other processes may overtake."""
     watcher, receiver = Recorder(connected["b"]), Recorder(connected["b"])
