@@ -31,6 +31,7 @@ between. So a child is compared with the table of the moment in which its turn c
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections import Counter, deque
 from collections.abc import Collection, Iterable
 from itertools import chain
@@ -102,7 +103,7 @@ class ChildReconciler:
         self._pending: deque[str] = deque()  # children to reconcile in the next steps
         self._orphans: deque[str] = deque()  # the same after them, because their owners are gone
         self._unrelayed: deque[str] = deque()  # children to relay before them
-        self._unrelayed_ends: deque[str] = deque()  # the same, to all members
+        self._unrelayed_ends: deque[str] = deque()  # the same, to the next member
         self._to_end: deque[str] = deque()  # children to end before all that, because none may run here
         self._is_step_due = False
         self._taken: Counter[str] = Counter()  # by lost node, the children that were taken over from it
@@ -222,7 +223,10 @@ class ChildReconciler:
         self._unrelayed.extend(child_ids)
 
     def relay_ends(self, child_ids: Iterable[str]) -> None:
-        """Send all members the ends that came from a member that is gone: it may not have reached them all."""
+        """Send the next member the ends that came from a member that is gone: it may not have reached everybody.
+
+        The members form a ring. So if one knows an end and another does not, one that does not is told, and tells all.
+        """
         self._unrelayed_ends.extend(child_ids)
 
     def _step(self, now_ms: int) -> list[Effect]:
@@ -266,7 +270,8 @@ class ChildReconciler:
             return []
         some = [self._unrelayed_ends.popleft() for _ in range(min(UPDATE_CHILDREN_MAX, len(self._unrelayed_ends)))]
         records = [record for child_id in some if (record := self._table.children.get(child_id)) is not None]
-        return [effect for peer in self._members.peers for effect in updates_to(peer, records)]
+        peers = self._members.peers
+        return updates_to(peers[bisect(peers, self._me.node) % len(peers)], records) if peers else []
 
     # --- the end of all
 

@@ -96,7 +96,7 @@ class ReplicatedSupervisor:
         self._absent = AbsentMembers()
         self._updates = UpdateSender()
         self._recent = RecentUpdates(recent_ms)
-        self._recent_ends = RecentUpdates(recent_ms)  # not passed on, because their senders seemed to reach all
+        self._recent_ends = RecentUpdates(recent_ms)  # relayed if their senders are gone soon
         self.selection = HostSelection(placement, self.members, self.table)
         self.selection.profiles[me.node] = profile
         self._hosted = HostedChildren(self.table, self.members, self._updates)
