@@ -17,9 +17,9 @@ LONG_TURN_NS_MAX = 5 * TURN_NS_MAX  # after which no turn goes on, however long 
 TURNS_MAX = 8  # in a row, before the loop reads its sockets and fires its timers
 BATCH_NS_MAX = 3 * TURN_NS_MAX  # the same for reading frames of peers; a frame may hold a thousand messages
 BUSY_POLL_NS = 250_000  # for a reply; about the round trip of a call within a host, if all its threads sleep
-POLL_CALLS = 10  # so many in a batch have the node poll that is called, too; and both as long again for each so many
-POLLS_MAX = 4  # ... up to this many times BUSY_POLL_NS
-REST_POLLS = 400  # times BUSY_POLL_NS without a poll, after one has lost its core for a time slice of some 3 ms
+POLL_CALLS = 10  # a node that gets so many in one batch polls too; a batch is polled for BUSY_POLL_NS for each so many
+POLLS_MAX = 4  # times BUSY_POLL_NS: the longest poll. One that ends this much too late has lost its core
+REST_POLLS = 400  # times BUSY_POLL_NS: so long no poll begins after that, some thirty time slices
 SKIPPED_POLLS_MAX = 1_024  # after a poll without a reply: a peer that is far away or slow costs 0.25 us for each call
 SERVER_MESSAGES_MAX = 64  # messages that one server handles before the next process runs
 RECEIVES_MAX = 256  # receives of one coroutine before the next process runs
@@ -39,7 +39,7 @@ REMOTE_CALLS_MAX = 10_000  # at the same time; each is a process of about 2 KB, 
 
 # --- connections to peers
 FRAME_BYTES_FLUSH = 64 * 1024  # a batch of this length is sent at once, a shorter one at the end of the turn
-FRAME_BYTES_FIRST = 2 * 1024  # the same for an idle peer; else three times what it has not acknowledged
+FRAME_BYTES_FIRST = 2 * 1024  # the same for a peer that has acknowledged all
 PAYLOADS_BYTES_FLUSH = 512 * 1024  # the same for payloads, over tcp half of it, because each frame wakes four threads
 PAYLOAD_BYTES = 4 * 1024  # of an envelope that counts as a payload: a frame of them is soon handled
 LONG_ENVELOPE_BYTES = 128 * 1024  # a longer envelope is sent in parts, between the envelopes of other senders

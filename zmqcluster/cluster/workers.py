@@ -189,13 +189,13 @@ class AlarmClock(GenServer):
 class WorkerHandle:
     """Has the typed methods of the server class."""
 
-    __slots__ = ("_via", "_workers")
+    __slots__ = ("_key", "_workers")
 
     def __init__(self, workers: Workers[Any], key: str) -> None:
         if not isinstance(key, str) or not key:
             raise ConfigError(f"a worker is named by a non-empty string, not {key!r}")
         self._workers = workers
-        self._via = RegistryVia(workers.names.scope, key)
+        self._key = key
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._workers.server, name, None)
@@ -205,7 +205,7 @@ class WorkerHandle:
 
     def _cast(self, method: CastMethod[...], /, *arguments: Any, **keywords: Any) -> None:
         """Cast at once if the worker is known to run, else when it has started. Casts of a node arrive in order."""
-        via, waiting = self._via, _waiting_casts()
+        via, waiting = RegistryVia(self._workers.names.scope, self._key), _waiting_casts()
         if not (waiting and via in waiting):
             if (pid := via.whereis()) is not None:
                 method.bind(pid)(*arguments, **keywords)
@@ -230,13 +230,13 @@ class WorkerHandle:
     async def _has_started(self) -> bool:
         """Start the worker. False: it may still start, for example when its store is back."""
         try:
-            await self._workers.start(self._via.key)
+            await self._workers.start(self._key)
         except MAYBE_DONE:
             return False
         return True
 
     def __repr__(self) -> str:
-        return f"{self._workers!r}[{self._via.key!r}]"
+        return f"{self._workers!r}[{self._key!r}]"
 
 
 def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:
@@ -248,9 +248,14 @@ def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:
 
 def _binder(method: CallMethod[..., Any] | CastMethod[...]) -> Callable[[WorkerHandle], object]:
     """Return the function that makes ``method`` one of a worker."""
-    if isinstance(method, CallMethod):
-        return lambda handle: WorkerCall(handle._workers, method.bind(handle._via))
-    return lambda handle: partial(WorkerHandle._cast, handle, method)
+    if isinstance(method, CastMethod):
+        return lambda handle: partial(WorkerHandle._cast, handle, method)
+
+    def bind(handle: WorkerHandle) -> WorkerCall:
+        workers = handle._workers
+        return WorkerCall(workers, method.bind(RegistryVia(workers.names.scope, handle._key)))
+
+    return bind
 
 
 @dataclass(slots=True)

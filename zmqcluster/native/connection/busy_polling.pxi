@@ -10,8 +10,8 @@
 # that keeps it awake is a callback that is ready.
 #
 # A polling loop yields its core to the threads that carry the calls. If another program takes it instead, that keeps it
-# for a time slice, whereas a loop that sleeps would be woken at once. So after a poll that ends far too late none
-# begins for a while.
+# for a time slice, whereas a loop that sleeps would be woken at once. So after a poll that ends far too late, by that
+# or by a slow handler, none begins for a while.
 #
 # Source: the scheduler busy wait of BEAM; halt polling of Linux, which backs off in the same way.
 
