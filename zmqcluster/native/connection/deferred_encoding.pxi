@@ -47,14 +47,10 @@ cdef int defer_envelope(PeerConnection connection, uint64_t sender, Py_ssize_t m
 
 
 cdef bint are_immutable(tuple values) except -1:
-    cdef int parts_left = IMMUTABLE_PARTS_MAX
-    for value in values:
-        if type(value) is dict:                     # keyword arguments: nothing else refers to this dict
-            value = tuple((<dict>value).values())
-        parts_left = count_parts(value, parts_left)
-        if parts_left < 0:
-            return False
-    return True
+    """Whether these values of an envelope cannot change: one value, or a method, its arguments and its keywords."""
+    if len(values) == 3 and values[2] is not None:  # nothing else refers to the dict of the keywords
+        values = (values[0], values[1], tuple((<dict>values[2]).values()))
+    return count_parts(values, IMMUTABLE_PARTS_MAX + 1) >= 0
 
 
 cdef int count_parts(object value, int parts_left) except -2:

@@ -55,13 +55,14 @@ def test_messages_after_a_deferred_one_then_they_stay_behind_it(stopped: Schedul
 def test_message_changed_after_it_was_sent_then_it_arrives_unchanged(stopped: SchedulerNetwork) -> None:
     stopped.connection("a", "b").encoded_bytes_max = 0
     receiver, sender = Recorder(stopped["b"]), Recorder(stopped["a"])
-    batch = [LONG]
-    for message in (LONG, batch, ("in a tuple", batch)):
+    batch, fields = [LONG], {"body": LONG}
+    for message in (LONG, batch, ("in a tuple", batch), fields):
         sender.run(core.send, receiver.pid, message)
     batch.clear()
+    fields.clear()
     stopped.unblock("a", "b")
     stopped.run()
-    assert receiver.messages == [LONG, [LONG], ("in a tuple", [LONG])]
+    assert receiver.messages == [LONG, [LONG], ("in a tuple", [LONG]), {"body": LONG}]
 
 
 @pytest.mark.parametrize("is_pending", [False, True])
