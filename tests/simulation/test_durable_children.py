@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from functools import partial
 from typing import ClassVar
 
 import pytest
@@ -51,7 +52,7 @@ class Journal(zc.GenServer, durable="test journals"):
     notes: list[int] = []
 
     @zc.cast
-    def note(self, number: int) -> None:
+    def note(self, number: int, attachment: bytes = b"") -> None:
         self.notes.append(number)
 
     @zc.call
@@ -269,6 +270,15 @@ def test_casts_to_a_worker_that_starts_meanwhile_and_a_call_after_them_arrive_in
         cluster.run_ms(30_000)
         assert cluster.run_on(name, write_at_once)[-1:] == [1]
         cluster.run_ms(30_000)
+
+
+def test_long_cast_waits_for_its_worker_then_later_casts_and_calls_stay_behind_it(cluster: Simulation) -> None:
+    async def write(key: str) -> list[int]:
+        journals[key].note(1, bytes(1 << 20))
+        journals[key].note(2)
+        return await journals[key].read()
+
+    assert [cluster.run_on("a", partial(write, key)) for key in "uvwxyz"] == [[1, 2]] * 6
 
 
 def test_nodes_are_lost_at_any_moment_then_calls_that_count_once_are_repeated_and_count_once(

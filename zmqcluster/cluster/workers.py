@@ -204,7 +204,7 @@ class WorkerHandle:
         return _binder(method)(self)
 
     def _cast(self, method: CastMethod[...], /, *arguments: Any, **keywords: Any) -> None:
-        """Cast at once if the worker is known to run, else when it has started. Casts of a node arrive in order."""
+        """Cast at once if the worker is known to run, else when it has started. They keep their order."""
         via, waiting = RegistryVia(self._workers.names.scope, self._key), _waiting_casts()
         if not (waiting and via in waiting):
             if (pid := via.whereis()) is not None:
@@ -212,7 +212,7 @@ class WorkerHandle:
                 return
             waiting[via] = WaitingCasts()
             _core.current_scheduler().spawn(self._cast_when_started(via))
-        waiting[via].casts.append(partial(method.bind(via), *arguments, **keywords))
+        waiting[via].casts.append(_core.with_this_sender(partial(method.bind(via), *arguments, **keywords)))
 
     async def _cast_when_started(self, via: RegistryVia) -> None:
         try:

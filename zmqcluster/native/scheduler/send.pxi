@@ -271,3 +271,20 @@ cdef int cast_remote(Scheduler scheduler, object dest, object request, str metho
     if connection is None:
         return drop_unreachable(scheduler, dest, (method, request, keywords))
     return connection.send_cast(dest, request, method, keywords, carrier)
+
+
+# --- sending for another process
+
+def with_this_sender(send):
+    """Return a function that calls ``send`` later, in whichever process, as if this one sent: in order with its own."""
+    return partial(send_as, running if is_in_process() else None, send)
+
+
+def send_as(Process sender, send):
+    global running
+    cdef Process outer = running
+    running = None if sender is None or sender.exited else sender
+    try:
+        send()
+    finally:
+        running = outer
