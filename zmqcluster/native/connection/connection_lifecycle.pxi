@@ -17,6 +17,7 @@ cdef PeerConnection open_connection(Scheduler scheduler, str node):
     connection.deferred_queues = collections.deque()
     connection.paused_senders = {}
     connection.partial_envelopes = {}
+    connection.partial_bytes_max = PARTIAL_BYTES_MAX
     connection.window_bytes = WINDOW_BYTES_MIN
     connection.calls = OpenCalls.__new__(OpenCalls)
     connection.remote_links = {}

@@ -6,8 +6,8 @@
 #    a long envelope, and later ones ──> SenderQueue ──parts────┘
 #    of the same sender
 #
-# ``out`` is sent at the end of the turn, or earlier when it is long: from 2 KiB on, so that the peer can start while the
-# turn goes on. If that has work, ``out`` first grows to three times the bytes that are not acknowledged: up to 64 KiB,
+# ``out`` is sent at the end of the turn, or earlier when it is long: from 2 KiB on, so that the peer can start while
+# the turn goes on. If it has work, ``out`` first grows to three times the bytes that are not acknowledged: to 64 KiB,
 # or 512 KiB of payloads if the window is large.
 #
 # An envelope above LONG_ENVELOPE_BYTES goes into a queue of its sender, and is sent in parts between the frames of
@@ -247,16 +247,21 @@ cdef int send_from_queue(PeerConnection connection) except -1:
     cdef size_t part_bytes = min(connection.frame_sender.part_bytes_max, connection.window_bytes // 4)
     if queue.first_sent_bytes == 0 and left_bytes + 4 <= part_bytes:
         return send_whole_envelopes(connection, queue, part_bytes)
+    if queue.first_sent_bytes == 0 and connection.begun_bytes + left_bytes > connection.partial_bytes_max:
+        return next_queue(connection, queue)        # until one of the others is complete
     part_bytes = min(part_bytes, left_bytes)
     if not push_part(connection, queue, first.at + HEADER_BYTES + 4 + queue.first_sent_bytes, part_bytes,
                      part_bytes == left_bytes):
         return 0
     if connection.sender_queues is None:            # push ended the session
         return 0
+    if queue.first_sent_bytes == 0:
+        connection.begun_bytes += left_bytes
     queue.first_sent_bytes += part_bytes
     subtract_sent(connection, queue, part_bytes)
     if part_bytes == left_bytes:
         queue.envelopes.popleft()
+        connection.begun_bytes -= queue.first_sent_bytes
         queue.first_sent_bytes = 0
         subtract_sent(connection, queue, 4)
     return next_queue(connection, queue)

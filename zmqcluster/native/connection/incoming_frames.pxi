@@ -137,8 +137,8 @@ cdef int receive_part(Scheduler scheduler, PeerConnection connection, const char
         receive_envelope(scheduler, connection, cursor.at + 1, <uint32_t>part_bytes)
         connection.received_count += 1
         return 0
-    if connection.partial_bytes + part_bytes > PARTIAL_BYTES_MAX:
-        raise FramingError(f"more than {PARTIAL_BYTES_MAX} bytes of unfinished envelopes")
+    if connection.partial_bytes + part_bytes > connection.partial_bytes_max:
+        raise FramingError(f"more than {connection.partial_bytes_max} bytes of unfinished envelopes")
     partial = connection.partial_envelopes.get(number)
     if partial is None:
         partial = connection.partial_envelopes[number] = PartialEnvelope.__new__(PartialEnvelope)
@@ -243,6 +243,7 @@ cdef int receive_call(Scheduler scheduler, PeerConnection connection, Cursor* cu
     cdef Call call = new_call(scheduler)
     call.connection = connection
     call.incoming = 1
+    call.replier_id = 0 if process is None else process.id
     if scheduler.busy_poll is not None:
         scheduler.busy_poll.received_count += 1
     get_varint(cursor, &call.number)

@@ -88,6 +88,8 @@ cdef class PeerConnection:
     cdef dict paused_senders                # Process -> None: they have filled the connection, and run when it has room
     cdef dict partial_envelopes             # number of the peer's sender queue -> PartialEnvelope
     cdef uint64_t partial_bytes
+    cdef uint64_t begun_bytes               # the whole length of our envelopes of which some parts are sent
+    cdef public uint64_t partial_bytes_max  # the limit of both: the peer keeps the parts until it has the last one
     cdef readonly uint64_t window_bytes     # the limit of what is sent and not acknowledged
     cdef uint64_t timed_bytes               # the value of sent_bytes whose acknowledgement is timed; 0: none
     cdef uint64_t timed_since_ns, rtt_min_ns, next_rtt_probe_ns

@@ -32,6 +32,7 @@ cdef class Call(Runnable):
     cdef uint64_t began_ns          # 0: it is not timed
     cdef CallOrigin origin          # None, unless it is traced, or asyncio is in its debug mode
     cdef uint64_t number
+    cdef uint64_t replier_id        # of the process among whose messages the reply to another node keeps its order
     cdef uint64_t changes_before    # of a durable server, when it took the call: see durable_server.pxi
     cdef double timeout_s
     cdef uint8_t state
@@ -74,7 +75,7 @@ cdef class Call(Runnable):
 
     def reply(self, value):
         """Send ``value`` to the caller; ignored if the caller has given up. Raises AlreadyReplied."""
-        self.require_unreplied()
+        self.begin_reply()
         if may_show_state(self):
             value = reply_of_now(value)
             if hold_reply(self, value):
@@ -83,14 +84,16 @@ cdef class Call(Runnable):
 
     def fail(self, error not None):
         """Raise ``error`` in the caller. Raises AlreadyReplied."""
-        self.require_unreplied()
+        self.begin_reply()
         if not self.is_promise and may_show_state(self) and hold_reply(self, Refusal(error)):
             return
         self.fail_with(error)
 
-    cdef int require_unreplied(self) except -1:
+    cdef int begin_reply(self) except -1:
+        """The running process replies by hand."""
         if self.state == REPLIED or self.is_held:
             raise AlreadyReplied(repr(self))
+        self.replier_id = running_id() or self.replier_id
         return 0
 
     @property
@@ -123,15 +126,13 @@ cdef class Call(Runnable):
         cdef Process waiter
         disarm(self)
         count_outcome(self)
-        cdef uint64_t sender = running_id()
         if self.callee is not None:
-            sender = self.callee.id
             remove_open_call(self.callee, self)
         if self.connection is not None:
             connection = self.connection
             self.connection = None
             if self.incoming:
-                connection.send_outcome(sender, self)
+                connection.send_outcome(self.replier_id or running_id(), self)
                 return 0
             connection.calls.remove(self)
             if self.deferred is not None:

@@ -150,6 +150,7 @@ cdef inline PyObject* invoke_call(Behaviour behaviour, Process process, Call cal
     cdef PyObject* outer_call = current_call
     cdef PyObject* outer_server = current_server
     current_call, current_server = <PyObject*>call, <PyObject*>process
+    call.replier_id = process.id
     if call.method is None:
         result = invoke(<PyObject*>behaviour.handle_call, <PyObject*>process.server, <PyObject*>call.request,
                         <PyObject*>call)
@@ -334,6 +335,7 @@ cdef int add_open_call(Process process, Call call) except -1:
     if call.state != OPEN or call.callee is not None:
         return 0
     call.callee = process
+    call.replier_id = process.id
     process.scheduler.open_calls_count += 1
     call.next_open = process.open_calls
     if process.open_calls is not None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextvars
 from collections.abc import Iterable
 from typing import Any
 
 import pytest
 
+import zmqcluster as zc
 from tests.support.scheduler_network import Echo, Recorder, RunFunction, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster import constants
@@ -192,6 +194,72 @@ def test_reply_after_a_long_message_of_the_server_then_it_stays_behind_it(connec
     connected["a"].exit(server, server, Kill())
     connected.run()
     assert isinstance(outcome(call), ServerExited)
+
+
+def messages_when_done(network: SchedulerNetwork, call: core.Call, receiver: Recorder) -> int:
+    """Deliver the frames from ``a`` to ``b`` one by one; return how many messages were there when ``call`` was done."""
+    network.turn()
+    for _ in range(100):
+        for sender, other in ("ba", "ab"):
+            frames = network.wires[sender, other].frames
+            network.deliver(sender, other, [frames.pop(0)] if frames else [])
+        network.turn()
+        if call.done():
+            outcome(call)
+            return len(receiver.messages)
+    raise AssertionError("no reply")
+
+
+def test_reply_of_an_async_handler_after_its_long_message_then_it_stays_behind_it(connected: SchedulerNetwork) -> None:
+    receiver = Recorder(connected["b"])
+
+    class Slow(zc.GenServer):
+        async def handle_call(self, request: Any, caller: core.Call) -> str:
+            await asyncio.sleep(0)
+            core.send(receiver.pid, MEBIBYTE)
+            return "reply"
+
+    async def start() -> None:
+        await Slow.start(name="slow")
+
+    connected["a"].spawn(start())
+    connected.turn()
+    assert messages_when_done(connected, connected["b"].call(("slow", "a"), 1, None), receiver) == 1
+
+
+def test_other_process_replies_after_its_long_message_then_it_stays_behind_it(connected: SchedulerNetwork) -> None:
+    receiver, helper, echo = Recorder(connected["b"]), Recorder(connected["a"]), Echo()
+    call = connected["b"].call(start_echo(connected["a"], echo), "hold", None)
+    connected.run()
+    helper.run(core.send, receiver.pid, MEBIBYTE)
+    helper.run(echo.held[0].reply, "reply")
+    assert messages_when_done(connected, call, receiver) == 1
+
+
+def test_process_ends_after_a_long_message_then_calls_in_its_mailbox_fail_after_that(
+    connected: SchedulerNetwork,
+) -> None:
+    receiver = Recorder(connected["b"])
+
+    async def send_and_end() -> None:
+        await core.receive("go")
+        core.send(receiver.pid, MEBIBYTE)
+
+    pid = connected["a"].spawn(send_and_end())
+    call = connected["b"].call(pid, "a question", None)
+    connected.run()
+    connected["a"].deliver(pid, "go")
+    assert messages_when_done(connected, call, receiver) == 1
+
+
+def test_long_messages_together_above_what_the_peer_keeps_then_some_wait(connected: SchedulerNetwork) -> None:
+    senders, receiver = [Recorder(connected["a"]) for _ in range(5)], Recorder(connected["b"])
+    for one, other in ("ab", "ba"):
+        connected.connection(one, other).partial_bytes_max = 2 * len(MEBIBYTE) + 1_000
+    for sender in senders:
+        sender.run(send_all, receiver.pid, [MEBIBYTE] * 2)
+    connected.run()
+    assert (len(receiver.messages), connected.hooks["b"].named("on_connection_broken")) == (10, [])
 
 
 def test_long_messages_of_many_processes_then_round_robin(connected: SchedulerNetwork) -> None:

@@ -304,7 +304,7 @@ def test_terminate_when_the_node_is_lost_before_the_child_has_ended_then_no_node
 
 @pytest.mark.parametrize("is_orderly", [False, True])
 @pytest.mark.parametrize("is_recent", [False, True])
-def test_end_when_its_sender_is_gone_soon_after_then_it_goes_to_the_next_member(is_orderly: bool, is_recent: bool) -> None:
+def test_end_when_its_sender_is_gone_soon_after_then_the_next_member_gets_it(is_orderly: bool, is_recent: bool) -> None:
     core = among(B, C, "d@host")
     ended = record("x", replica(B), ended=2, version=2, state=TERMINATED, pid=None, plan=None)
     core.on_message(B, ChildrenUpdate(1, [record("x", replica(B))]), 1)
