@@ -51,7 +51,7 @@ cdef extern from *:
         return value;
     #endif
     }
-    /* ``await`` calls am_send, which needs no StopIteration, but Python 3.12 and 3.13 call tp_iternext all the same. */
+    /* ``await`` calls am_send, which needs no StopIteration, but Python 3.12 to 3.14 call tp_iternext all the same. */
     static PyObject *zc_next(PyObject *awaited) {
         PyObject *result = NULL;
         if (Py_TYPE(awaited)->tp_as_async->am_send(awaited, Py_None, &result) != PYGEN_RETURN) return result;
