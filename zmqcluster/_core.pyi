@@ -216,6 +216,7 @@ class PeerConnection:
     received_count: int
     window_bytes: int
     encoded_bytes_max: int
+    partial_bytes_max: int
     reads_carriers: bool
     unknown_reason: type | None
     def writable(self) -> None: ...
