@@ -5,8 +5,8 @@
 # So a peer that has stopped reading costs the same memory whether one process sends to it or a thousand. The values
 # exist anyway, because the sender or the caller refers to them; an encoded copy of each would be additional.
 #
-# Rule: only immutable values are deferred: bytes, str, numbers, pids, and tuples of them. Everything else is encoded at
-# once, up to QUEUED_BYTES_MAX.
+# Rule: only immutable values are deferred: bytes, str, numbers, pids, and tuples of them; and a copy of a dict that has
+# only such values. Everything else is encoded at once, up to QUEUED_BYTES_MAX.
 
 cdef uint64_t ENCODED_BYTES_MAX = 2 * constants.WINDOW_BYTES_MAX       # fills the window at once when it opens
 cdef frozenset IMMUTABLE_TYPES = frozenset((bytes, str, int, float, bool, type(None), Pid, Ref))
@@ -30,7 +30,7 @@ cdef int defer_envelope(PeerConnection connection, uint64_t sender, Py_ssize_t m
         return connection.end_envelope_of(sender, mark, dest)
     deferred = DeferredEnvelope.__new__(DeferredEnvelope)
     deferred.head = connection.out.bytes[mark:start]
-    deferred.values = values
+    deferred.values = tuple([(<dict>value).copy() if type(value) is dict else value for value in values])
     deferred.size_bytes = connection.out.used - mark
     connection.discard_envelope(mark)
     if mark == HEADER_BYTES:
@@ -47,10 +47,17 @@ cdef int defer_envelope(PeerConnection connection, uint64_t sender, Py_ssize_t m
 
 
 cdef bint are_immutable(tuple values) except -1:
-    """Whether these values of an envelope cannot change: one value, or a method, its arguments and its keywords."""
-    if len(values) == 3 and values[2] is not None:  # nothing else refers to the dict of the keywords
-        values = (values[0], values[1], tuple((<dict>values[2]).values()))
-    return count_parts(values, IMMUTABLE_PARTS_MAX + 1) >= 0
+    """Whether these values cannot change, once the dicts among them are copied."""
+    cdef int parts_left = IMMUTABLE_PARTS_MAX
+    for value in values:
+        if type(value) is dict:
+            if count_parts(tuple(<dict>value), IMMUTABLE_PARTS_MAX) < 0:
+                return False
+            value = tuple((<dict>value).values())
+        parts_left = count_parts(value, parts_left)
+        if parts_left < 0:
+            return False
+    return True
 
 
 cdef int count_parts(object value, int parts_left) except -2:

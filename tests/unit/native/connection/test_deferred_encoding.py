@@ -65,6 +65,13 @@ def test_message_changed_after_it_was_sent_then_it_arrives_unchanged(stopped: Sc
     assert receiver.messages == [LONG, [LONG], ("in a tuple", [LONG]), {"body": LONG}]
 
 
+def test_calls_with_dicts_of_more_bytes_than_may_be_queued_then_all_get_replies(connected: SchedulerNetwork) -> None:
+    server, body = start_echo(connected["b"]), bytes(1 << 20)
+    calls = [connected["a"].call(server, {"number": number, "body": body}, None) for number in range(200)]
+    connected.run()
+    assert [call.result()["number"] for call in calls] == list(range(200))
+
+
 @pytest.mark.parametrize("is_pending", [False, True])
 def test_calls_with_more_bytes_than_the_buffer_then_all_get_replies(
     network: SchedulerNetwork, is_pending: bool
