@@ -15,4 +15,4 @@ def test_one_row_then_it_is_printed_with_its_baselines_and_the_floors_are_summed
     assert ended.returncode == 0, ended.stderr
     rows = [line for line in ended.stdout.splitlines() if line.startswith("local.ping_pong")]
     assert "asyncio_queue" in rows[0] and "bare_loop" in rows[-1]
-    assert " floors hold" in ended.stdout
+    assert "of 2 floors hold" in ended.stdout

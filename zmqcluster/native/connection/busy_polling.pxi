@@ -9,9 +9,9 @@
 # follow, so it polls only for POLL_CALLS together. The loop goes on serving its other sockets and its timers, since all
 # that keeps it awake is a callback that is ready.
 #
-# A polling loop yields its core to the threads that carry the calls. If another program takes it instead, that keeps it
-# for a time slice, whereas a loop that sleeps would be woken at once. So after a poll that ends far too late, by that
-# or by a slow handler, none begins for a while.
+# A polling loop yields its core to the threads that carry the calls. Another program that gets the core keeps it for a
+# whole time slice, whereas a loop that sleeps is woken at once. So when a poll ends far too late, none begins for a
+# while. A slow handler has the same effect.
 #
 # Source: the scheduler busy wait of BEAM; halt polling of Linux, which backs off in the same way.
 
