@@ -418,11 +418,20 @@ class ClusterSupervisor:
                 node, hops = scheduler.node, 0
             elif isinstance(answer, ChildNotFound) and is_known:
                 return node, ChildTerminated()  # an earlier request ended the child, and its answer was lost
+            elif (holder := self._host_with_name(answer)) and holder != node:
+                node, hops = holder, HOPS_MAX  # it may be this child, which has no record until its init has returned
             else:
                 return node, answer
             self._with_quorum()
             answer, left_s = None, deadline_s - scheduler.loop.time()
         raise CallTimeout(self, timeout_s)
+
+    def _host_with_name(self, answer: FinalReply) -> str | None:
+        """Return the node of the process whose name made a first start fail, if that node runs children."""
+        match answer:
+            case FirstStartFailed(NameConflict(winner=Pid(node=node))) if node in self._supervisor().members.accepting:
+                return node
+        return None
 
 
 def _limit_of(reason: Any) -> int | None:

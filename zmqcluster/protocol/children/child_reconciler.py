@@ -7,6 +7,7 @@
     its owner is gone, and placement        no process           take it over: write the next generation, start it
       chooses this node
     another owns the child, or it ended     a process            end the process, then reconcile again
+    another began the child later           a first start        the same: that one has a record, and this one has none
     another took it over, and it failed     a running process    take it back
       there, or this node is no minority
     its owner is gone, and began the child  a running process    take it over with this process: the child was asked for
@@ -43,7 +44,6 @@ from zmqcluster.protocol.children.child_moves import ChildMoves
 from zmqcluster.protocol.children.child_record import (
     FAILED,
     FINISHED,
-    FIRST_GENERATION,
     RUNNING,
     STARTING,
     STOPPING,
@@ -54,7 +54,7 @@ from zmqcluster.protocol.children.child_record import (
     revokes,
 )
 from zmqcluster.protocol.children.child_restarts import ChildRestarts
-from zmqcluster.protocol.children.child_runs import ChildRun, RunPhase, plan_of, replies
+from zmqcluster.protocol.children.child_runs import ChildRun, RunPhase, is_first_start, plan_of, replies
 from zmqcluster.protocol.children.child_updates import UPDATE_CHILDREN_MAX, updates_to
 from zmqcluster.protocol.children.host_selection import HostSelection
 from zmqcluster.protocol.children.hosted_children import HostedChildren
@@ -124,7 +124,7 @@ class ChildReconciler:
             return []
         if run.phase is RunPhase.STOPPING:
             return self._stopped(run, now_ms)
-        if not run.has_run and run.record.generation == FIRST_GENERATION:
+        if is_first_start(run):
             return self._first_start_failed(run, reason, now_ms)
         return self._restarts.restart(run, reason, now_ms)
 
@@ -312,7 +312,7 @@ class ChildReconciler:
         return effects
 
     def _leave(self, run: ChildRun, now_ms: int) -> list[Effect]:
-        run.is_moving = run.has_run or run.record.generation != FIRST_GENERATION
+        run.is_moving = not is_first_start(run)
         effects = self._hosted.stop(run, LEAVING)
         if run.is_moving and run.record.id not in self.runs.by_id:  # it had no process
             effects += [] if self._moves.move(run, now_ms) else self.reconcile(run.record.id, now_ms)
@@ -320,7 +320,7 @@ class ChildReconciler:
 
     def _suspend(self, run: ChildRun, now_ms: int) -> list[Effect]:
         effects = self._hosted.stop(run, NO_QUORUM)
-        if run.terminated_ms or not (run.has_run or run.record.generation != FIRST_GENERATION):
+        if run.terminated_ms or is_first_start(run):
             return effects
         if plan_of(run.record).restart == TEMPORARY:
             run.record = self._hosted.end_life(run.record, FINISHED, now_ms)
@@ -334,8 +334,10 @@ class ChildReconciler:
         if record is None:
             return []
         if not revokes(record, run.record):
-            was_written = run.has_run or run.record.generation != FIRST_GENERATION
-            if record.life != run.record.life and was_written and run.phase is not RunPhase.STOPPING:
+            if is_first_start(run):  # nobody knows of it, so the other run would never give way
+                is_started = record.state in (STARTING, RUNNING) and self._is_elsewhere(record.owner)
+                return self._hosted.stop(run, Shutdown("duplicate")) if is_started else []
+            if record.life != run.record.life and run.phase is not RunPhase.STOPPING:
                 run.record = self._hosted.write(run.record, now_ms)
             return []
         is_alive = run.phase in (RunPhase.STARTING, RunPhase.RUNNING)

@@ -8,10 +8,10 @@ from __future__ import annotations
 from typing import Any
 
 from zmqcluster.native.child_runs import ChildRun, ChildRuns, RunPhase
-from zmqcluster.protocol.children.child_record import ChildRecord, Plan
+from zmqcluster.protocol.children.child_record import FIRST_GENERATION, ChildRecord, Plan
 from zmqcluster.protocol.effects import Effect, Reply
 
-__all__ = ["ChildRun", "ChildRuns", "RunPhase", "conflict_ms", "plan_of", "replies"]
+__all__ = ["ChildRun", "ChildRuns", "RunPhase", "conflict_ms", "is_first_start", "plan_of", "replies"]
 
 
 def plan_of(record: ChildRecord) -> Plan:
@@ -19,6 +19,11 @@ def plan_of(record: ChildRecord) -> Plan:
     plan: Plan | None = record.plan
     assert plan is not None
     return plan
+
+
+def is_first_start(run: ChildRun) -> bool:
+    """Whether this life of the child has never run. Then no record of it is written."""
+    return not run.has_run and run.record.generation == FIRST_GENERATION
 
 
 def conflict_ms(run: ChildRun, now_ms: int) -> int:
