@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from functools import partial
+from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
+from types import CoroutineType
 from typing import Any
 
 from zmqcluster import _core
@@ -157,8 +159,16 @@ def _finish_start(
     promise = scheduler.promise(type(server).__name__, timeout_s)
     start = ServerStart(server, args, kwargs or {}, name, promise, parent, child_id)
     _send_outcome(scheduler, parent, start, pid)
+    if iscoroutine(result):
+        promise.add_done_callback(partial(_close_unstarted, result))
     is_unloaded = server._durable is not None and result is None and error is None
     return start.initialise() if is_unloaded else start.finish(result, error), promise
+
+
+def _close_unstarted(init: CoroutineType[Any, Any, Any], _: Call) -> None:
+    """Close the init of a child that has ended before its first turn, or Python warns that it was never awaited."""
+    if getcoroutinestate(init) == CORO_CREATED:
+        init.close()
 
 
 def _start_in_own_turn(
