@@ -429,8 +429,9 @@ class ClusterSupervisor:
     def _host_with_name(self, answer: FinalReply) -> str | None:
         """Return the node of the process whose name made a first start fail, if that node runs children."""
         match answer:
-            case FirstStartFailed(NameConflict(winner=Pid(node=node))) if node in self._supervisor().members.accepting:
-                return node
+            case FirstStartFailed(NameConflict(winner=Pid(node=node))):
+                members = self._supervisor().members
+                return node if node in members.reached() and not members.is_leaving(node) else None
         return None
 
 

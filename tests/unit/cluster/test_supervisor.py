@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.running import run
+from zmqcluster.cluster.child_plan import make_plan
 from zmqcluster.cluster.registry import ClusterRegistry
 from zmqcluster.cluster.replica import PeerMessage, Replica, running_replica
 from zmqcluster.cluster.supervisor import ClusterSupervisor
@@ -30,7 +31,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.gen_server import GenServer, call, stop
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.children.caller_requests import CallerRequests
+from zmqcluster.protocol.children.caller_requests import HOPS_MAX, CallerRequests
 from zmqcluster.protocol.children.child_restarts import CONFLICT_MS_MAX
 from zmqcluster.protocol.children.placement import ChildId
 from zmqcluster.protocol.children.replicated_supervisor import DIGEST_MS
@@ -245,6 +246,38 @@ def test_ensure_when_another_process_has_the_name_then_start_failed(cluster: Sim
     with pytest.raises(StartFailed) as failed:
         ensured(cluster, "a", "w1")
     assert failed.value.reason == NameConflict("w1", None, names.scope, holder)
+
+
+def start_slowly(cluster: Simulation, name: str) -> str:
+    """Let the node begin a child whose init takes three seconds, and which it would not be chosen for."""
+    worker_id = id_on(cluster, "b")
+    plan = make_plan(worker_id, Worker, (worker_id, "", 3.0), None, names.via(worker_id), "permanent", 5.0, 3, 5.0)
+
+    async def begin() -> None:
+        await call(SERVER, Ensure(worker_id, plan, HOPS_MAX), timeout_s=None)
+
+    cluster.spawn(name, begin)
+    cluster.run_ms(PUSH_MS)
+    return worker_id
+
+
+def test_ensure_when_the_child_has_its_name_and_is_in_its_init_elsewhere_then_it_waits(cluster: Simulation) -> None:
+    worker_id = start_slowly(cluster, "a")
+
+    ensured(cluster, "c", worker_id)
+
+    assert processes(cluster) == {worker_id: 1}
+    assert cluster.at("c", lambda: workers.where(worker_id)).node == cluster.full_name("a")
+
+
+def test_ensure_when_only_other_members_reach_the_node_with_the_name_then_it_waits_too(cluster: Simulation) -> None:
+    cluster.cut("a", "c")
+    cluster.eventually(lambda: len(cluster.at("c", workers.members)) == 2, 60_000)
+    worker_id = start_slowly(cluster, "a")
+
+    cluster.run_on("c", lambda: workers.ensure(worker_id, Worker, worker_id, name=names.via(worker_id), timeout_s=30))
+
+    assert processes(cluster) == {worker_id: 1}
 
 
 def test_ensure_when_one_init_is_slow_then_other_children_start_meanwhile(cluster: Simulation) -> None:
