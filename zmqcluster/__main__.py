@@ -16,7 +16,7 @@ from pathlib import Path
 
 from zmqcluster.commands.call import CALL
 from zmqcluster.commands.chaos import CHAOS
-from zmqcluster.commands.command import DONE, FAILED, WRONG, Command, Options, writes_utf_8
+from zmqcluster.commands.command import DONE, FAILED, INTERRUPTED, WRONG, Command, Options, writes_utf_8
 from zmqcluster.commands.config import CONFIG
 from zmqcluster.commands.cookie import COOKIE
 from zmqcluster.commands.dashboard import DASHBOARD
@@ -71,7 +71,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"zmqcluster: {error}", file=sys.stderr)
         return WRONG if isinstance(error, ConfigError) else FAILED
     except KeyboardInterrupt:
-        return DONE
+        return INTERRUPTED if COMMANDS[options.command].has_result else DONE
     except BrokenPipeError:  # the reader, such as `head`, has closed the pipe
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return DONE

@@ -2,8 +2,8 @@
 
     COMMANDS["ping"] = Command(about, configure, perform)    configure adds the options, perform returns the exit code
 
-Exit codes: 0 done, 1 the other node cannot be reached or refuses, 2 wrong arguments or settings; ``doctor`` has more.
-Results go to stdout, remarks about them to stderr.
+Exit codes: 0 done, 1 the other node cannot be reached or refuses, 2 wrong arguments or settings, 130 interrupted
+before it had its result; ``doctor`` has more. Results go to stdout, remarks about them to stderr.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ __all__ = [
     "DONE",
     "EVERY_S",
     "FAILED",
+    "INTERRUPTED",
     "WRONG",
     "Command",
     "Options",
@@ -41,7 +42,7 @@ __all__ = [
     "writes_utf_8",
 ]
 
-DONE, FAILED, WRONG = 0, 1, 2
+DONE, FAILED, WRONG, INTERRUPTED = 0, 1, 2, 130
 EVERY_S = 1.0  # default interval of commands that repeat
 CLEAR_SCREEN = "\x1b[H\x1b[2J"
 
@@ -56,6 +57,7 @@ class Command:
     configure: Callable[[argparse.ArgumentParser], None]
     perform: Callable[[Options], int | None]
     has_own_cluster: bool = False  # its nodes must not meet those of the user, which have another cookie
+    has_result: bool = False  # Ctrl-C leaves it undone; others run until then
 
 
 def add_security(options: argparse.ArgumentParser) -> None:

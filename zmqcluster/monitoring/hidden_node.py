@@ -60,10 +60,12 @@ def run_hidden_node(
         options: of ``Node``.
     Raises:
         ConfigError: ``peer`` is on another host, and there is no cookie.
+        KeyboardInterrupt: SIGINT or SIGTERM came, and the node has stopped.
     """
     host = "127.0.0.1" if peer is None else _own_address(peer.host)
     options = {"timing": PATIENT_TIMING, "hidden": True, "topologies": [AnyPort()], **options}
-    result: T = run_in_new_loop(main, *arguments, name=f"{purpose}-{os.getpid()}@{host}", cookie=cookie, **options)
+    name = f"{purpose}-{os.getpid()}@{host}"
+    result: T = run_in_new_loop(main, *arguments, raises_on_signal=True, name=name, cookie=cookie, **options)
     return result
 
 

@@ -69,6 +69,7 @@ def run_in_new_loop(
     loop_factory: LoopFactory | None = None,
     shutdown_s: float = SHUTDOWN_S,
     freeze: bool = True,
+    raises_on_signal: bool = False,
     **node: Unpack[NodeOptions],
 ) -> Any:
     """Run ``main(*arguments)`` as the first process of a new node, and return its result.
@@ -81,6 +82,7 @@ def run_in_new_loop(
         shutdown_s: the time that the program has to stop, after a signal or the end of ``main``.
         freeze: hide what exists before the node starts, such as imported modules, from the garbage collector; then also
             each process and its server until they end.
+        raises_on_signal: raise KeyboardInterrupt after an orderly stop by a signal, in place of returning None.
         node: the arguments of ``Node``: name, cookie, topologies, ... Without a name the node opens no socket.
     Raises:
         what ``main`` raises; ProgramExited when an exit signal ended it abnormally; ConfigError, NameInUse;
@@ -99,7 +101,7 @@ def run_in_new_loop(
         _frozen_objects() if freeze else contextlib.nullcontext(),
         asyncio.Runner(loop_factory=loop_factory or fastest_loop()) as runner,
     ):
-        return runner.run(_run_to_the_end(Node(**node), main, arguments, shutdown_s))
+        return runner.run(_run_to_the_end(Node(**node), main, arguments, shutdown_s, raises_on_signal))
 
 
 @contextlib.contextmanager
@@ -138,14 +140,19 @@ async def run_node(node: Node, main: Main, *arguments: Any, shutdown_s: float = 
     return await _run(node, main, arguments, ShutdownTime(shutdown_s))
 
 
-async def _run_to_the_end(node: Node, main: Main, arguments: tuple[Any, ...], shutdown_s: float) -> Any:
+async def _run_to_the_end(
+    node: Node, main: Main, arguments: tuple[Any, ...], shutdown_s: float, raises_on_signal: bool
+) -> Any:
     """``run_node`` in a loop of its own, which ends with it: so do its tasks and threads."""
     threads, time = DaemonThreads(), ShutdownTime(shutdown_s)
     asyncio.get_running_loop().set_default_executor(threads)
     try:
-        return await _run(node, main, arguments, time)
+        result = await _run(node, main, arguments, time)
     finally:
         await end_tasks_and_threads(time, threads)
+    if raises_on_signal and time.was_told:
+        raise KeyboardInterrupt
+    return result
 
 
 async def _run(node: Node, main: Main, arguments: tuple[Any, ...], time: ShutdownTime) -> Any:

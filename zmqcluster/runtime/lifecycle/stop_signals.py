@@ -65,6 +65,7 @@ class StopSignals:
 
     def _on_arrival(self, number: int, frame: FrameType | None) -> None:
         """The plain signal handler of Python, which also runs while a callback blocks the loop."""
+        self._time.was_told = True  # the program may end before the loop handles the signal
         self._arrived[number] += 1
         if self._arrived[number] < 2 or (frame and is_idle(frame)):  # an idle loop calls ``_on_signal``
             return
