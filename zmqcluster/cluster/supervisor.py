@@ -427,11 +427,12 @@ class ClusterSupervisor:
         raise CallTimeout(self, timeout_s)
 
     def _host_with_name(self, answer: FinalReply) -> str | None:
-        """Return the node of the process whose name made a first start fail, if that node runs children."""
+        """Return the node of the process whose name made a first start fail, unless it is known to run no child."""
         match answer:
             case FirstStartFailed(NameConflict(winner=Pid(node=node))):
                 members = self._supervisor().members
-                return node if node in members.reached() and not members.is_leaving(node) else None
+                is_known = node == members.me.node or node in members.sessions
+                return node if node in members.accepting or not is_known else None
         return None
 
 

@@ -280,6 +280,25 @@ def test_ensure_when_only_other_members_reach_the_node_with_the_name_then_it_wai
     assert processes(cluster) == {worker_id: 1}
 
 
+def test_ensure_when_its_node_was_paused_and_the_one_with_the_name_is_lost_then_it_starts(cluster: Simulation) -> None:
+    worker_id = start_slowly(cluster, "a")
+    handles = []
+
+    async def ensure() -> None:
+        handles.append(await workers.ensure(worker_id, Worker, worker_id, name=names.via(worker_id), timeout_s=30))
+
+    cluster.spawn("b", ensure)
+    cluster.run_ms(PUSH_MS)
+    cluster.block("b")
+    cluster.run_ms(1_000)
+    cluster.crash("a")
+    cluster.run_ms(1_000)
+    cluster.resume("b")
+
+    cluster.eventually(lambda: handles, 10_000)
+    assert processes(cluster) == {worker_id: 1}
+
+
 def test_ensure_when_one_init_is_slow_then_other_children_start_meanwhile(cluster: Simulation) -> None:
     async def slow_then_fast() -> str:
         slow_id = id_on(cluster, "a")
