@@ -59,6 +59,11 @@ class Journal(zc.GenServer, durable="test journals"):
     def read(self) -> list[int]:
         return self.notes
 
+    @zc.call
+    def lend(self, reader: zc.Pid, size: int) -> None:
+        self.notes.append(size)
+        zc.send(reader, bytes(size))
+
 
 class Donor(zc.GenServer, durable="test sleepers"):
     sleep_after_s: ClassVar = 20.0
@@ -422,3 +427,11 @@ def test_a_child_is_superseded_again_and_again_then_it_has_not_failed(cluster: S
             await asyncio.sleep(0.1)
 
     cluster.run_on("a", give_and_forget)
+
+
+def test_reply_that_waits_for_the_store_stays_behind_a_long_message_of_its_server(cluster: Simulation) -> None:
+    async def borrow() -> int:
+        await journals["aisha"].lend(zc.self(), 16 << 20)
+        return len(await zc.receive(bytes, timeout_s=0))
+
+    assert [cluster.run_on(name, borrow) for name in cluster.names] == [16 << 20] * 3
