@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import ClassVar
 
 import pytest
@@ -29,6 +30,7 @@ class Pace:
 
 class SlowStarter(zc.GenServer):
     async def init(self) -> None:
+        zc.trap_exits(Pace.chance.random() < 0.5)  # then it outlives the loss of its name
         await asyncio.sleep(Pace.chance.uniform(0.0, Pace.init_s_max))
 
 
@@ -54,10 +56,17 @@ starters = zc.ClusterSupervisor("starters")
 visitors = zc.Workers(Visitor)
 
 
-def ask_everywhere(seed: int, scope: str, ask: Callable[[str], Awaitable[object]]) -> list[list[object]]:
+def have_their_names(supervisor: zc.ClusterSupervisor) -> bool:
+    registry = zc.ClusterRegistry(supervisor.scope)
+    return all(supervisor.where(each) is not None and supervisor.where(each) == registry.whereis(each) for each in IDS)
+
+
+def ask_everywhere(
+    seed: int, supervisor: zc.ClusterSupervisor, ask: Callable[[str], Awaitable[object]]
+) -> list[list[object]]:
     """Start nodes, each of which asks for all children at once. Return the answers of each node."""
     Pace.chance = chance = random.Random(seed)
-    Pace.init_s_max = chance.choice([0.3, 3.0, 12.0])
+    Pace.init_s_max = chance.choice([0.3, 1.5, 4.0])
     answers: list[list[object]] = []
 
     async def main() -> None:
@@ -73,8 +82,10 @@ def ask_everywhere(seed: int, scope: str, ask: Callable[[str], Awaitable[object]
             simulation.run_ms(chance.uniform(0, 50))
         simulation.eventually(lambda: len(answers) == 2 * len(simulation.names), 3_000 * ASK_S_MAX)
         assert not [each for row in answers for each in row if isinstance(each, Exception)], f"seed {seed}"
-        ids = [f"{scope}/{each}" for each in IDS]
+        ids = [f"{supervisor.scope}/{each}" for each in IDS]
         simulation.holds(lambda: checkers.one_process_per_id(ids, simulation.children()), 15_000)
+        for name in simulation.names:
+            simulation.eventually(partial(simulation.at, name, partial(have_their_names, supervisor)), 5_000)
     return answers
 
 
@@ -83,7 +94,7 @@ def test_ensure_of_children_whose_init_takes_long_then_each_runs_once(seeds: Ite
         return starters.ensure(child_id, SlowStarter, name=names.via(child_id), timeout_s=ASK_S_MAX)
 
     for seed in list(seeds)[::2]:
-        ask_everywhere(seed, starters.scope, ensure)
+        ask_everywhere(seed, starters, ensure)
 
 
 def test_calls_of_workers_whose_states_load_unevenly_then_each_counts_once(seeds: Iterable[int]) -> None:
@@ -91,6 +102,6 @@ def test_calls_of_workers_whose_states_load_unevenly_then_each_counts_once(seeds
         return visitors[key].visit.once(f"{Pace.chance.random()}").within(ASK_S_MAX)()
 
     for seed in list(seeds)[::2]:
-        answers = ask_everywhere(seed, visitors.supervisor.scope, visit)
+        answers = ask_everywhere(seed, visitors.supervisor, visit)
         for counts in zip(*answers, strict=True):
             assert sorted(counts) == list(range(1, len(answers) + 1)), f"seed {seed}"

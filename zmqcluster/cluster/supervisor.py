@@ -88,6 +88,7 @@ NAME_S_MAX = 1.0  # how long ``ensure`` waits until this node knows the name of 
 NAME_FETCH_S = 0.01  # gossip takes less; after that the name is fetched over the connection
 NAME_PAUSE_S, NAME_PAUSE_GROWTH = 0.001, 1.5  # between two lookups; the wait overshoots by half at most
 HOSTS_TRIED_MAX = 3  # nodes on which ``ensure`` starts a child before its caller gets the first error
+CONFLICTS_MAX = 3  # starts that fail for their name, while the node that has it gives no clear answer
 CALLS_MAX = 100  # of ``start_many`` at a time
 RETRY_S = 0.02  # until the next request for a child that is moving between nodes
 
@@ -375,16 +376,46 @@ class ClusterSupervisor:
         """Go on after the first ``answer``. If no start works on the chosen node, the next may have what it needs."""
         time = _core.current_scheduler().loop.time
         request = partial(Ensure, child_id, plan)
-        node, answer = await self._request(request, deadline_s - time(), node, hops, answer)
+        node, answer = await self._request_start(request, deadline_s, node, hops, answer)
         first, tried = answer, [node]
         while isinstance(answer, FirstStartFailed) and _may_start_elsewhere(answer.reason):
             has_next = len(tried) < HOSTS_TRIED_MAX or _limit_of(answer.reason) is not None
             next_host = self._supervisor().requests.next_host(child_id, plan, tried) if has_next else None
-            if next_host is None or (left_s := deadline_s - time()) <= 0:
+            if next_host is None or deadline_s <= time():
                 return cast(FinalReply, first)
-            node, answer = await self._request(request, left_s, next_host, HOPS_MAX)
+            node, answer = await self._request_start(request, deadline_s, next_host, HOPS_MAX)
             tried.append(next_host)
         return cast(FinalReply, answer)
+
+    async def _request_start(
+        self, request: Callable[[int], Ensure], deadline_s: float, node: str, hops: int, answer: Any = None
+    ) -> tuple[str, FinalReply]:
+        """As ``_request``. If a process on another node has the name, ask there before giving up.
+
+        That process may be this child, which has no record until its init has returned.
+        """
+        time, tries_left = _core.current_scheduler().loop.time, CONFLICTS_MAX
+        while True:
+            node, final = await self._request(request, deadline_s - time(), node, hops, answer)
+            holder, tries_left = _node_with_name(final), tries_left - 1
+            if holder is None or holder == node or deadline_s <= time():
+                return node, final
+            reply = await self._ask_once(holder, request(0), deadline_s - time())
+            if isinstance(reply, ChildFound):
+                return holder, reply
+            if isinstance(reply, Redirect | ChildNotFound) or not tries_left:  # it does not start this child
+                return node, final
+            hops, answer = HOPS_MAX, None  # the name may be free by now
+
+    async def _ask_once(self, node: str, request: Ensure, timeout_s: float) -> Any:
+        """Return the answer of the replica on ``node``; ChildNotFound: it has none; RetryLater: it is not reached."""
+        members = self._supervisor().members
+        if node not in members.by_node:
+            return ChildNotFound() if node in members.sessions else RetryLater()
+        try:
+            return await call((self._name, node), request, timeout_s=timeout_s)
+        except REPLICA_LOST:
+            return RetryLater()
 
     async def _request(
         self,
@@ -418,22 +449,11 @@ class ClusterSupervisor:
                 node, hops = scheduler.node, 0
             elif isinstance(answer, ChildNotFound) and is_known:
                 return node, ChildTerminated()  # an earlier request ended the child, and its answer was lost
-            elif (holder := self._host_with_name(answer)) and holder != node:
-                node, hops = holder, HOPS_MAX  # it may be this child, which has no record until its init has returned
             else:
                 return node, answer
             self._with_quorum()
             answer, left_s = None, deadline_s - scheduler.loop.time()
         raise CallTimeout(self, timeout_s)
-
-    def _host_with_name(self, answer: FinalReply) -> str | None:
-        """Return the node of the process whose name made a first start fail, unless it is known to run no child."""
-        match answer:
-            case FirstStartFailed(NameConflict(winner=Pid(node=node))):
-                members = self._supervisor().members
-                is_known = node == members.me.node or node in members.sessions
-                return node if node in members.accepting or not is_known else None
-        return None
 
 
 def _limit_of(reason: Any) -> int | None:
@@ -441,6 +461,14 @@ def _limit_of(reason: Any) -> int | None:
     match reason:
         case (str(what), int(limit)) if what == MAX_CHILDREN:
             return limit
+    return None
+
+
+def _node_with_name(answer: FinalReply) -> str | None:
+    """Return the node of the process whose name made a first start fail."""
+    match answer:
+        case FirstStartFailed(NameConflict(winner=Pid(node=node))):
+            return node
     return None
 
 

@@ -7,7 +7,6 @@
     its owner is gone, and placement        no process           take it over: write the next generation, start it
       chooses this node
     another owns the child, or it ended     a process            end the process, then reconcile again
-    another began the child later           a first start        the same: that one has a record, and this one has none
     another took it over, and it failed     a running process    take it back
       there, or this node is no minority
     its owner is gone, and began the child  a running process    take it over with this process: the child was asked for
@@ -66,6 +65,7 @@ from zmqcluster.protocol.children.supervisor_messages import (
     ChildTerminated,
     ContinueReconciling,
     FirstStartFailed,
+    RetryLater,
 )
 from zmqcluster.protocol.effects import Effect, Emit
 
@@ -139,10 +139,17 @@ class ChildReconciler:
         return [*effects, *self._moves.on_stopped(run.record.id, now_ms)]
 
     def _first_start_failed(self, run: ChildRun, reason: Any, now_ms: int) -> list[Effect]:
-        if self._restarts.retry_first(run, reason, now_ms):
+        """Try again, or tell the callers. If another node has started the child meanwhile, they will find that one.
+
+        A later life there does not revoke this run, and does not give way to it either, because it has no record.
+        """
+        record = self._table.children.get(run.record.id)
+        has_lost_race = record is not None and not record.has_ended and not self._members.is_away(record)
+        if not has_lost_race and self._restarts.retry_first(run, reason, now_ms):
             return []
         self.runs.drop(run)
-        return [*replies(run, FirstStartFailed(reason)), *self.reconcile(run.record.id, now_ms)]
+        answer = RetryLater() if has_lost_race else FirstStartFailed(reason)
+        return [*replies(run, answer), *self.reconcile(run.record.id, now_ms)]
 
     # --- terminate
 
@@ -334,10 +341,7 @@ class ChildReconciler:
         if record is None:
             return []
         if not revokes(record, run.record):
-            if is_first_start(run):  # nobody knows of it, so the other run would never give way
-                is_started = record.state in (STARTING, RUNNING) and self._is_elsewhere(record.owner)
-                return self._hosted.stop(run, Shutdown("duplicate")) if is_started else []
-            if record.life != run.record.life and run.phase is not RunPhase.STOPPING:
+            if record.life != run.record.life and not is_first_start(run) and run.phase is not RunPhase.STOPPING:
                 run.record = self._hosted.write(run.record, now_ms)
             return []
         is_alive = run.phase in (RunPhase.STARTING, RunPhase.RUNNING)

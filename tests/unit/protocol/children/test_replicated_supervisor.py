@@ -235,15 +235,13 @@ def test_ensure_when_the_child_runs_on_another_node_and_its_record_comes_later_t
     assert starts(core.on_tick(CONFLICT_RETRY_MS + 6)) == []
 
 
-def test_ensure_when_a_later_life_runs_before_the_first_start_is_done_then_the_caller_finds_that_one() -> None:
+@pytest.mark.parametrize("reason", [NameConflict("x", None, "names", process(B)), BOOM])
+def test_ensure_when_a_later_life_runs_and_the_first_start_fails_then_the_caller_finds_that_one(reason: object) -> None:
     core = among(B)
     (start,) = starts(core.ensure("x", PLAN, "ref", 0, 100))
+    assert stops(core.on_message(B, ChildrenUpdate(1, [record("x", replica(B), life=101)]), 102)) == []
 
-    effects = core.on_message(B, ChildrenUpdate(1, [record("x", replica(B), life=101)]), 102)
-
-    assert replies(effects) == [("ref", RetryLater())]
-    assert stops(effects) == [StopProcess(start.run, Shutdown("duplicate"))]
-    assert core.on_ended(start.run, Shutdown("duplicate"), 103) == []
+    assert core.on_ended(start.run, reason, 103) == [Reply("ref", RetryLater())]
     assert core.ensure("x", PLAN, "ref", 0, 104) == [Reply("ref", ChildFound(process(B)))]
 
 
