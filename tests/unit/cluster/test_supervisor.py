@@ -80,6 +80,21 @@ class Stubborn(GenServer):
         await receive(match=lambda _: False)
 
 
+class Survivor(GenServer):
+    """Goes on when it has lost its name."""
+
+    def init(self) -> None:
+        trap_exits(True)
+        self.exits: list[Exit] = []
+
+    def handle_info(self, message: Exit) -> None:
+        self.exits.append(message)
+
+    @call
+    def conflicts_count(self) -> int:
+        return sum(isinstance(each.reason, NameConflict) for each in self.exits)
+
+
 async def main() -> None:
     await Supervisor.start_link([names, workers])
     await receive(match=lambda _: False)
@@ -297,6 +312,23 @@ def test_ensure_when_its_node_was_paused_and_the_one_with_the_name_is_lost_then_
 
     cluster.eventually(lambda: handles, 10_000)
     assert processes(cluster) == {worker_id: 1}
+
+
+def test_child_that_outlives_the_loss_of_its_name_has_it_again_when_the_winner_is_lost(cluster: Simulation) -> None:
+    cluster.cut("a", "bc")
+    cluster.eventually(lambda: len(cluster.at("b", workers.members)) == 2, 60_000)
+    worker_id = start_slowly(cluster, "a")
+    name = names.via(worker_id)
+    cluster.run_on("b", lambda: workers.ensure(worker_id, Survivor, name=name))
+    survivor = cluster.at("b", name.whereis)
+    cluster.heal()
+    cluster.eventually(lambda: cluster.at("b", name.whereis) != survivor, 2_000)
+    cluster.run_ms(PUSH_MS)
+
+    cluster.crash("a")
+
+    cluster.eventually(lambda: all(cluster.at(each, name.whereis) == survivor for each in "bc"), 5_000)
+    assert cluster.run_on("c", Survivor.at(name).conflicts_count) == 1
 
 
 def test_ensure_when_one_init_is_slow_then_other_children_start_meanwhile(cluster: Simulation) -> None:

@@ -8,8 +8,8 @@
 Two nodes may register the same key before they know of each other. Then the stream of each has an entry for it.
 Invariant: the view has, for each key, the entry that is first by ``precedence`` among all streams known here. So nodes
 that know the same streams have the same view, in whatever order they received them. A node that learns that its entry
-is not the first removes it, so a hidden entry never becomes visible later. The exception are two runs of one child of a
-cluster supervisor: the supervisor ends one of them, and from then on the other has the name.
+is not the first removes it, so a hidden entry never becomes visible later. The exception are two children of cluster
+supervisors, usually runs of one child: one of them ends, and from then on the other has the name.
 Source: Syn. Horde (PR #291) deletes the names of a lost node on all nodes, the lost one included, and for ever.
 """
 
@@ -79,6 +79,7 @@ class UniqueNames(ReplicatedMap):
         self.meta = SharedValues(me.node, self._clock)
         self._ended_lives: dict[Key, tuple[int, ...]] = {}  # of children that were asked for again, the latest last
         self._replaced: dict[Key, Pid] = {}  # the earlier run of the same child, whose entry is ignored
+        self._winners: dict[Key, Pid] = {}  # the child to which one of this node was told that it has lost the name
         self._stopping: dict[Pid, None] = {}  # children of this node that their supervisor ends, and that have names
 
     # --- requests of processes
@@ -97,6 +98,8 @@ class UniqueNames(ReplicatedMap):
         if name in self.view and (held := self._present_entry(name)) is not None:
             if held[PID].node == self.me.node or not self._is_one_child(name, held, entry):
                 raise AlreadyRegistered(key, held[PID])
+            if name in self._own.entries.by_key:  # of a child that has lost it
+                self._remove(name)
             self._replaced[name] = held[PID]
         if self.has_listeners or self.awaited:
             self._show(name, entry)
@@ -256,6 +259,8 @@ class UniqueNames(ReplicatedMap):
         If ``ours`` is chosen, it gets a rank before ``first``. So all nodes prefer it, also released ones, and the node
         of ``first`` does not choose again.
         """
+        if is_child(first) and is_child(ours):
+            return self._stand_by(name, first[PID], ours)
         if self.choose is None or first[RANK] or is_child(ours):
             return [self._lose(name, ours)]
         chosen = self.choose(name, first, ours)
@@ -268,6 +273,16 @@ class UniqueNames(ReplicatedMap):
         self._update_view(name)
         return []
 
+    def _stand_by(self, name: Key, winner: Pid, ours: Entry) -> list[Effect]:
+        """Tell a child once that it has lost the name, and keep its entry.
+
+        The winner may be another life of it that ends within its init. Then the supervisor keeps this one, if it lives.
+        """
+        if self._winners.get(name) == winner:
+            return []
+        self._winners[name] = winner
+        return [Emit(Conflict(decode_key(name), ours[VALUE], ours[PID], winner))]
+
     def _lose(self, name: Key, ours: Entry) -> Emit:
         winner = self.view[name][PID]
         self._remove(name)
@@ -279,6 +294,7 @@ class UniqueNames(ReplicatedMap):
         if pid not in self._held:
             self._stopping.pop(pid, None)
         self._replaced.pop(name, None)
+        self._winners.pop(name, None)
         self._update_view(name)
 
     def _update_view(self, name: Key) -> None:

@@ -209,6 +209,34 @@ def test_conflict_when_both_are_runs_of_one_child_then_neither_loses_the_key() -
     assert [core.lookup("k") for core in (a, b, c)] == [(pid(B, 1), None)] * 3
 
 
+def test_conflict_when_both_are_children_then_the_later_is_told_once_and_has_the_key_after_the_earlier() -> None:
+    a, b = joined(A, B)
+    a.register("k", pid(A, 1), None, 5, rank(5))
+    b.register("k", pid(B, 1), None, 6, rank(6))
+    deliver(b, a, b.flush())
+    told = []
+    for value in range(2):
+        a.set_value("k", value)
+        told += [each for delta in a.flush() for each in conflicts(b.on_message(A, delta.message, 9))]
+    assert (told, b.lookup("k")) == ([Conflict("k", None, pid(B, 1), pid(A, 1))], (pid(A, 1), 1))
+
+    b.on_node_down(A, 10)
+
+    assert b.lookup("k") == (pid(B, 1), None)
+
+
+def test_conflict_when_the_winner_moves_to_the_node_of_the_loser_then_the_end_of_that_leaves_its_key() -> None:
+    a, b = replica(A), replica(B)
+    a.register("k", pid(A, 1), None, 5, child(life=5, generation=1).rank)
+    b.register("k", pid(B, 1), None, 6, child(life=6, generation=1).rank)
+    join(a, b, 7)
+    b.register("k", pid(B, 2), None, 8, child(life=5, generation=2).rank)
+
+    b.remove_pid(pid(B, 1))
+
+    assert b.lookup("k") == (pid(B, 2), None)
+
+
 def test_conflict_when_one_holder_is_a_child_then_the_time_at_which_it_was_asked_for_counts() -> None:
     a, b = replica(A), replica(B)
     a.register("k", pid(A, 1), None, now_ms=1_000)
