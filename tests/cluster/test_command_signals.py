@@ -22,7 +22,9 @@ pytestmark = pytest.mark.cluster
         ("dashboard {node} --port 0", signal.SIGTERM, DONE),
         ("ls {node} --watch", signal.SIGINT, DONE),
         ("ls {node}", signal.SIGINT, INTERRUPTED),
-        ("call {node}/counter read", signal.SIGTERM, INTERRUPTED),
+        ("call {node}/counter read --timeout 60", signal.SIGTERM, INTERRUPTED),
+        ("ping {node}", signal.SIGTERM, INTERRUPTED),
+        ("ping {node} --count 0", signal.SIGINT, DONE),
         ("doctor {node}", signal.SIGINT, INTERRUPTED),
     ],
 )

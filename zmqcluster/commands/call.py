@@ -79,4 +79,4 @@ def as_text(value: Any) -> str:
         return repr(value)
 
 
-CALL = Command("call a server on a node", _configure, _perform, has_result=True)
+CALL = Command("call a server on a node", _configure, _perform)

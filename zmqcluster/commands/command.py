@@ -3,7 +3,7 @@
     COMMANDS["ping"] = Command(about, configure, perform)    configure adds the options, perform returns the exit code
 
 Exit codes: 0 done, 1 the other node cannot be reached or refuses, 2 wrong arguments or settings, 130 interrupted
-before it had its result; ``doctor`` has more. Results go to stdout, remarks about them to stderr.
+before its end; ``doctor`` has more. Results go to stdout, remarks about them to stderr.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Command:
     configure: Callable[[argparse.ArgumentParser], None]
     perform: Callable[[Options], int | None]
     has_own_cluster: bool = False  # its nodes must not meet those of the user, which have another cookie
-    has_result: bool = False  # Ctrl-C leaves it undone; others run until then
+    is_endless: Callable[[Options], bool] = lambda _: False  # it runs until Ctrl-C, which is then no failure
 
 
 def add_security(options: argparse.ArgumentParser) -> None:

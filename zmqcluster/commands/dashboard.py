@@ -54,4 +54,4 @@ async def _members(target: str) -> list[str]:
     return [target, *(peer.node for peer in peers if peer.node_type == "visible")]
 
 
-DASHBOARD = Command("show a running cluster in the browser", _configure, _perform)
+DASHBOARD = Command("show a running cluster in the browser", _configure, _perform, is_endless=lambda _: True)

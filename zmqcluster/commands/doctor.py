@@ -74,4 +74,4 @@ def _report(diagnosis: Diagnosis) -> int:
     return EXIT_CODES[diagnosis.cause]
 
 
-DOCTOR = Command("find out why two nodes do not connect", _configure, _perform, has_result=True)
+DOCTOR = Command("find out why two nodes do not connect", _configure, _perform)

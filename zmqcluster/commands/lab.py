@@ -47,4 +47,4 @@ def _perform(options: Options) -> None:
     server.serve(app, lambda main: asyncio.run(main()), port=options.port, on_start=print_text)
 
 
-LAB = Command("cut and break a simulated cluster in the browser", _configure, _perform)
+LAB = Command("cut and break a simulated cluster in the browser", _configure, _perform, is_endless=lambda _: True)

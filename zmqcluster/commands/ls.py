@@ -11,7 +11,6 @@ NODE             STATE  TYPE     VERSION  PEERS  WORKERS
 from __future__ import annotations
 
 import argparse
-import contextlib
 import json
 import sys
 import time
@@ -44,13 +43,10 @@ def _configure(options: argparse.ArgumentParser) -> None:
 
 def _perform(options: Options) -> None:
     show = _show_host if options.node is None else _show_cluster
-    if options.watch is None:
+    show(options)
+    while options.watch is not None:
+        time.sleep(options.watch)
         show(options)
-        return
-    with contextlib.suppress(KeyboardInterrupt):
-        while True:
-            show(options)
-            time.sleep(options.watch)
 
 
 def _show_cluster(options: Options) -> None:
@@ -80,4 +76,9 @@ def _show(options: Options, rows: Sequence[NodeRow | MemberRow], table: Sequence
     print_text(text, is_repeated=options.watch is not None)
 
 
-LS = Command("list the nodes of this host and user, or a node and its peers", _configure, _perform, has_result=True)
+LS = Command(
+    "list the nodes of this host and user, or a node and its peers",
+    _configure,
+    _perform,
+    is_endless=lambda options: options.watch is not None,
+)

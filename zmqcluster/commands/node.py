@@ -129,4 +129,4 @@ async def _announce() -> None:
     print_text(f"{node().name} listens at {' '.join(node().endpoints)}")
 
 
-NODE = Command("run a node", _configure, _perform)
+NODE = Command("run a node", _configure, _perform, is_endless=lambda _: True)

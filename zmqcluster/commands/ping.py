@@ -72,4 +72,9 @@ async def _round_trip_ms(target: NodeName) -> float:
     return (time.perf_counter_ns() - began_ns) / 1e6
 
 
-PING = Command("connect to a node and measure the round-trip time", _configure, _perform)
+PING = Command(
+    "connect to a node and measure the round-trip time",
+    _configure,
+    _perform,
+    is_endless=lambda options: options.count == 0,
+)

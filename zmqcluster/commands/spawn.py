@@ -65,4 +65,4 @@ def _values(options: Options) -> list[object]:
     return [json_or_text(argument) for argument in options.arguments]
 
 
-SPAWN = Command("start a process on a node", _configure, _perform, has_result=True)
+SPAWN = Command("start a process on a node", _configure, _perform)

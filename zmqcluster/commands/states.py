@@ -220,4 +220,4 @@ def _is_edited(found: Any, shown: Any) -> bool:
     return bool(found != shown)
 
 
-STATES = Command("list, export and import the saved states of durable servers", _configure, _perform, has_result=True)
+STATES = Command("list, export and import the saved states of durable servers", _configure, _perform)

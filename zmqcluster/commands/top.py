@@ -43,4 +43,4 @@ def _has_textual_terminal() -> bool:
     return find_spec("textual") is not None and all(stream is not None and stream.isatty() for stream in streams)
 
 
-TOP = Command("show the processes of a running node", _configure, _perform)
+TOP = Command("show the processes of a running node", _configure, _perform, is_endless=lambda options: not options.once)
