@@ -70,7 +70,7 @@ from zmqcluster.protocol.children.supervisor_messages import (
 from zmqcluster.runtime.current_node import connect
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.fairness import let_others_run
-from zmqcluster.runtime.process import Via, is_alive, monitor, receive, send, spawn
+from zmqcluster.runtime.process import Via, is_alive, monitor, receive, spawn
 
 __all__ = ["ChildState", "ClusterSupervisor"]
 
@@ -224,8 +224,8 @@ class ClusterSupervisor:
             args, kwargs: for the server's init, at every start and on every node.
             restart: ``permanent``, ``transient`` or ``temporary``; a temporary child is not moved from a lost node.
         Raises:
-            StartFailed: its first init failed, on three nodes if there are as many, or its name is taken; there is no
-                such child. The reason is that of the first node.
+            StartFailed: its first init failed, on three nodes if there are as many, or its name is taken, which is
+                certain after one to three seconds; there is no such child. The reason is that of the first node.
             RestartsExceeded: the child has failed; ``terminate`` it before you start it again.
             CallTimeout: no member answered in time; the child may still start. This happens while the event loop of
                 the node that must start it is blocked, or the loops of all other members, one of which must store it.
@@ -375,45 +375,48 @@ class ClusterSupervisor:
     ) -> FinalReply:
         """Go on after the first ``answer``. If no start works on the chosen node, the next may have what it needs."""
         time = _core.current_scheduler().loop.time
-        request = partial(Ensure, child_id, plan)
-        node, answer = await self._request_start(request, deadline_s, node, hops, answer)
+        node, answer = await self._request_start(child_id, plan, deadline_s, node, hops, answer)
         first, tried = answer, [node]
         while isinstance(answer, FirstStartFailed) and _may_start_elsewhere(answer.reason):
             has_next = len(tried) < HOSTS_TRIED_MAX or _limit_of(answer.reason) is not None
             next_host = self._supervisor().requests.next_host(child_id, plan, tried) if has_next else None
             if next_host is None or deadline_s <= time():
                 return cast(FinalReply, first)
-            node, answer = await self._request_start(request, deadline_s, next_host, HOPS_MAX)
+            node, answer = await self._request_start(child_id, plan, deadline_s, next_host, HOPS_MAX)
             tried.append(next_host)
         return cast(FinalReply, answer)
 
     async def _request_start(
-        self, request: Callable[[int], Ensure], deadline_s: float, node: str, hops: int, answer: Any = None
+        self, child_id: str, plan: Plan, deadline_s: float, node: str, hops: int, answer: Any = None
     ) -> tuple[str, FinalReply]:
         """As ``_request``. If a process on another node has the name, ask there before giving up.
 
         That process may be this child, which has no record until its init has returned.
         """
+        request = partial(Ensure, child_id, plan)
         time, tries_left = _core.current_scheduler().loop.time, CONFLICTS_MAX
         while True:
             node, final = await self._request(request, deadline_s - time(), node, hops, answer)
-            holder, tries_left = _node_with_name(final), tries_left - 1
-            if holder is None or holder == node or deadline_s <= time():
+            holder, tries_left = _node_with_name(final, plan), tries_left - 1
+            if holder is None or holder == node:
                 return node, final
-            reply = await self._ask_once(holder, request(0), deadline_s - time())
+            reply = await self._ask_once(holder, request(0), max(deadline_s - time(), 0.0))
             if isinstance(reply, ChildFound):
                 return holder, reply
-            if isinstance(reply, Redirect | ChildNotFound) or not tries_left:  # it does not start this child
+            is_foreign = isinstance(reply, Redirect | ChildNotFound) and plan.name.whereis() is not None
+            if is_foreign or not tries_left:
                 return node, final
             hops, answer = HOPS_MAX, None  # the name may be free by now
 
     async def _ask_once(self, node: str, request: Ensure, timeout_s: float) -> Any:
         """Return the answer of the replica on ``node``; ChildNotFound: it has none; RetryLater: it is not reached."""
         members = self._supervisor().members
-        if node not in members.by_node:
-            return ChildNotFound() if node in members.sessions else RetryLater()
+        if node != members.me.node and node not in members.sessions:
+            return RetryLater()
         try:
             return await call((self._name, node), request, timeout_s=timeout_s)
+        except NoProcessError:
+            return ChildNotFound()
         except REPLICA_LOST:
             return RetryLater()
 
@@ -464,10 +467,10 @@ def _limit_of(reason: Any) -> int | None:
     return None
 
 
-def _node_with_name(answer: FinalReply) -> str | None:
-    """Return the node of the process whose name made a first start fail."""
+def _node_with_name(answer: FinalReply, plan: Plan) -> str | None:
+    """Return the node of the process that has the name of ``plan`` in a registry, if that made the first start fail."""
     match answer:
-        case FirstStartFailed(NameConflict(winner=Pid(node=node))):
+        case FirstStartFailed(NameConflict(winner=Pid(node=node))) if not isinstance(plan.name, str | None):
             return node
     return None
 
@@ -492,7 +495,8 @@ def _is_behind(found: object, pid: Pid, supervisor: ReplicatedSupervisor) -> boo
 
 async def _wait_for_name(name: Via, child_id: str, pid: Pid, supervisor: ReplicatedSupervisor) -> None:
     """Wait until this node knows that the child ``pid`` has ``name``, or that it has ended for good."""
-    loop = asyncio.get_running_loop()
+    scheduler = _core.current_scheduler()  # if the node has crashed, there is no current one in ``finally``
+    loop = scheduler.loop
     began_s, pause_s = loop.time(), NAME_PAUSE_S
     watcher: Pid | None = None
     try:
@@ -508,7 +512,7 @@ async def _wait_for_name(name: Via, child_id: str, pid: Pid, supervisor: Replica
             pause_s *= NAME_PAUSE_GROWTH
     finally:
         if watcher is not None:
-            send(watcher, None)
+            scheduler.deliver(watcher, None)
 
 
 async def _watch(pid: Pid) -> None:

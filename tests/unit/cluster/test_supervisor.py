@@ -314,6 +314,25 @@ def test_ensure_when_its_node_was_paused_and_the_one_with_the_name_is_lost_then_
     assert processes(cluster) == {worker_id: 1}
 
 
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_ensure_when_a_node_without_the_supervisor_has_the_name_then_start_failed(is_cut: bool) -> None:
+    async def hold() -> None:
+        await Supervisor.start_link([names])
+        await names.register("w1")
+        await receive(match=lambda _: False)
+
+    with Simulation(1, 3) as cluster:
+        if is_cut:
+            cluster.cut("a", "c")
+        for name, program in zip("abc", (hold, main, main), strict=True):
+            cluster.start(name, program)
+        cluster.run_ms(5_000)
+        worker_id = id_on(cluster, "b")
+
+        with pytest.raises(StartFailed, match="NameConflict"):
+            cluster.run_on("c", lambda: workers.ensure(worker_id, Worker, worker_id, name=names.via("w1")))
+
+
 def test_child_that_outlives_the_loss_of_its_name_has_it_again_when_the_winner_is_lost(cluster: Simulation) -> None:
     cluster.cut("a", "bc")
     cluster.eventually(lambda: len(cluster.at("b", workers.members)) == 2, 60_000)
