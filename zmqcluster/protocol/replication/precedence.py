@@ -10,11 +10,11 @@ Invariant: all nodes order two entries in the same way, released ones too.
 from __future__ import annotations
 
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.children.child_record import SINCE_BITS, parse_rank
+from zmqcluster.protocol.children.child_record import FIRST_GENERATION, SINCE_BITS, parse_rank
 from zmqcluster.protocol.replication.entries import RANK, Entry
 from zmqcluster.protocol.replication.hybrid_clock import COUNT_BITS
 
-__all__ = ["are_runs_of_one_child", "is_child", "life_of", "precedence", "rank_before"]
+__all__ = ["are_runs_of_one_child", "is_child", "life_of", "outranks", "precedence", "rank_before"]
 
 
 def precedence(entry: Entry) -> tuple[int, int, int, Pid]:
@@ -38,6 +38,11 @@ def life_of(entry: Entry) -> int:
 def are_runs_of_one_child(one: Entry, other: Entry) -> bool:
     """Whether a cluster supervisor will end one of the two processes."""
     return is_child(one) and is_child(other) and life_of(one) == life_of(other)
+
+
+def outranks(moved: Entry, held: Entry) -> bool:
+    """Whether ``moved`` is of a child that has changed its node, and was asked for before the child of ``held``."""
+    return parse_rank(moved[RANK])[1] > FIRST_GENERATION and is_child(held) and life_of(moved) < life_of(held)
 
 
 def is_child(entry: Entry) -> bool:

@@ -27,7 +27,14 @@ from zmqcluster.protocol.replication.change_stream import StreamCopy
 from zmqcluster.protocol.replication.entries import KEY, PID, RANK, TIME, VALUE, Change, Entry
 from zmqcluster.protocol.replication.hybrid_clock import HybridClock
 from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
-from zmqcluster.protocol.replication.precedence import are_runs_of_one_child, is_child, life_of, precedence, rank_before
+from zmqcluster.protocol.replication.precedence import (
+    are_runs_of_one_child,
+    is_child,
+    life_of,
+    outranks,
+    precedence,
+    rank_before,
+)
 from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
 from zmqcluster.protocol.replication.replication_messages import StreamHello, ValuesUpdate
 from zmqcluster.protocol.replication.shared_values import SharedValues
@@ -88,7 +95,7 @@ class UniqueNames(ReplicatedMap):
         """Register ``pid``, a process of this node, under ``key``. ``flush`` publishes it.
 
         A child of a cluster supervisor takes the name from its earlier run on another node, whose end may not be known
-        here yet.
+        here yet. One that has moved also takes it from a later child, to which the name fell meanwhile.
 
         Raises:
             AlreadyRegistered: another process holds the key, as far as this node knows.
@@ -96,7 +103,7 @@ class UniqueNames(ReplicatedMap):
         name = key if type(key) is str and key.isascii() else encode_key(key)
         entry = (name, pid, value, self._clock.next(now_ms), rank)
         if name in self.view and (held := self._present_entry(name)) is not None:
-            if held[PID].node == self.me.node or not self._is_one_child(name, held, entry):
+            if held[PID].node == self.me.node or not (self._is_one_child(name, held, entry) or outranks(entry, held)):
                 raise AlreadyRegistered(key, held[PID])
             if name in self._own.entries.by_key:  # of a child that has lost it
                 self._remove(name)

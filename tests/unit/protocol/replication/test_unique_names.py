@@ -237,6 +237,20 @@ def test_conflict_when_the_winner_moves_to_the_node_of_the_loser_then_the_end_of
     assert b.lookup("k") == (pid(B, 2), None)
 
 
+def test_register_when_a_later_child_has_the_name_then_only_one_that_has_moved_takes_it() -> None:
+    a, b = joined(A, B)
+    b.register("k", pid(B, 1), None, 6, child(life=6, generation=1).rank)
+    deliver(b, a, b.flush())
+    for life, generation in ((5, 1), (7, 2)):
+        with pytest.raises(AlreadyRegistered):
+            a.register("k", pid(A, 1), None, 8, child(life, generation).rank)
+
+    a.register("k", pid(A, 1), None, 8, child(life=5, generation=2).rank)
+    deliver(a, b, a.flush())
+
+    assert [core.lookup("k") for core in (a, b)] == [(pid(A, 1), None)] * 2
+
+
 def test_conflict_when_one_holder_is_a_child_then_the_time_at_which_it_was_asked_for_counts() -> None:
     a, b = replica(A), replica(B)
     a.register("k", pid(A, 1), None, now_ms=1_000)
