@@ -32,7 +32,7 @@ from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.gen_server import GenServer, call, stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.children.caller_requests import HOPS_MAX, CallerRequests
-from zmqcluster.protocol.children.child_restarts import CONFLICT_MS_MAX
+from zmqcluster.protocol.children.child_restarts import CONFLICT_MS_MAX, FIRST_CONFLICT_MS_MAX
 from zmqcluster.protocol.children.placement import ChildId
 from zmqcluster.protocol.children.replicated_supervisor import DIGEST_MS
 from zmqcluster.protocol.children.supervisor_messages import ChildrenUpdate, CompareTables, Members
@@ -312,6 +312,28 @@ def test_ensure_when_its_node_was_paused_and_the_one_with_the_name_is_lost_then_
 
     cluster.eventually(lambda: handles, 10_000)
     assert processes(cluster) == {worker_id: 1}
+
+
+def test_ensure_when_its_caller_was_paused_past_the_time_out_then_a_conflict_is_not_taken_for_certain(
+    cluster: Simulation,
+) -> None:
+    worker_id = start_slowly(cluster, "a")
+    errors = []
+
+    async def ensure() -> None:
+        try:
+            await workers.ensure(worker_id, Worker, worker_id, name=names.via(worker_id), timeout_s=2)
+        except (CallTimeout, StartFailed) as error:
+            errors.append(type(error))
+
+    cluster.spawn("c", ensure)
+    cluster.run_ms(FIRST_CONFLICT_MS_MAX - PUSH_MS)  # the answer is the first that it sees when it wakes
+    cluster.block("c")
+    cluster.run_ms(1_500)
+    cluster.resume("c")
+
+    cluster.eventually(lambda: errors, 1_000)
+    assert errors == [CallTimeout]
 
 
 @pytest.mark.parametrize("is_cut", [False, True])
