@@ -80,7 +80,7 @@ class CallerRequests:
         record = self._table.children.get(child_id)
         if self._reconciler.is_leaving or (run is not None and run.phase is RunPhase.STOPPING):
             return [Reply(ref, RetryLater())]
-        if record is None or record.has_ended or self._members.is_away(record):
+        if not self._members.exists(record):
             if run is not None:  # its end is known, and waits to be reconciled: a second process would outlive that
                 return [*self._reconciler.reconcile(child_id, now_ms), Reply(ref, RetryLater())]
             return self._place(child_id, plan, ref, hops, now_ms)
@@ -158,7 +158,7 @@ class CallerRequests:
     def find(self, child_id: str) -> tuple[str, str, str] | None:
         """Return what ``which_children`` tells of one child; None if it is not there."""
         record = self._table.children.get(child_id)
-        if record is None or record.has_ended or self._members.is_away(record):
+        if not self._members.exists(record):
             return None
         return record.id, record.owner.node, record.state
 

@@ -143,8 +143,7 @@ class ChildReconciler:
 
         A later life there does not revoke this run, and does not give way to it either, because it has no record.
         """
-        record = self._table.children.get(run.record.id)
-        has_lost_race = record is not None and not record.has_ended and not self._members.is_away(record)
+        has_lost_race = self._members.exists(self._table.children.get(run.record.id))
         if not has_lost_race and self._restarts.retry_first(run, reason, now_ms):
             return []
         self.runs.drop(run)

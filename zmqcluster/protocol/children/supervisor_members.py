@@ -13,6 +13,8 @@ until then they are ``awaited``, and count as alive.
 
 from __future__ import annotations
 
+from typing import TypeGuard
+
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.children.child_record import ChildRecord
 from zmqcluster.protocol.children.restart_policy import TEMPORARY
@@ -149,6 +151,10 @@ class SupervisorMembers:
         if not self._expected:
             return bool(self.awaited)
         return bool(self.awaited) or max(self._expected.values()) > now_ms
+
+    def exists(self, record: ChildRecord | None) -> TypeGuard[ChildRecord]:
+        """Whether callers find the child: it is known, has not ended, and is not away."""
+        return record is not None and not record.has_ended and not self.is_away(record)
 
     def is_away(self, record: ChildRecord) -> bool:
         """Whether the child is temporary and its node is down: no other node starts it."""
