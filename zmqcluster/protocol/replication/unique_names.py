@@ -85,8 +85,8 @@ class UniqueNames(ReplicatedMap):
         self._clock = HybridClock()
         self.meta = SharedValues(me.node, self._clock)
         self._ended_lives: dict[Key, tuple[int, ...]] = {}  # of children that were asked for again, the latest last
-        self._replaced: dict[Key, Pid] = {}  # the earlier run of the same child, whose entry is ignored
-        self._winners: dict[Key, Pid] = {}  # the child to which one of this node was told that it has lost the name
+        self._replaced: dict[Key, Pid] = {}  # from whom a child here took the name; that entry is ignored
+        self._winners: dict[Key, Pid] = {}  # to whom a child here has lost the name, as it was told
         self._stopping: dict[Pid, None] = {}  # children of this node that their supervisor ends, and that have names
 
     # --- requests of processes
