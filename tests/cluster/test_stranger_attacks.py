@@ -180,7 +180,8 @@ async def test_unfinished_handshakes_up_to_the_descriptor_limit_keep_no_member_o
                 connections.append(ZmtpConnection(target.frame_address if number % 2 else target.gossip_address))
                 connections[-1].send(b"" if number % 3 else greeting(b"CURVE"))
 
-    with TargetNode(cookie=COOKIE, descriptors_max=160) as target:
+    with contextlib.ExitStack() as stack, TargetNode(cookie=COOKIE, descriptors_max=160) as target:
+        stack.callback(lambda: [connection.close() for connection in connections])
         async with calls_continue(cluster, target):
             attacking = asyncio.create_task(asyncio.to_thread(attack, target))
             await eventually(lambda: len(connections) > 100)
@@ -190,7 +191,6 @@ async def test_unfinished_handshakes_up_to_the_descriptor_limit_keep_no_member_o
                     pass
             await attacking
             assert len(connections) > 200
-            assert len(os.listdir(f"/proc/{target.pid}/fd")) < 160
+            # libzmq accepts the last ones before the node closes any; by themselves they would last for seconds more
+            await eventually(lambda: len(os.listdir(f"/proc/{target.pid}/fd")) < 160, within_s=1.0)
         assert "too many handshakes at once" in target.log()
-    for connection in connections:
-        connection.close()
