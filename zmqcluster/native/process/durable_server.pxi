@@ -123,7 +123,7 @@ cdef class SettledState:
         try:
             for name in <tuple>self._fields.names:
                 state[name] = attributes[name]
-            return encode(state)
+            return self._fields.encode(state)
         except (KeyError, EncodeError) as error:
             raise self._fields.problem(attributes, error) from None
 

@@ -20,6 +20,7 @@ from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError, EncodeError, StateNotEncodable, StateTooLarge, UsageError
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.otp.durable.state_format import decode_state, encode_state
 from zmqcluster.runtime.process import is_duration
 
 if sys.version_info >= (3, 14):
@@ -92,6 +93,7 @@ class DurableFields:
         *(
             "cls",
             "defaults",
+            "encode",
             "first_state",
             "has_init",
             "has_mutable_defaults",
@@ -106,6 +108,7 @@ class DurableFields:
     def __init__(self, cls: type[Any], kind: str, names: tuple[str, ...], has_init: bool) -> None:
         self.cls = cls
         self.kind = kind
+        self.encode = encode_state
         self.names = names
         self.names_set = frozenset(names)
         self.has_init = has_init
@@ -128,7 +131,7 @@ class DurableFields:
 
     def _encoded_defaults(self) -> bytes:
         try:
-            return encode(self.defaults)
+            return self.encode(self.defaults)
         except EncodeError as error:
             raise self.problem(self.defaults, error) from None
 
@@ -139,7 +142,7 @@ class DurableFields:
 
     def load(self, server: Any, state: bytes) -> dict[str, Any]:
         """Set the fields to what was saved, new ones to their defaults; return those that the class does not know."""
-        saved: dict[str, Any] = decode(state)  # type: ignore[assignment]
+        saved = decode_state(state)
         if saved.keys() == self.names_set:  # as nearly always
             vars(server).update(saved)
             return {}

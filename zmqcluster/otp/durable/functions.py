@@ -8,10 +8,10 @@ from typing import Any
 from uuid import uuid4
 
 from zmqcluster import _core
-from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.keeper import current_keeper
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_format import decode_state
 from zmqcluster.stores.store import Change, Key
 
 __all__ = ["cancel_alarm", "forget", "own_key", "saved", "set_alarm", "states"]
@@ -73,7 +73,7 @@ async def states(kind: str, after: str = "") -> AsyncIterator[tuple[str, dict[st
     """
     async for name, found in current_keeper().store.states(kind, after):
         assert found.state is not None
-        state: dict[str, Any] = decode(found.state)  # type: ignore[assignment]
+        state = decode_state(found.state)
         yield name, {field: value for field, value in state.items() if "." not in field}
 
 
