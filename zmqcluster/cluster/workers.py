@@ -15,14 +15,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import signature
 from typing import Any, Generic, TypeVar, Unpack, cast
 
 from zmqcluster import _core
-from zmqcluster._core import BoundCall, CallMethod, CastMethod, LocalMessage
+from zmqcluster._core import BoundCall, CallMethod, CastMethod
+from zmqcluster.cluster.alarm_clock import AlarmClock
 from zmqcluster.cluster.registry import ClusterRegistry, RegistryVia
 from zmqcluster.cluster.supervisor import ClusterSupervisor, ManyOptions
 from zmqcluster.errors import (
@@ -44,7 +45,6 @@ from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
-from zmqcluster.runtime.process import send_after
 
 __all__ = ["Workers"]
 
@@ -52,9 +52,7 @@ S = TypeVar("S", bound=GenServer)
 
 log = logging.getLogger("zmqcluster.cluster")
 
-ALARM_CHECK_S = 5.0  # so late may an alarm ring
 START_S_MAX = 5.0  # of one try to start a worker, unless ``timeout_s`` is an option
-WOKEN_MAX = 1_000  # workers with an alarm that are started at a time
 CASTS = "workers.casts"  # key in ``node_local``: the casts that wait until their worker has started, by its name
 TYPED_METHODS = (CallMethod, CastMethod)
 NOT_DONE = (NoProcessError, NotRegistered, NotSaved, NoMember)  # errors of a call that had no effect
@@ -127,63 +125,6 @@ def _starts_without_arguments(server: type[GenServer]) -> bool:
     except TypeError:
         return False
     return True
-
-
-class AlarmsDue(LocalMessage):
-    """It is time to look for alarms."""
-
-
-class AlarmClock(GenServer):
-    """Starts the workers whose alarm rings while they sleep. Each node has one, because any of them may be lost."""
-
-    def init(self, workers: Workers[Any]) -> None:
-        self._workers = workers
-        self._is_store_lost = False
-        self._failed_count = 0
-        if node().store is not None:
-            current_keeper()  # which compares the stores of the nodes, before any worker saves something
-        send_after(ALARM_CHECK_S, _core.self(), AlarmsDue())
-
-    async def handle_info(self, message: Any) -> None:
-        if not isinstance(message, AlarmsDue):
-            super().handle_info(message)
-            return
-        try:
-            failed = await self._wake_all()
-            self._is_store_lost = False
-        except Exception as problem:
-            if not self._is_store_lost:
-                log.warning("%r: alarms may ring late: %s", self._workers, problem)
-            self._is_store_lost = True
-        else:
-            if len(failed) > self._failed_count:  # else these are tried again
-                text = "%r: alarms ring late, because %d workers do not start; %s: %s"
-                log.warning(text, self._workers, len(failed), failed[0].__notes__[0], failed[0])
-            self._failed_count = len(failed)
-        send_after(ALARM_CHECK_S, _core.self(), AlarmsDue())
-
-    async def _wake_all(self) -> list[Exception]:
-        """Start the workers that sleep and have an alarm. Return the errors of those that do not start."""
-        keeper, names = current_keeper(), self._workers.names
-        failed: list[Exception] = []
-        asleep: list[str] = []
-        async for key in keeper.store.due(names.scope, keeper.unix_ms()):
-            if names.whereis(key) is None:
-                asleep.append(key)
-            if len(asleep) == WOKEN_MAX:
-                failed += await self._start(asleep)
-                asleep.clear()
-        return [*failed, *await self._start(asleep)]
-
-    async def _start(self, keys: list[str]) -> Sequence[Exception]:
-        """Start workers, each node in another order: so it finds that others have started most of the last ones."""
-        members = self._workers.supervisor.members()
-        first = len(keys) * members.index(_core.current_scheduler().node) // len(members)
-        try:
-            await self._workers.start_many(keys[first:] + keys[:first])
-        except ExceptionGroup as group:
-            return group.exceptions
-        return []
 
 
 class WorkerHandle:

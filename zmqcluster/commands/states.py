@@ -26,7 +26,7 @@ from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.cluster_nodes import list_members
 from zmqcluster.monitoring.hidden_node import full_name_of, run_hidden_node
-from zmqcluster.otp.durable.saved_state import ALARMS, TIMEOUTS, next_wake_ms
+from zmqcluster.otp.durable.alarms import ALARMS, TIMEOUTS, next_wake_ms
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.open_store import COPIES, open_store

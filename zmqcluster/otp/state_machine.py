@@ -34,7 +34,7 @@ from typing import Any, ClassVar
 from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop
 from zmqcluster.errors import ConfigError, Refusal, UsageError
 from zmqcluster.native.ids import Pid
-from zmqcluster.otp.durable.saved_state import Alarm
+from zmqcluster.otp.durable.alarms import Alarm, alarms_of
 from zmqcluster.otp.durable.saved_timers import SavedTimers
 from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.otp.server.attributes import attributes_of
@@ -196,7 +196,7 @@ class StateMachine(GenServer):
 
     async def handle_info(self, message: Any) -> Stop | None:
         if self._durable is not None and isinstance(message, Alarm):
-            self._saved.hold_alarm(message)
+            alarms_of(self._saved).hold(message)
         return await self.__enqueue(message if isinstance(message, TimeoutFired) else Received(message))
 
     async def __enqueue(self, event: Event | TimeoutFired) -> Stop | None:
@@ -228,7 +228,7 @@ class StateMachine(GenServer):
             stop = await self.__apply(found, result)
         if self._durable is not None:
             for alarm in handled_alarms:
-                self._saved.release_alarm(alarm)
+                alarms_of(self._saved).release(alarm)
         if stop is None:
             self.__event = None
         return stop

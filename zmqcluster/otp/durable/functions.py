@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import AsyncIterator
 from typing import Any
 from uuid import uuid4
 
 from zmqcluster import _core
-from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.keeper import current_keeper
-from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.state_format import decode_state
 from zmqcluster.stores.store import Change, Key
 
-__all__ = ["cancel_alarm", "forget", "own_key", "saved", "set_alarm", "states"]
+__all__ = ["forget", "own_key", "saved", "states"]
 
 
 def own_key() -> str:
@@ -23,27 +21,7 @@ def own_key() -> str:
     Its state is saved under this key. Outside of ``Workers`` it is the id of the child of a cluster supervisor, or the
     name with which the server was started.
     """
-    return _own_state("own_key()").key
-
-
-def set_alarm(name: str, after_s: float) -> None:
-    """Let the running server get ``Alarm(name)`` in ``handle_info`` after this time, wherever it runs then.
-
-    A worker of ``Workers`` that sleeps is started for it, at most 5 s late. An alarm of the same name is moved. If the
-    server ends while it handles the alarm, the next copy gets it again.
-
-    Raises:
-        ConfigError: ``after_s`` is no number. If it is negative, the alarm rings at once.
-    """
-    state = _own_state("set_alarm()")
-    if not isinstance(after_s, int | float) or isinstance(after_s, bool) or math.isnan(after_s):
-        raise ConfigError(f"an alarm rings after a number of seconds, not {after_s!r}")
-    state.set_alarm(name, current_keeper().unix_ms_after(after_s))
-
-
-def cancel_alarm(name: str) -> None:
-    """Cancel an alarm of the running server, if there is one."""
-    _own_state("cancel_alarm()").set_alarm(name, None)
+    return own_state("own_key()").key
 
 
 async def saved() -> None:
@@ -54,15 +32,7 @@ async def saved() -> None:
     Raises:
         UsageError: the method runs for a call that counts once, whose change is saved together with its reply.
     """
-    await _own_state("saved()").save_now(_core.current_scheduler().server_of(_core.self()))
-
-
-def _own_state(function: str) -> SavedState:
-    server = _core.current_scheduler().server_of(_core.self())
-    if server is None or server._durable is None:
-        raise UsageError(f"{function} is for the handlers of a durable server")
-    state: SavedState = server._saved
-    return state
+    await own_state("saved()").save_now(_core.current_scheduler().server_of(_core.self()))
 
 
 async def states(kind: str, after: str = "") -> AsyncIterator[tuple[str, dict[str, Any]]]:

@@ -8,32 +8,19 @@ from typing import Any
 from zmqcluster.core import Exit, ServerAction, Stop
 from zmqcluster.errors import NoSuchMethod, Refusal, UsageError
 from zmqcluster.exits import is_expected
-from zmqcluster.native.ids import Ref
-from zmqcluster.otp.durable.saved_state import MISSING, Alarm, AlarmDue, SavedState
+from zmqcluster.otp.durable.alarms import AlarmDue, ring
+from zmqcluster.otp.durable.saved_state import MISSING, SavedState
 
 __all__ = ["call_once", "handle_info", "wait_until_saved"]
 
 
 def handle_info(server: Any, message: Any) -> Any:
     """``handle_info`` of a durable server."""
-    if not isinstance(message, AlarmDue):
-        if isinstance(message, Exit) and server._saved.is_kept_by(message.pid):
-            return Stop(message.reason)  # also if it traps exits
-        return server.handle_info(message)
-    alarm, timer = message.alarm, server._saved.timer_of(message.alarm)
-    if timer is None:
-        return None
-    result = server.handle_info(alarm)
-    if inspect.iscoroutine(result):
-        return _end_alarm_later(server, alarm, timer, result)
-    server._saved.end_alarm(alarm, timer)
-    return result
-
-
-async def _end_alarm_later(server: Any, alarm: Alarm, timer: Ref, result: Any) -> Any:
-    returned = await result
-    server._saved.end_alarm(alarm, timer)
-    return returned
+    if isinstance(message, AlarmDue):
+        return ring(server, message)
+    if isinstance(message, Exit) and server._saved.is_kept_by(message.pid):
+        return Stop(message.reason)  # also if it traps exits
+    return server.handle_info(message)
 
 
 def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *arguments: Any, **keywords: Any) -> Any:

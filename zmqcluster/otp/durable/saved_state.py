@@ -12,57 +12,29 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, Final
 
 from zmqcluster import _core
-from zmqcluster._core import KEEPER, SettledState, UndroppableMessage
-from zmqcluster.core import decode, encode, message
+from zmqcluster._core import KEEPER, SettledState
+from zmqcluster.core import decode, encode
 from zmqcluster.errors import EncodeError, NotSaved, ProcessExit, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import ExitReason, Superseded
-from zmqcluster.native.ids import Pid, Ref
+from zmqcluster.native.ids import Pid
+from zmqcluster.otp.durable.alarms import TIMEOUTS, Alarms, begin_alarms, next_wake_ms
 from zmqcluster.otp.durable.fields import IMMUTABLE, DurableFields
 from zmqcluster.otp.durable.keeper import ASLEEP, Keeper, current_keeper
-from zmqcluster.runtime.process import cancel_timer, exit, send_after
+from zmqcluster.runtime.process import exit
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.stores.store import Key, Saved
 
-__all__ = [
-    "ALARMS",
-    "MISSING",
-    "TIMEOUTS",
-    "Alarm",
-    "AlarmDue",
-    "LoadedState",
-    "SavedState",
-    "load_state",
-    "next_wake_ms",
-    "restore_state",
-]
+__all__ = ["MISSING", "LoadedState", "SavedState", "load_state", "restore_state"]
 
-# Beside the fields of the class, whose names have no dot. Each is a dict.
-ALARMS, REPLIES, TIMEOUTS = "zc.alarms", "zc.replies", "zc.timeouts"
+REPLIES = "zc.replies"  # a dict beside the fields of the class, whose names have no dot
 REPLIES_MAX = 1_000
 MISSING: Final = object()
 NEVER = 1 << 63  # in place of the number of a change: no later one is saved
 
 LoadedState = tuple[Keeper, Key, Saved]  # before its server has a process
-
-
-@message(tag="durable.alarm")
-@dataclass(frozen=True, slots=True)
-class Alarm:
-    """Message to a server: its alarm ``name`` rings. ``at_ms`` is the Unix time for which it was set."""
-
-    name: str
-    at_ms: int
-
-
-@dataclass(frozen=True, slots=True)
-class AlarmDue(UndroppableMessage):
-    """Message of a timer: an alarm rings, unless it was cancelled or moved since."""
-
-    alarm: Alarm
 
 
 async def load_state(server: Any, name: Any) -> None:
@@ -84,22 +56,16 @@ def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], No
     state.restore(server, saved)
 
 
-def next_wake_ms(state: dict[str, Any]) -> int | None:
-    """Return when a server with this state must be started, if it sleeps: for its first alarm or time-out."""
-    due_ms = [due_ms for due_ms, _ in state.get(TIMEOUTS, {}).values()]
-    return min([*state.get(ALARMS, {}).values(), *due_ms], default=None)
-
-
 class SavedState(SettledState):
     """What a running server has in the store. The core keeps its last state, and the replies that wait."""
 
-    __slots__ = ("_before_init", "_end_error", "_timers", "is_in_once")
+    __slots__ = ("_before_init", "_end_error", "alarms", "is_in_once")
 
     def __init__(self, fields: DurableFields, key: Key, keeper: Keeper) -> None:
         SettledState.__init__(self, fields, key, keeper)
         self._end_error: ServerExited | None = None  # for calls after a refused change: replies may show that change
         self._before_init: dict[str, bytes] | None = None  # fields that were loaded
-        self._timers: dict[str, Ref] = {}  # by alarm
+        self.alarms: Alarms | None = None  # until the server has one
         self.is_in_once = False  # whether an async method runs for a call that counts once
 
     # --- the server
@@ -157,11 +123,7 @@ class SavedState(SettledState):
         self._keeper.add(self)
         _core.at_end(self._pid, KEEPER, self)
         self.hide(server)
-        _core.hide_from_collector(self._timers)
-        if ALARMS in self._others:
-            for name, wake_ms in self._others[ALARMS].items():
-                if name not in self._timers:  # else ``init`` has set it
-                    self._ring_later(name, wake_ms)
+        begin_alarms(self)
         self.settle(server, None, None)
 
     def check_init(self, server: Any) -> None:
@@ -176,62 +138,24 @@ class SavedState(SettledState):
         self._keeper.remove(self)
         if self._end_error is not None:
             self.refuse(self._end_error, self._end_error)
-        for timer in self._timers.values():
-            cancel_timer(timer)
-
-    # --- alarms: {name: Unix time in ms}
-
-    def set_alarm(self, name: str, wake_ms: int | None) -> None:
-        """Let the server get ``Alarm(name)`` then, also if it sleeps or has moved; None cancels it."""
-        if name in self._timers:
-            cancel_timer(self._timers.pop(name))
-        self._put(ALARMS, name, wake_ms)
-        if wake_ms is not None:
-            self._ring_later(name, wake_ms)
+        if self.alarms is not None:
+            self.alarms.end()
 
     def restart_timers(self) -> None:
         """The wall clock has jumped: start the timers of alarms and time-outs again."""
-        for name, wake_ms in self._others.get(ALARMS, {}).items():
-            if (timer := self._timers.get(name)) is not None and cancel_timer(timer) is not None:
-                self._ring_later(name, wake_ms)
+        if self.alarms is not None:
+            self.alarms.restart_timers()
         if TIMEOUTS in self._others and (server := _core.current_scheduler().server_of(self._pid)) is not None:
             server._restart_timeouts(self._pid)
-
-    def _ring_later(self, name: str, wake_ms: int) -> None:
-        after_s = max(0.0, wake_ms - self._keeper.unix_ms()) / 1000
-        due = AlarmDue(Alarm(name, wake_ms))
-        for each in (due, due.alarm):
-            _core.hide_from_collector(each)
-        self._timers[name] = send_after(after_s, self._pid, due)
-
-    def timer_of(self, alarm: Alarm) -> Ref | None:
-        """Return the timer of an alarm that rings; None if it was cancelled or moved since."""
-        is_set = self._others.get(ALARMS, {}).get(alarm.name) == alarm.at_ms
-        return self._timers.get(alarm.name) if is_set else None
-
-    def end_alarm(self, alarm: Alarm, timer: Ref) -> None:
-        """Remove an alarm that was handled, unless its handler has set it again. The next copy gets it until then."""
-        if self._timers.get(alarm.name) is timer:
-            self.set_alarm(alarm.name, None)
-
-    def hold_alarm(self, alarm: Alarm) -> None:
-        """Keep an alarm that rings saved until ``release_alarm``, without a timer: a state machine may postpone it."""
-        if self.timer_of(alarm) is not None:
-            del self._timers[alarm.name]
-
-    def release_alarm(self, alarm: Alarm) -> None:
-        """Remove a held alarm that was handled, unless it was set again since."""
-        if alarm.name not in self._timers and self._others.get(ALARMS, {}).get(alarm.name) == alarm.at_ms:
-            self._put(ALARMS, alarm.name, None)
 
     # --- time-outs of a state machine: {name: (Unix time in ms, content)}
 
     def set_timeout(self, name: str, delay_s: float, content: Any) -> None:
         """Save when a time-out is due, and what its event brings."""
-        self._put(TIMEOUTS, name, (self._keeper.unix_ms_after(delay_s), content))
+        self.put(TIMEOUTS, name, (self._keeper.unix_ms_after(delay_s), content))
 
     def drop_timeout(self, name: str) -> None:
-        self._put(TIMEOUTS, name, None)
+        self.put(TIMEOUTS, name, None)
 
     def timeouts(self) -> list[tuple[str, float, Any]]:
         """Return name, remaining seconds and content of each time-out, the earliest first."""
@@ -239,7 +163,7 @@ class SavedState(SettledState):
         now_ms = self._keeper.unix_ms()
         return [(name, max(0, due_ms - now_ms) / 1000, content) for name, (due_ms, content) in timeouts]
 
-    def _put(self, table: str, name: str, value: Any) -> None:
+    def put(self, table: str, name: str, value: Any) -> None:
         """Set an entry of a table beside the fields; None removes it. An empty table is not saved."""
         entries = self._others.setdefault(table, {})
         entries.pop(name, None)

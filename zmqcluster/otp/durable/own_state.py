@@ -1,0 +1,22 @@
+"""Finds the state of the running durable server."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from zmqcluster import _core
+from zmqcluster.errors import UsageError
+
+if TYPE_CHECKING:
+    from zmqcluster.otp.durable.saved_state import SavedState
+
+__all__ = ["own_state"]
+
+
+def own_state(function: str) -> SavedState:
+    """Return the state of the running server. Raises UsageError, which names ``function``, if it is not durable."""
+    server = _core.current_scheduler().server_of(_core.self())
+    if server is None or server._durable is None:
+        raise UsageError(f"{function} is for the handlers of a durable server")
+    state: SavedState = server._saved
+    return state
