@@ -39,8 +39,8 @@ cdef class Call(Runnable):
     cdef uint8_t incoming           # from another node: the reply is sent, not awaited
     cdef uint8_t is_promise         # sent to no server: see new_promise
     cdef uint8_t is_held            # it has its reply, which leaves later: see durable_server.pxi
-    cdef uint8_t is_refused         # its error is that of a Refusal, and says nothing about the server itself
     cdef uint8_t unawaited          # it was sent, and nobody has asked for its outcome yet
+    cdef readonly bint is_refused   # its error is that of a Refusal, and says nothing about the server itself
     cdef public bint _asyncio_future_blocking
 
     def __dealloc__(self):

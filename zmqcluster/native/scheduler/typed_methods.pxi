@@ -2,6 +2,9 @@
 # are in the core because a Python frame here would cost more than the request itself. Their types are in _core.pyi; for
 # examples see otp/gen_server.py.
 
+from zmqcluster.native.declared_errors import declare, refusing
+
+
 cdef object coroutine_marker():
     """Return what inspect.markcoroutinefunction, which is new in Python 3.12, sets on a function."""
     mark = getattr(inspect, "markcoroutinefunction", None)
@@ -16,9 +19,10 @@ cdef class BoundCall:
     _is_coroutine = getattr(asyncio.coroutines, "_is_coroutine", None)      # before Python 3.12
     _is_coroutine_marker = coroutine_marker()
     cdef readonly object dest
-    cdef str name
+    cdef readonly str name
     cdef readonly object timeout_s
     cdef uint32_t number
+    cdef readonly bint read_only
     cdef readonly str once_key      # of a call that counts once, else None
 
     def __call__(self, *arguments, **keywords):
@@ -33,14 +37,14 @@ cdef class BoundCall:
 
     def within(self, timeout_s):
         """Return the same method with another time-out in seconds; None waits for ever."""
-        return bound_call(self.dest, self.name, timeout_s, self.number, self.once_key)
+        return bound_call(self.dest, self.name, timeout_s, self.number, self.read_only, self.once_key)
 
     def once(self, str key not None):
         """Return the same method for a call that counts once: a durable server replies to each with ``key`` alike.
 
         So whoever has heard nothing can ask again. A server keeps its last 1,000 such replies.
         """
-        return bound_call(self.dest, self.name, self.timeout_s, self.number, key)
+        return bound_call(self.dest, self.name, self.timeout_s, self.number, self.read_only, key)
 
 
 @cython.final
@@ -58,12 +62,14 @@ cdef class BoundCast:
         return cast_to(require_scheduler("a cast"), self.dest, arguments, self.name, keywords)
 
 
-cdef BoundCall bound_call(object dest, str name, object timeout_s, uint32_t number, str once_key=None):
+cdef inline BoundCall bound_call(object dest, str name, object timeout_s, uint32_t number, bint read_only,
+                                 str once_key):
     cdef BoundCall bound = BoundCall.__new__(BoundCall)
     bound.dest = dest
     bound.name = name
     bound.timeout_s = timeout_s
     bound.number = number
+    bound.read_only = read_only
     bound.once_key = once_key
     return bound
 
@@ -104,12 +110,18 @@ cdef inline object dest_of(object handle):
 cdef class CallMethod:
     """The descriptor that ``@call`` creates; ``function`` is the decorated function."""
     cdef readonly object function
+    cdef readonly object handler    # what the server calls: ``function``, whose declared errors become refusals
     cdef readonly str name
+    cdef readonly tuple raises
+    cdef readonly bint read_only
     cdef uint32_t number            # see call_counts.pxi
 
-    def __init__(self, function):
-        self.function = function
+    def __init__(self, function, *, bint read_only=False, raises=()):
+        self.function = decorated("call", function)
+        self.raises = declare(raises)
+        self.handler = refusing(function, self.raises) if self.raises else function
         self.name = function.__name__
+        self.read_only = read_only
         self.number = number_of_method(function)
 
     @property
@@ -117,11 +129,13 @@ cdef class CallMethod:
         return self.function
 
     def __get__(self, handle, owner):
-        return self if handle is None else bound_call(dest_of(handle), self.name, DEFAULT_TIMEOUT_S, self.number)
+        if handle is None:
+            return self
+        return bound_call(dest_of(handle), self.name, DEFAULT_TIMEOUT_S, self.number, self.read_only, None)
 
     def bind(self, dest):
         """Return the method of the server at ``dest``, as its handle would."""
-        return bound_call(dest, self.name, DEFAULT_TIMEOUT_S, self.number)
+        return bound_call(dest, self.name, DEFAULT_TIMEOUT_S, self.number, self.read_only, None)
 
     def __call__(self, *arguments, **keywords):
         raise_without_handle(self.function)
@@ -160,11 +174,13 @@ DEFAULT_TIMEOUT_S = 5.0         # Source: gen_server:call/2
 
 
 # ``...`` means that there is no request: inspect.signature shows only defaults that can be written as a literal.
-def call(dest, request=..., timeout_s=DEFAULT_TIMEOUT_S):
+def call(dest=..., request=..., timeout_s=DEFAULT_TIMEOUT_S, *, read_only=False, raises=()):
     """``await call(dest, request)`` calls a server's handle_call. As a decorator, ``@call`` makes a typed method.
 
     Args:
         timeout_s: CallTimeout is raised after this time, and a later reply is ignored. None waits for ever.
+        read_only: of the decorator. The method changes nothing, so ``Workers`` may retry it.
+        raises: of the decorator. An exception class, or a tuple of them: the method refuses a call by raising one.
     Raises:
         NoProcessError: the server does not exist. CallingSelf: the caller is the server.
         ServerExited: the server ended before it replied; the request may have been handled.
@@ -173,7 +189,13 @@ def call(dest, request=..., timeout_s=DEFAULT_TIMEOUT_S):
     Source: gen_server:call/3.
     """
     if request is ...:
-        return CallMethod(decorated("call", dest))
+        if dest is ...:
+            if timeout_s is not DEFAULT_TIMEOUT:
+                raise UsageError("@call takes no time-out, the caller sets it: handle.method.within(timeout_s)(...)")
+            return partial(CallMethod, read_only=read_only, raises=raises)
+        return CallMethod(dest, read_only=read_only, raises=raises)
+    if read_only is not False or type(raises) is not tuple or raises:
+        raise UsageError("read_only and raises are options of the decorator @call, not of call(dest, request)")
     return call_to(require_scheduler("call()"), dest, request, timeout_s, None, None, HANDLE_CALL)
 
 
@@ -190,4 +212,6 @@ def cast(dest, request=...):
 cdef object decorated(str what, object function):
     if not callable(function):
         raise UsageError(f"{what}(dest, request) needs a request")
+    if isinstance(function, type) and issubclass(function, BaseException):
+        raise UsageError(f"@{what} decorates a method; to declare an error write @call(raises={function.__name__})")
     return function

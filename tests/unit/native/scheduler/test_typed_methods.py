@@ -175,3 +175,34 @@ def test_no_reply_then_call_timeout_after_the_default_time() -> None:
         assert caught.value.timeout_s == DEFAULT_TIMEOUT_S == 5.0
 
     run(main)
+
+
+class Shelf(zc.GenServer):
+    """Has a read-only method."""
+
+    @zc.call(read_only=True)
+    def count(self) -> int:
+        return 3
+
+
+def test_read_only_is_kept_by_every_form_of_the_method() -> None:
+    async def main() -> None:
+        shelf, echo = await Shelf.start(), await Echo.start()
+        forms = [Shelf.count, shelf.count, shelf.count.within(1), shelf.count.once("key"), Shelf.count.bind("shelf")]
+        assert [(each.name, each.read_only) for each in forms] == [("count", True)] * 5
+        assert not Echo.echo.read_only and not echo.echo.within(1).read_only
+        assert await shelf.count() == 3
+
+    run(main)
+
+
+def test_misplaced_options_of_the_decorator_are_refused() -> None:
+    call: Any = zc.call
+    with pytest.raises(zc.UsageError, match="options of the decorator"):
+        call("server", "request", read_only=True)
+    with pytest.raises(zc.UsageError, match=r"within\(timeout_s\)"):
+        call(timeout_s=1)
+    with pytest.raises(zc.UsageError, match=r"@call\(raises=KeyError\)"):
+        call(KeyError)
+    with pytest.raises(zc.ConfigError, match="not 'KeyError'"):
+        call(raises="KeyError")(Echo.echo.function)
