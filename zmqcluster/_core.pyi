@@ -149,6 +149,7 @@ class Call:
     keywords: dict[str, Any] | None
     client: Pid | str | None
     put_off_by: Pid | None
+    is_refused: Final[bool]
     node: str
     incarnation: int
     id: int
@@ -454,6 +455,8 @@ class BoundCall(Generic[P, R_co]):
     dest: Final[Any]
     timeout_s: Final[float | None]
     once_key: Final[str | None]
+    name: Final[str]
+    read_only: Final[bool]
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]: ...
     def within(self, timeout_s: float | None) -> BoundCall[P, R_co]: ...
     def once(self, key: str) -> BoundCall[P, R_co]: ...
@@ -468,9 +471,19 @@ class BoundCast(Generic[P]):
 @final
 class CallMethod(Generic[P, R_co]):
     name: str
+    read_only: Final[bool]
+    raises: Final[tuple[type[Exception], ...]]
     @property
     def function(self) -> Callable[..., Any]: ...
-    def __init__(self, function: Callable[..., Any]) -> None: ...
+    @property
+    def handler(self) -> Callable[..., Any]: ...
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        *,
+        read_only: bool = False,
+        raises: type[Exception] | tuple[type[Exception], ...] = (),
+    ) -> None: ...
     def bind(self, dest: object) -> BoundCall[P, R_co]: ...
     @overload
     def __get__(self, handle: None, owner: type) -> CallMethod[P, R_co]: ...
@@ -493,6 +506,18 @@ DEFAULT_TIMEOUT_S: Final[float]
 
 class _Missing: ...
 
+class _CallDecorator(Protocol):
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R | Reply | NoReply | Stop | Continue]], /
+    ) -> CallMethod[P, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Any, P], R | Reply | NoReply | Stop | Continue], /
+    ) -> CallMethod[P, R]: ...
+
+@overload
+def call(*, read_only: bool = False, raises: type[Exception] | tuple[type[Exception], ...] = ()) -> _CallDecorator: ...
 @overload
 def call(
     dest: Callable[Concatenate[Any, P], Coroutine[Any, Any, R | Reply | NoReply | Stop | Continue]],

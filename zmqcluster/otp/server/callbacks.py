@@ -63,7 +63,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
 def _typed_methods(cls: type[Any]) -> tuple[dict[str, Callable[..., Any]], dict[str, Callable[..., Any]]]:
     """The functions of the typed calls and casts. A subclass may override a call with a cast, or with neither."""
     found = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
-    calls = {name: value.function for name, value in found.items() if isinstance(value, CallMethod)}
+    calls = {name: value.handler for name, value in found.items() if isinstance(value, CallMethod)}
     casts = {name: value.function for name, value in found.items() if isinstance(value, CastMethod)}
     return calls, casts
 
