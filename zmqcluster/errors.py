@@ -268,12 +268,23 @@ class CallingSelf(ProcessError):
 
 
 class NoSuchMethod(ProcessError, AttributeError):
-    """{0.server} has no {0.kind} {0.method!r}; the server was not disturbed."""
+    """{0.server} has no {0.kind} {0.method!r}; the server was not disturbed.{0.advice}"""
 
     FIELDS = ("server", "kind", "method")
     server: str
     kind: str
     method: str
+    node: str = ""  # of the server, if that is another one
+
+    @property
+    def advice(self) -> str:
+        """The likely cause on another node."""
+        if not self.node:
+            return ""
+        return (
+            f" It runs on {self.node}, whose program may be another release: retry when that node is upgraded, and"
+            " deploy a new method on all nodes before the code that calls it."
+        )
 
 
 class ServerExited(ProcessError):
@@ -304,7 +315,7 @@ class CallTimeout(ProcessError, TimeoutError):
     timeout_s: float
     server_class: str = ""  # its name, where the server is a process of this node
     request: str = ""  # in short, such as "deposit(5)"
-    circle: tuple[str, ...] = ()  # the requests, where the server was itself waiting for the caller
+    circle: tuple[str, ...] = ()  # the requests of servers that wait for each other, on any nodes
     is_unsaved: bool = False  # the server has replied, and the store has not saved its state yet
     store_problem: str = ""  # which store fails, since when and why; then durable servers wait for it
 
@@ -320,11 +331,11 @@ class CallTimeout(ProcessError, TimeoutError):
         if self.is_unsaved:
             problem = self.store_problem or "see the log."
             return f" It was handled, and waits for the store, which has not saved it yet: {problem}"
+        if self.circle:
+            return f" They wait for each other: {' -> '.join((*self.circle, self.circle[0]))}."
         if self.store_problem:
             return f" States of durable servers cannot be saved or loaded: {self.store_problem}"
-        if not self.circle:
-            return ""
-        return f" They wait for each other: {' -> '.join((*self.circle, self.circle[0]))}."
+        return ""
 
 
 class MailboxFull(ProcessError):
@@ -612,9 +623,12 @@ class RemoteExit(ProcessError):
 class Refusal(Exception):
     """Raised by a handler: the call raises ``error`` in the caller, and the server goes on.
 
-    Any other exception of a handler is a crash of the server. A caller on another node receives errors of this package
-    unchanged, and others as ``CallRefused`` with their kind and text.
+    Any other exception of a handler is a crash of the server. A caller on another node receives a copy: of an error
+    of this package, a builtin, or a class that some method declares with ``@call(raises=...)``. The last two are a
+    ``CallRefused`` too. Of any other class it gets a ``CallRefused`` that is also the nearest of these bases.
     """
+
+    is_declared = False  # it stands for a plain ``raise`` in a method with ``raises=``
 
     def __init__(self, error: Exception) -> None:
         super().__init__(error)

@@ -20,7 +20,19 @@ from zmqcluster.exits import NoConnection, NoProcess
 from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import FAILURES, HIDDEN, HOSTS, MESH, METADATA, SIGNED, STRONG, TRACE, Terms
+from zmqcluster.protocol.session.handshake import (
+    ERRORS,
+    FAILURES,
+    HIDDEN,
+    HOSTS,
+    MESH,
+    METADATA,
+    RECEIPTS,
+    SIGNED,
+    STRONG,
+    TRACE,
+    Terms,
+)
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN
 from zmqcluster.runtime.current_node import monitor_node, monitor_nodes, nodes
 from zmqcluster.runtime.lifecycle.first_process import start_first_process
@@ -206,7 +218,7 @@ def test_connect_to_one_of_two_connected_nodes_then_connected_to_both(cluster: M
         ["NodeUp a", "NodeUp c"],
         ["NodeUp a", "NodeUp b"],
     ]
-    assert b.terms(C) == Terms(1, (FAILURES, HOSTS, MESH, METADATA, SIGNED, STRONG, TRACE))
+    assert b.terms(C) == Terms(1, (ERRORS, FAILURES, HOSTS, MESH, METADATA, RECEIPTS, SIGNED, STRONG, TRACE))
 
 
 def test_connect_two_pairs_then_one_mesh_of_four(cluster: MemoryCluster) -> None:
@@ -656,7 +668,7 @@ def test_session_up_and_down_then_structured_log_records(
         "node_type": "visible",
         "incarnation": 2,
         "version": 1,
-        "capabilities": (MESH, FAILURES, SIGNED, METADATA, HOSTS, STRONG, TRACE),
+        "capabilities": (MESH, FAILURES, SIGNED, METADATA, HOSTS, STRONG, TRACE, ERRORS, RECEIPTS),
         "links": ("tcp://10.0.0.2:7100",),
     }
     assert down.items() >= {"event": "node.down", "node": A, "peer": B, "reason": "left"}.items()
@@ -666,5 +678,6 @@ def test_capabilities_of_one_node_only_then_not_agreed_on(cluster: MemoryCluster
     one = cluster.node(A)
     other = cluster.node(B, hidden=True)
     assert cluster.run(one.connect(B))
-    assert one.terms(B) == Terms(1, (FAILURES, HOSTS, METADATA, SIGNED, STRONG, TRACE)) and one.terms(C) is None
+    assert one.terms(B) == Terms(1, (ERRORS, FAILURES, HOSTS, METADATA, RECEIPTS, SIGNED, STRONG, TRACE))
+    assert one.terms(C) is None
     assert HIDDEN in other.capabilities

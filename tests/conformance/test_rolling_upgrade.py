@@ -17,13 +17,25 @@ from tests.support.scheduler_network import Echo, Recorder, SchedulerNetwork, ou
 from zmqcluster import errors
 from zmqcluster.core import encode
 from zmqcluster.native.codec import encode_varint
-from zmqcluster.protocol.session.handshake import FAILURES, HOSTS, MESH, METADATA, SIGNED, STRONG, TRACE, Terms
+from zmqcluster.protocol.session.handshake import (
+    ERRORS,
+    FAILURES,
+    HOSTS,
+    MESH,
+    METADATA,
+    RECEIPTS,
+    SIGNED,
+    STRONG,
+    TRACE,
+    Terms,
+)
 from zmqcluster.runtime.connections import session_driver
 from zmqcluster.runtime.node import Node
 from zmqcluster.testing import Simulation
 from zmqcluster.wire import control_messages
 from zmqcluster.wire.msgpack_codec import pack, unpack
 
+CAPABILITIES = (ERRORS, FAILURES, HOSTS, MESH, METADATA, RECEIPTS, SIGNED, STRONG, TRACE)
 WARP = "warp"  # the capability of the later version
 UNKNOWN_KIND = 15  # of a control frame
 UNKNOWN_ENVELOPE = 60
@@ -73,8 +85,8 @@ def test_two_versions_then_the_highest_common_version_and_common_capabilities(
     cluster.joined(new, old)
     assert cluster.run(newer.connect(A))  # the mesh connects it to the other new node
     cluster.loop.run_ms(50)
-    assert old.terms(B) == new.terms(A) == Terms(1, (FAILURES, HOSTS, MESH, METADATA, SIGNED, STRONG, TRACE))
-    assert new.terms(C) == newer.terms(B) == Terms(2, (FAILURES, HOSTS, MESH, METADATA, SIGNED, STRONG, TRACE, WARP))
+    assert old.terms(B) == new.terms(A) == Terms(1, CAPABILITIES)
+    assert new.terms(C) == newer.terms(B) == Terms(2, (*CAPABILITIES, WARP))
     assert old.counters["control_malformed"] == 0 and received == []
 
 

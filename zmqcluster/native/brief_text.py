@@ -41,6 +41,8 @@ _brief = _BriefRepr()
 def brief_call(method: str | None, request: Any, keywords: Mapping[str, Any] | None) -> str:
     """Return the call of a typed method as its client wrote it, or a request to ``handle_call``."""
     try:
+        if method == "@once":
+            method, request = request[0], request[2:]
         if method is None:
             text = _brief.repr(request)
         else:

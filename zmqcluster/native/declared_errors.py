@@ -1,26 +1,65 @@
-"""Errors that a typed method declares with ``@call(raises=...)``: raising one refuses the call, and is no crash."""
+"""Errors that a typed method declares with ``@call(raises=...)``: raising one refuses the call, and is no crash.
+
+Rule: for the error of another node only builtins, declared classes and their subclasses are built. Nothing is imported.
+"""
 
 from __future__ import annotations
 
+import builtins
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from functools import wraps
 from typing import Any
+from weakref import WeakValueDictionary
 
 from zmqcluster.errors import ConfigError, Refusal
+from zmqcluster.native.wire_names import wire_name
 
-__all__ = ["declare", "refusing"]
+__all__ = ["declare", "is_builtin", "is_declared", "known_classes", "refusing"]
 
 ErrorClasses = tuple[type[Exception], ...]
 
+# An ``await`` or a loop would take the two that are left out for its own end.
+_BUILTINS: dict[str, type[Exception]] = {
+    wire_name(each): each
+    for each in vars(builtins).values()
+    if isinstance(each, type) and issubclass(each, Exception) and each not in (StopIteration, StopAsyncIteration)
+}
+_declared: WeakValueDictionary[str, type[Exception]] = WeakValueDictionary()  # by wire name
+
 
 def declare(raises: object) -> ErrorClasses:
-    """Return the classes of ``raises=``, which is a class or a tuple of classes, as after ``except``."""
+    """Declare and return the classes of ``raises=``, which is a class or a tuple of classes, as after ``except``."""
     classes: tuple[Any, ...] = raises if isinstance(raises, tuple) else (raises,)
     for each in classes:
         if not (isinstance(each, type) and issubclass(each, Exception)):
             raise ConfigError(f"raises= takes a subclass of Exception or a tuple of them, not {each!r}")
+    _declared.update({wire_name(each): each for each in classes})
     return classes
+
+
+def is_builtin(cls: type) -> bool:
+    return cls.__module__ == "builtins"
+
+
+def is_declared(cls: type) -> bool:
+    """Whether any method of this program declares ``cls`` or a base of it."""
+    return any(wire_name(base) in _declared for base in cls.__mro__)
+
+
+def known_classes(names: tuple[str, ...]) -> list[type[Exception]]:
+    """Return those that may be built of a class and its bases, which are given by their wire names."""
+    known = {name: _declared[name] for name in names if name in _declared} | _BUILTINS
+    if any(name not in known for name in names):
+        roots = [_declared[name] for name in names if name in _declared]
+        known = {wire_name(each): each for root in roots for each in _subclasses(root) if not is_builtin(each)} | known
+    return [known[name] for name in names if name in known]
+
+
+def _subclasses(cls: type[Exception]) -> Iterator[type[Exception]]:
+    for each in cls.__subclasses__():
+        yield each
+        yield from _subclasses(each)
 
 
 def refusing(function: Callable[..., Any], classes: ErrorClasses) -> Callable[..., Any]:
@@ -33,7 +72,7 @@ def refusing(function: Callable[..., Any], classes: ErrorClasses) -> Callable[..
         except Refusal:
             raise
         except classes as error:
-            raise Refusal(error) from None
+            raise _refusal(error) from None
         except TypeError as error:
             if error.__traceback__ is not None and error.__traceback__.tb_next is None:  # the arguments do not fit
                 raise Refusal(error.with_traceback(None)) from None
@@ -53,4 +92,10 @@ async def _refusing_later(coroutine: Coroutine[Any, Any, Any], classes: ErrorCla
     except Refusal:
         raise
     except classes as error:
-        raise Refusal(error) from None
+        raise _refusal(error) from None
+
+
+def _refusal(error: Exception) -> Refusal:
+    refusal = Refusal(error)
+    refusal.is_declared = True
+    return refusal

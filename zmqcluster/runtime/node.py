@@ -30,16 +30,19 @@ from zmqcluster.protocol.failure_detector.detector_events import NodeState
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import (
     COPIES,
+    ERRORS,
     FAILURES,
     HIDDEN,
     HOSTS,
     MESH,
     METADATA,
+    RECEIPTS,
     SIGNED,
     STRONG,
     TRACE,
     VERSION_MAX,
     VERSION_MIN,
+    VIEWS,
     NodeDescription,
     Terms,
     terms,
@@ -173,10 +176,10 @@ class Node:
         # Sent in the handshake; to be changed before ``start`` only.
         self.versions = (VERSION_MIN, VERSION_MAX)
         visibility = HIDDEN if hidden else MESH if connect_all else None
-        of_version = (FAILURES, SIGNED, METADATA, HOSTS, STRONG, TRACE)
+        of_version = (FAILURES, SIGNED, METADATA, HOSTS, STRONG, TRACE, ERRORS, RECEIPTS)
         self.capabilities: tuple[str, ...] = of_version if visibility is None else (visibility, *of_version)
         if isinstance(self.store, CopiesStore):
-            self.capabilities += (COPIES,)
+            self.capabilities += (COPIES, VIEWS)
         self._copy_messages = copy_messages
         self._busy_poll = busy_poll
         self._services = tuple(services)

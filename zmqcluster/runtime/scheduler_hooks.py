@@ -17,6 +17,7 @@ from zmqcluster.errors import find_process_exit
 from zmqcluster.exits import Crashed, is_expected
 from zmqcluster.ids import NodeName
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
+from zmqcluster.runtime.remote.call_cycles import CycleSearch
 from zmqcluster.runtime.remote.lost_callers import tell_lost_callers
 from zmqcluster.runtime.remote.service import NodeMessage
 
@@ -52,6 +53,7 @@ class SchedulerHooks:
         self._connections = connections
         self.on_node_call = on_node_call
         self.id_of_call = id_of_call
+        self.cycles = CycleSearch()
 
     # --- processes
 
@@ -94,6 +96,10 @@ class SchedulerHooks:
     def on_full_mailbox(self, pid: Any, bound: int) -> None:
         """The bounded mailbox of ``pid`` was full."""
         telemetry.emit("zmqcluster.mailbox.full", pid=pid, bound=bound)
+
+    def on_late_call(self, server: Any, request: str, cycle: list[str], has_time: bool) -> None:
+        """A call times out soon, or now if not ``has_time``, and its server may be waiting for another one."""
+        self.cycles.begin(server, request, cycle, has_time)
 
     def on_refused_cast(self, server: str, method: str, problem: object) -> None:
         """The server lacks the method of a cast, or its arguments do not fit. The cast is dropped."""

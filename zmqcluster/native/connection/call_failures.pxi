@@ -1,25 +1,48 @@
 # Errors of calls between nodes: sent as a code and its details, so that the caller gets the exception that a local
 # server would raise. Values that cannot be sent are replaced by their text.
 
+from zmqcluster.native.error_copies import describe_error, rebuild_error, refusal_by_text
+
 cdef uint64_t REASON_BYTES_MAX = constants.MESSAGE_BYTES_MAX // 2   # the rest is for the other fields of the envelope
 cdef Py_ssize_t REASON_TEXT_MAX = 10_000
 
 
-cpdef tuple failure_code(object error, bint is_refusal=False):
+cpdef tuple failure_code(object error, bint is_refusal=False, bint reads_errors=True, bint is_declared=False):
     """Return the code and the details of the exception of a failed call.
 
     Args:
         is_refusal: the server passes the error on, so it is about another process.
+        reads_errors: the caller's node builds copies of errors that are not ours, see error_copies.py.
+        is_declared: by the method that has raised the error.
     """
     if type(error) is ServerExited and not is_refusal:
         return "exited", error.reason
     if type(error) is NoProcessError and not is_refusal:
         return "noproc", None
-    if isinstance(error, ClusterError) and getattr(errors, type(error).__name__, None) is type(error):
+    if is_own_error(error):
         fields = tuple([portable(field) for field in error.args])
         if len(encode(fields)) <= REASON_BYTES_MAX:
             return "error", (type(error).__name__, fields)
+    elif reads_errors:
+        try:
+            description = describe_error(error, text_of(str, error), is_declared)
+            if len(encode(description)) <= REASON_BYTES_MAX:
+                return "raised", description
+        except Exception:                           # such as an attribute whose name is no text: its text arrives
+            pass
     return "refused", (type(error).__name__, text_of(str, error))
+
+
+cdef bint is_own_error(object error) except -1:
+    return isinstance(error, ClusterError) and getattr(errors, type(error).__name__, None) is type(error)
+
+
+cdef object copy_failure(Call call, object error):
+    """Return the error of a local call as another node would raise it. Ours keep their details."""
+    if is_own_error(error) or isinstance(call.request, LocalMessage):
+        return error
+    code, detail = failure_code(error, True, True, call.is_declared)
+    return failure_error(code, detail, call.server)
 
 
 cdef object portable(object value):
@@ -60,7 +83,9 @@ cpdef object failure_error(str code, object detail, object server):
         return NoProcessError(server)
     if code == "refused":
         kind, text = detail
-        return CallRefused(server, kind, text)
+        return refusal_by_text(server, kind, text)
+    if code == "raised":
+        return rebuild_error(detail, server)
     if code == "error" and type(detail) is tuple:
         name, fields = detail
         cls = getattr(errors, name, None)

@@ -296,7 +296,10 @@ cdef int receive_outcome(PeerConnection connection, Cursor* cursor, int kind) ex
             call.reply_with(decode_value(cursor, 0))
         else:
             code = decode_value(cursor, 0)
-            call.fail_with(failure_error(code, decode_value(cursor, 0), call.server))
+            failure = failure_error(code, decode_value(cursor, 0), call.server)
+            if type(failure) is NoSuchMethod:
+                failure.node = connection.node
+            call.fail_with(failure)
     except Exception as error:
         call.fail_with(error)
         raise

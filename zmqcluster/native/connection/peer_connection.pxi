@@ -113,6 +113,7 @@ cdef class PeerConnection:
     cdef dict outgoing_monitors             # Ref -> (id of the local watcher, destination)
     cdef dict incoming_monitors             # Ref of the peer -> id of the local process
     cdef public bint reads_carriers         # the peer understands the flag TRACE
+    cdef public bint reads_errors           # the peer understands the code "raised" of FAIL
     cdef public object unknown_reason       # a class of exit reasons that the peer cannot decode, or None
 
     def __dealloc__(self):
@@ -345,7 +346,7 @@ cdef class PeerConnection:
         if self.status != UP:
             return 0
         if call.state != REPLIED:
-            return self.send_failure(sender, call.number, call.failure(), call.is_refused)
+            return self.send_failure(sender, call.number, call.failure(), call.is_refused, call.is_declared)
         if self.is_full(REPLY):
             busy = LinkBusy(self.scheduler.node, "there is no room for the reply")
             return self.send_failure(sender, call.number, busy)
@@ -364,9 +365,10 @@ cdef class PeerConnection:
             return defer_envelope(self, sender, mark, start, None, (value,), None)
         return self.end_envelope_of(sender, mark, None)
 
-    cdef int send_failure(self, uint64_t sender, uint64_t number, object error, bint is_refusal=False) except -1:
+    cdef int send_failure(self, uint64_t sender, uint64_t number, object error, bint is_refusal=False,
+                          bint is_declared=False) except -1:
         cdef Py_ssize_t mark
-        code, detail = failure_code(error, is_refusal)
+        code, detail = failure_code(error, is_refusal, self.reads_errors, is_declared)
         if self.status != UP:
             return 0
         mark = self.begin_envelope(FAIL, None)

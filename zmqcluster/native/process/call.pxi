@@ -20,7 +20,7 @@ cdef class Call(Runnable):
     cdef readonly object request
     cdef readonly dict keywords
     cdef object server              # the destination, for error messages
-    cdef object value               # the reply or the exception; after a timeout a tuple, see timeout_error
+    cdef object value               # the reply or the exception; near and after a timeout its cycle, see below
     cdef list callbacks             # of asyncio Tasks and gather, each with its context
     cdef Process waiter             # a process that awaits the call, woken through the run queue
     cdef Process callee             # the server that took the call and has not replied yet
@@ -35,10 +35,12 @@ cdef class Call(Runnable):
     cdef uint64_t replier_id        # of the process among whose messages the reply to another node keeps its order
     cdef uint64_t changes_before    # of a durable server, when it took the call: see durable_server.pxi
     cdef double timeout_s
+    cdef unsigned short lead_ms     # its timer fires so long before the timeout, see arm_timeout
     cdef uint8_t state
     cdef uint8_t incoming           # from another node: the reply is sent, not awaited
     cdef uint8_t is_promise         # sent to no server: see new_promise
     cdef uint8_t is_held            # it has its reply, which leaves later: see durable_server.pxi
+    cdef uint8_t is_declared        # its method has declared the error: see error_copies.py
     cdef uint8_t unawaited          # it was sent, and nobody has asked for its outcome yet
     cdef readonly bint is_refused   # its error is that of a Refusal, and says nothing about the server itself
     cdef public bint _asyncio_future_blocking
@@ -70,8 +72,20 @@ cdef class Call(Runnable):
         return 0
 
     cdef int refuse_with(self, object refusal) except -1:
-        self.is_refused = self.state == OPEN
-        return self.fail_with(refusal.error)
+        if self.state != OPEN:
+            return 0
+        self.is_refused = True
+        self.is_declared = refusal.is_declared
+        return self.fail_for_server(refusal.error)
+
+    cdef int fail_for_server(self, object error) except -1:
+        """Fail with an error of the server's code."""
+        if isinstance(error, StopIteration):        # ``await`` would take it for the reply
+            stop, error = error, RuntimeError("the server raised StopIteration")
+            error.__cause__ = stop
+        if self.scheduler.copy_messages and not self.incoming and not self.is_promise:
+            error = copy_failure(self, error)
+        return self.fail_with(error)
 
     def reply(self, value):
         """Send ``value`` to the caller; ignored if the caller has given up. Raises AlreadyReplied."""
@@ -87,7 +101,7 @@ cdef class Call(Runnable):
         self.begin_reply()
         if not self.is_promise and may_show_state(self) and hold_reply(self, Refusal(error)):
             return
-        self.fail_with(error)
+        self.fail_for_server(error)
 
     cdef int begin_reply(self) except -1:
         """The running process replies by hand."""
@@ -107,6 +121,13 @@ cdef class Call(Runnable):
     def put_off_by(self):
         """The Pid of the server that has taken the call and put off its reply, or None."""
         return None if self.callee is None or self.state != OPEN or self.is_held else self.callee.pid()
+
+    def destination(self):
+        """Return the Pid or the name that was called, with a Via resolved; None if there is none."""
+        try:
+            return None if self.is_promise else resolve(self.server)
+        except Exception:                           # raised by the ``whereis`` of a user's Via
+            return None
 
     # The fields of Caller, which stands for this call on other nodes: see runtime/remote/callers.py.
     @property
@@ -148,7 +169,13 @@ cdef class Call(Runnable):
         return 0
 
     cdef int on_timer(self) except -1:
-        return self.fail_with(find_circle(self))
+        cdef unsigned short lead_ms = self.lead_ms
+        if lead_ms:
+            self.lead_ms = 0
+            wheel_add(&self.scheduler.wheel, &self.timer, entry_due(&self.timer) + lead_ms)
+            return look_for_cycle(self, True)
+        look_for_cycle(self, False)
+        return self.fail_with(tuple(self.value or ()))
 
     cdef object failure(self):
         """Return the exception that the caller's await raises.
@@ -294,42 +321,35 @@ cdef inline bint may_owe_replies(Scheduler scheduler) noexcept:
     return (scheduler.open_calls_count > 0 or has_foreign_callers) and not scheduler.closing
 
 
-# --- the error after a timeout: it names the request, and the circle if servers wait for each other
+# --- the timeout. Its error names the request, and the cycle if servers wait for each other: see call_cycles.py
 
-cdef uint32_t CIRCLE_MAX = 16
+cdef inline int arm_timeout(Call call) except -1:
+    """Start the timer. It fires first when a quarter of the time is left, at most a second, to look for a cycle."""
+    call.lead_ms = 1000 if call.timeout_s >= 4 else <unsigned short>(call.timeout_s * 250)
+    return arm(call, call.timeout_s - call.lead_ms * 0.001)
 
 
-cdef tuple find_circle(Call call):
-    """Return the requests of this node that wait for each other, ``call`` among them; an empty tuple if there are none.
-
-    The other calls of the circle get it too, for their own errors.
-    """
-    cdef list calls = [call]
-    cdef Call last = call
+cdef int look_for_cycle(Call call, bint has_time) except -1:
+    """If the server may be waiting itself, let the node search. It fills ``value``, now or when others answer."""
     cdef Process server
-    if type(call.value) is tuple:
-        return call.value
-    while call.waiter is not None and len(calls) < CIRCLE_MAX:
-        server = find_callee(last)
-        if server is call.waiter:
-            circle = tuple([f"{code_of(find_callee(<Call>each))}.{brief_text(<Call>each)}" for each in calls])
-            for each in calls:
-                (<Call>each).value = circle
-            return circle
-        if server is None or type(server.waiting_for) is not Call:
-            break
-        last = server.waiting_for
-        calls.append(last)
-    return ()
+    if call.is_promise or call.is_held:
+        return 0
+    if call.connection is None:
+        server = find_callee(call)
+        if server is None or server.waiting_for is None:
+            return 0
+    elif not has_time:
+        return 0
+    if call.value is None:
+        call.value = []
+    call.scheduler.call_hook("on_late_call", (call.destination(), brief_text(call), call.value, has_time))
+    return 0
 
 
 cdef Process find_callee(Call call):
     """Return the process of this node that was called, or None."""
-    try:
-        dest = resolve(call.server)
-        return None if dest is None or is_remote(call.scheduler, dest) else find_local(call.scheduler, dest)
-    except Exception:                               # raised by the ``whereis`` of a user's Via
-        return None
+    dest = call.destination()
+    return None if dest is None or is_remote(call.scheduler, dest) else find_local(call.scheduler, dest)
 
 
 cdef object timeout_error(Call call):
@@ -369,6 +389,7 @@ cdef Call new_promise(Scheduler scheduler, object server, object timeout_s):
     cdef Call call = new_call(scheduler)
     call.server = server
     call.is_promise = 1
+    call.lead_ms = 0
     call.timeout_s = seconds_of(timeout_s)
     if call.timeout_s >= 0:
         arm(call, call.timeout_s)

@@ -385,6 +385,13 @@ cdef class Scheduler(FrameReceiver):
         return (process is not None and process.waiting and process.coroutine is None and not process.mailbox.used
                 and process.open_calls is None)
 
+    def waiting_at(self, dest):
+        """The Pid of a process of this node, the name of its code, and the call or future that it awaits; or None."""
+        cdef Process process = find_local(self, dest)
+        if process is None or process.waiting_for is None:
+            return None
+        return process.pid(), code_of(process), process.waiting_for
+
     def messages_at(self, Pid pid not None):
         """The messages in the mailbox of a live process of this node. They stay there."""
         cdef Process process = self.find_pid(pid) if self.is_local(pid) else None

@@ -50,7 +50,10 @@ SIGNED = "signed"  # reads datagrams that are signed and not encrypted
 METADATA = "metadata"  # its registries share metadata: takes the message ``registry.values``
 TRACE = "trace"  # reads calls and casts with the context of a distributed trace
 COPIES = "copies"  # has ``store="copies"``: holds copies of saved states, and takes the messages ``copies.*``
+VIEWS = "views"  # has ``store="copies"``, and takes the message ``copies.view``
 STRONG = "strong"  # takes the exit reason ``NameLost`` of strong names; another node gets it as text
+ERRORS = "errors"  # reads failures with the code ``raised``, and takes the messages ``cycle.*``
+RECEIPTS = "receipts"  # its durable servers confirm casts, take marked retries of ``once`` calls, end when forgotten
 
 # Reasons of REFUSED for a node that is misconfigured or can't be reached. Both nodes log them.
 WRONG_CLUSTER = "cluster"

@@ -25,6 +25,7 @@ from zmqcluster.exits import NameLost
 from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.session import handshake, nodedown_reasons, session_events
 from zmqcluster.protocol.session.handshake import (
+    ERRORS,
     HIDDEN,
     STRONG,
     TRACE,
@@ -243,6 +244,7 @@ class SessionDriver:
         if peer.connection is None:
             peer.connection = self._scheduler.open_connection(peer.name)
         peer.connection.reads_carriers = TRACE in up.node.capabilities
+        peer.connection.reads_errors = ERRORS in up.node.capabilities
         peer.connection.unknown_reason = None if STRONG in up.node.capabilities else NameLost
         self._scheduler.connection_up(peer.connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation)
         self.up[peer.name] = up.node

@@ -21,7 +21,7 @@ from zmqcluster.core import Call, message
 from zmqcluster.errors import AlreadyReplied, Refusal, ServerExited, UsageError
 from zmqcluster.native.ids import Pid
 from zmqcluster.native.message_types import register_stand_in
-from zmqcluster.protocol.session.handshake import FAILURES
+from zmqcluster.protocol.session.handshake import ERRORS, FAILURES
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.remote.process_contents import may_have
 from zmqcluster.runtime.remote.remote_errors import portable_reason
@@ -99,7 +99,8 @@ class Caller:
         if self.node != owner.name and (terms is None or FAILURES not in terms.capabilities):
             why = "it is not connected" if terms is None else "its release takes none from here"
             raise UsageError(f"{self.node} cannot be told of {error!r}: {why}; reply with a value")
-        self._deliver(Failure(self.incarnation, self.id, *_core.failure_code(error), crashed))
+        reads_errors = terms is None or ERRORS in terms.capabilities
+        self._deliver(Failure(self.incarnation, self.id, *_core.failure_code(error, False, reads_errors), crashed))
 
     def _deliver(self, answer: Answer | Failure) -> None:
         if self.node == _core.current_scheduler().node:

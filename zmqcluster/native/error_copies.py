@@ -1,0 +1,176 @@
+"""Copies of the errors with which servers refuse calls, for callers on other nodes.
+
+    error ── describe_error ──> (classes, kind, text, args, attributes, is_declared) ── rebuild_error ──> its copy
+
+    the method has declared it, and the caller's program too     the same class
+    a Refusal of a builtin, or of a class that is declared       a subclass of that class and of CallRefused
+    any other class                                              the same, of the nearest base that may be built
+
+Rules: a copy gets the arguments and attributes of the error, and no ``__init__`` of the program runs. Each value is
+encoded by itself, so one that either node cannot handle costs no other; a note on the copy names it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from types import MemberDescriptorType
+from typing import Any, NamedTuple
+
+from zmqcluster.errors import CallRefused
+from zmqcluster.native.codec import decode, encode
+from zmqcluster.native.declared_errors import is_builtin, is_declared, known_classes
+from zmqcluster.native.wire_names import wire_name
+
+__all__ = ["describe_error", "rebuild_error", "refusal_by_text"]
+
+Value = bytes | str  # encoded, or why it cannot be
+
+
+class ErrorDescription(NamedTuple):
+    """The detail of a FAIL envelope with the code ``raised``. A later release may append fields."""
+
+    classes: tuple[str, ...]  # the wire names of its class and its bases
+    kind: str
+    text: str
+    args: tuple[Value, ...]
+    attributes: dict[str, Value]
+    is_declared: bool  # by the method that has raised it
+
+
+class RefusedCopy(CallRefused):
+    """Base of the copies that are a CallRefused too. They read like the error that the server has raised."""
+
+    original_class: type[Exception]
+    _refused_text: str
+
+    def __str__(self) -> str:
+        return self._refused_text
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _refused_copy, (self.original_class, *_state_of(self))
+
+
+def describe_error(error: BaseException, text: str, is_declared_by_method: bool) -> tuple[Any, ...]:
+    """Return what another node needs to build a copy of ``error``, whose ``str`` is ``text``."""
+    cls = error.original_class if isinstance(error, RefusedCopy) else type(error)
+    classes = tuple(wire_name(base) for base in cls.__mro__ if issubclass(base, Exception))
+    args, attributes = _state_of(error)
+    if not (is_builtin(cls) or is_declared(cls)):
+        attributes = {}  # of a class that nobody builds
+    encoded = {name: _encoded(value) for name, value in attributes.items()}
+    kind = error.kind if isinstance(error, RefusedCopy) and is_builtin(cls) else cls.__name__
+    is_exact = is_declared_by_method and not isinstance(error, RefusedCopy)
+    return tuple(ErrorDescription(classes, kind, text, tuple(map(_encoded, args)), encoded, is_exact))
+
+
+def rebuild_error(detail: tuple[Any, ...], server: Any) -> Exception:
+    """Return a copy of the error that ``server`` has raised. Raises TypeError or ValueError for a malformed detail."""
+    found = ErrorDescription(*detail[: len(ErrorDescription._fields)])
+    notes: list[str] = []
+    args = tuple(_decoded(f"args[{index}]", value, notes) for index, value in enumerate(found.args))
+    attributes = {name: _decoded(name, value, notes) for name, value in dict(found.attributes).items()}
+    classes = known_classes(found.classes)
+    is_known = bool(classes) and wire_name(classes[0]) == found.classes[0]
+    if found.is_declared and is_known:
+        with suppress(Exception):  # such as a class of a C extension; then a base stands for it
+            return _with_notes(_build(classes[0], args, attributes), notes)
+    if not is_known:
+        args, notes = (found.text,), [_advice(found.kind)] if found.classes else []
+    return _refusal(classes, CallRefused(server, found.kind, found.text), args, attributes, notes)
+
+
+def refusal_by_text(server: Any, kind: str, text: str) -> Exception:
+    """Return the error of a node that has sent only the name of its class and its text."""
+    return _refusal(known_classes((f"builtins:{kind}",)), CallRefused(server, kind, text), (text,), {}, [])
+
+
+def _advice(kind: str) -> str:
+    return f"To get {kind} itself on every node, declare it: @zc.call(raises={kind}), in a module that all nodes import."
+
+
+def _refusal(
+    classes: list[type[Exception]],
+    refused: CallRefused,
+    args: tuple[Any, ...],
+    attributes: dict[str, Any],
+    notes: list[str],
+) -> Exception:
+    """Return ``refused`` as an instance of the first of ``classes`` that can be built."""
+    fields = {**vars(refused), **attributes, "_refused_text": refused.text}
+    for cls in classes:
+        if cls is not Exception:
+            with suppress(Exception):  # its arguments have not arrived, or the class allows no subclass
+                return _with_notes(_refused_copy(cls, args, fields), [str(refused), *notes])
+    return _with_notes(refused, notes)
+
+
+def _refused_copy(cls: type[Exception], args: tuple[Any, ...], attributes: dict[str, Any]) -> Exception:
+    return _build(_refused_class(cls), args, attributes)
+
+
+@lru_cache(maxsize=256)
+def _refused_class(cls: type[Exception]) -> type[Exception]:
+    members = {"original_class": cls, "__str__": RefusedCopy.__str__, "__reduce__": RefusedCopy.__reduce__}
+    return type(cls.__name__, (cls, RefusedCopy), {**members, "__module__": __name__})
+
+
+def _with_notes(error: Exception, notes: list[str]) -> Exception:
+    if notes:
+        vars(error)["__notes__"] = [*vars(error).get("__notes__", ()), *notes]  # ``add_note`` fails if it is frozen
+    return error
+
+
+# --- the state of an exception
+
+
+def _builtin_base(cls: type[Any]) -> type[Any]:
+    """Return the builtin class whose fields the instances of ``cls`` have."""
+    while not is_builtin(cls):
+        cls = cls.__base__ or object
+    return cls
+
+
+def _slots_of(cls: type) -> Iterable[str]:
+    members = (vars(base).items() for base in cls.__mro__ if not is_builtin(base))
+    return [name for each in members for name, value in each if isinstance(value, MemberDescriptorType)]
+
+
+def _state_of(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return the arguments of the builtin base, such as the file name of an OSError, and all attributes."""
+    _, args, *others = _builtin_base(type(error)).__reduce__(error)
+    slots = {name: getattr(error, name) for name in _slots_of(type(error)) if hasattr(error, name)}
+    attributes = {**(others[0] if others else {}), **slots}
+    return args, {name: value for name, value in attributes.items() if name != "args"}
+
+
+def _build(cls: type[Exception], args: tuple[Any, ...], attributes: dict[str, Any]) -> Exception:
+    base = _builtin_base(cls)
+    error: Exception = base.__new__(cls, *args)
+    base.__init__(error, *args)
+    for name, value in attributes.items():
+        member = getattr(cls, name, None)
+        if isinstance(member, MemberDescriptorType):
+            member.__set__(error, value)
+        else:
+            vars(error)[name] = value
+    return error
+
+
+def _encoded(value: Any) -> Value:
+    try:
+        return encode(value)
+    except Exception:
+        return f"a value of the type {type(value).__qualname__} cannot be sent"
+
+
+def _decoded(name: str, value: Value, notes: list[str]) -> Any:
+    """Return the value. If it has not arrived, add a note that says why, and return None."""
+    if isinstance(value, bytes):
+        try:
+            return decode(value)
+        except Exception as problem:
+            value = str(problem)
+    notes.append(f"Its {name} is None in this copy: {value}")
+    return None
