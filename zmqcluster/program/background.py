@@ -3,8 +3,8 @@
     any thread       run(function) ──> waits ───────────────────────────────> its result
     the node thread               └──> start the node, once ──> function ──┘  ...  stop in order at the program's end
 
-Rule: the first ``run`` starts the node, and after a fork the child starts its own. So a web server may fork its workers
-after this was imported.
+Rule: ``start`` or the first ``run`` starts the node, and after a fork the child starts its own. So a web server may
+fork its workers after this was imported.
 """
 
 from __future__ import annotations
@@ -72,9 +72,9 @@ class _NodeThread:
 
 
 class Background:
-    """A node for code without an event loop. The first ``run`` starts it, and it stops in order when the program ends.
+    """A node for code without an event loop. ``start`` or the first ``run`` starts it.
 
-    In a ``with`` it stops at the end of the block.
+    It stops gracefully when the program ends; in a ``with`` at the end of the block.
 
     Args:
         tree: a Supervisor or Application class that runs on it.
@@ -119,6 +119,13 @@ class Background:
         if end is not None:
             raise end
         return result
+
+    def start(self) -> None:
+        """Start the node now, unless it runs: alarms ring, and other nodes reach it, before the first ``run``.
+
+        Call it in the process that serves, so after a fork. Raises what the start of the node raises.
+        """
+        self._start()
 
     def __enter__(self) -> Self:
         return self
