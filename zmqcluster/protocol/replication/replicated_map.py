@@ -237,7 +237,7 @@ class ReplicatedMap:
         return [effect for peer in silent for effect in self.catch_up(peer, now_ms)]
 
     def deadline_ms(self) -> int | None:
-        return self._next_digest_ms
+        return self._next_digest_ms if self._up or self._copies else None  # a node that is alone has nothing to do
 
     # --- messages
 

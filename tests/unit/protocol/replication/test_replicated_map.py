@@ -208,7 +208,7 @@ def test_tick_when_no_other_node_is_up_then_nothing_is_sent() -> None:
     a = replica(A)
 
     assert a.on_tick(0) == []
-    assert a.deadline_ms() == DIGEST_MS
+    assert a.deadline_ms() is None
 
 
 def test_node_down_then_its_entries_leave_and_come_back_after_the_heal() -> None:
