@@ -3,13 +3,16 @@
     Timeout(60) ──> the machine ends after 20 s, and is started 10 s later ──> Elapsed comes after 30 s more
 
 An entry is saved until its event is handled, so the next copy gets the event again if the machine ends meanwhile.
+If its handler has raised, that happens after a pause, as for an alarm.
 """
 
 from __future__ import annotations
 
 from zmqcluster.native.ids import Pid
+from zmqcluster.otp.durable.alarm_tables import RETRIES, TIMEOUTS
+from zmqcluster.otp.durable.alarm_timers import alarms_of
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.otp.state_machine_events import StateTimers, Timeout, TimeoutFired
+from zmqcluster.otp.state_machine_events import Elapsed, StateTimers, Timeout, TimeoutFired
 from zmqcluster.runtime.process import cancel_timer, send_after
 
 __all__ = ["SavedTimers"]
@@ -21,6 +24,7 @@ class SavedTimers(StateTimers):
     def __init__(self, saved: SavedState) -> None:
         super().__init__()
         self._saved = saved
+        self._queued_at: int | None = None  # the number of the last change when a time-out of 0 s was set
 
     def resume(self) -> list[TimeoutFired]:
         """Start the timers that were saved; return the messages of those that are due, the earliest first."""
@@ -37,8 +41,19 @@ class SavedTimers(StateTimers):
         fired = super().set(timeout)
         if timeout.delay_s is not None:
             self._saved.set_timeout(timeout.name, timeout.delay_s, timeout.content)
+        if fired is not None:
+            self._queued_at = self._saved._changed
         return fired
 
     def cancel(self, name: str) -> None:
         super().cancel(name)
         self._saved.drop_timeout(name)
+        if RETRIES[TIMEOUTS] in self._saved._others:
+            self._saved.put(RETRIES[TIMEOUTS], name, None)
+
+    def find(self, fired: TimeoutFired) -> Elapsed | None:
+        """Also note the time-out as the cause of a crash, unless it is not saved yet: then what has set it is."""
+        elapsed = super().find(fired)
+        if elapsed is not None and self._queued_at != self._saved._changed:
+            alarms_of(self._saved).last_fired = TIMEOUTS, fired.name, self._saved._others[TIMEOUTS][fired.name][0]
+        return elapsed

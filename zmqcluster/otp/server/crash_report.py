@@ -13,6 +13,7 @@ from zmqcluster import _core, telemetry
 from zmqcluster.core import Call
 from zmqcluster.exits import is_expected
 from zmqcluster.native.ids import Pid
+from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.runtime.node_log import RateLimit
 
@@ -58,7 +59,8 @@ def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = 
     child = f"child: {fields['child']!r}, " if fields["child"] else ""
     trace = getattr(reason, "trace", "")
     text = {"child_text": child, "message_text": _text_of(message), "state_text": _text_of(state), "trace": trace}
-    if cause is None or _logged_causes().allows(cause, int(_core.current_scheduler().loop.time() * 1000)):
+    now_ms = int(_core.current_scheduler().loop.time() * 1000)
+    if not isinstance(reason, TimerFailed) and (cause is None or _logged_causes().allows(cause, now_ms)):
         _log.error(REPORT, {**fields, **text}, extra={"zmqcluster": fields})
     telemetry.emit("zmqcluster.gen_server.terminated", **fields)
 

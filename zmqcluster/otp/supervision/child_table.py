@@ -14,6 +14,7 @@ from typing import Any, Literal
 from zmqcluster import _core, telemetry
 from zmqcluster.core import message
 from zmqcluster.native.ids import Pid, Ref
+from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.runtime.process import cancel_timer, start_timer
 
@@ -150,9 +151,9 @@ def report_error(context: str, entry: ChildEntry, pid: Pid | None, reason: Any) 
         pid: of the child, or the last it had.
     """
     fields = {"supervisor": _core.self(), "context": context, "offender": _offender(entry, pid), "reason": reason}
-    _log.error(
-        "supervisor %(supervisor)r: %(context)s of %(offender)r: %(reason)r", fields, extra={"zmqcluster": fields}
-    )
+    if not isinstance(reason, TimerFailed):
+        text = "supervisor %(supervisor)r: %(context)s of %(offender)r: %(reason)r"
+        _log.error(text, fields, extra={"zmqcluster": fields})
     telemetry.emit("zmqcluster.supervisor.report", **fields)
 
 

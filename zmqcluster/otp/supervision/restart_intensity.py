@@ -12,6 +12,7 @@ from typing import Any
 from zmqcluster import _core
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Superseded
+from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.runtime.process import is_duration, now_s
 
 __all__ = ["RESTARTS", "RestartIntensity"]
@@ -36,14 +37,15 @@ class RestartIntensity:
     def add_restart(self, reason: Any = None) -> bool:
         """Count one restart by the running supervisor; return whether it is within the limit.
 
-        After ``Superseded`` it is always: a partition may overtake many durable servers at the same time.
+        After ``Superseded`` it is always: a partition may overtake many durable servers at the same time. So it
+        is after ``TimerFailed``, whose attempts have pauses of their own.
         """
         scheduler = _core.current_scheduler()
         counts: Counter[str] | None = scheduler.node_local.get(RESTARTS)
         if counts is None:
             counts = scheduler.node_local[RESTARTS] = Counter()
         counts[type(scheduler.server_of(_core.self())).__name__] += 1
-        if isinstance(reason, Superseded):
+        if isinstance(reason, Superseded | TimerFailed):
             return True
         self.restarted_s.append(now_s())
         while self.restarted_s[0] < self.restarted_s[-1] - self.max_seconds:

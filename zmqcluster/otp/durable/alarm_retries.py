@@ -1,0 +1,70 @@
+"""Retries of alarms and time-outs whose handler has failed.
+
+    the handler raises ──> the last settled state is saved with a later time for the timer ──> the server ends
+                           ──> its supervisor starts it again ──> it serves calls until that time
+
+The server ends as after any other crash, so nothing that the handler has left half done survives, saved or not.
+"""
+
+from __future__ import annotations
+
+import logging
+from types import SimpleNamespace
+from typing import Any
+
+from zmqcluster import _core
+from zmqcluster.exits import Crashed, Killed, Superseded, is_expected
+from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.otp.durable.alarm_tables import ALARMS, RETRIES, TableOwner, attempts_of
+from zmqcluster.runtime.node_log import RateLimit
+
+__all__ = ["pause_ms", "retry_later"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+PAUSE_MS_MAX = 300_000
+LOGGED_EVERY = 100  # attempts; some eight hours
+LOGGED = "durable.failed_timers"  # key in ``node_local``
+FAILED = (
+    "%s %r: attempt %d of the %s %r has failed, and is retried with pauses that grow to %d s. "
+    "Such errors of other servers are not logged for a minute: %r\n%s"
+)
+
+
+def pause_ms(failures: int) -> int:
+    """Return the pause after so many failures: none after the first, which a restart may cure; then 2 s, 4 s, 8 s."""
+    return 0 if failures == 1 else min(1_000 << min(failures - 1, 20), PAUSE_MS_MAX)
+
+
+def retry_later(server: Any, reason: Any) -> Any:
+    """Called when a durable server crashes. If a timer is the cause, save its next attempt. Return the exit reason."""
+    state = server._saved
+    alarms = state.alarms
+    if alarms is None or alarms.last_fired is None or is_expected(reason) or isinstance(reason, Superseded | Killed):
+        return reason
+    (table, name, due_ms), alarms.last_fired = alarms.last_fired, None
+    settled = SimpleNamespace(_durable=server._durable)  # the attributes of the server stay for ``terminate``
+    others = server._durable.load(settled, state._encoded)
+    entry = others.get(table, {}).get(name)
+    if entry is None or (entry if table == ALARMS else entry[0]) != due_ms:
+        return reason  # it was handled, and something else has failed
+    at_ms, failures = attempts_of(others, table, name, due_ms)
+    retry_ms = state._keeper.unix_ms() + pause_ms(failures + 1)
+    others[table][name] = retry_ms if table == ALARMS else (retry_ms, entry[1])
+    others.setdefault(RETRIES[table], {})[name] = [retry_ms, at_ms, failures + 1]
+    state._others.clear()
+    state._others.update(others)
+    state.settle(settled, None, None)
+    state.has_crashed = True
+    if type(reason) is not Crashed or (failures == 0 and alarms.may_loop):
+        return reason
+    _log_failure(state, "alarm" if table == ALARMS else "time-out", name, failures + 1, reason)
+    return TimerFailed(reason.kind, reason.text, reason.trace, reason.exception)
+
+
+def _log_failure(state: TableOwner, what: str, name: str, attempt: int, reason: Crashed) -> None:
+    if attempt != 1 and attempt % LOGGED_EVERY:
+        return
+    logged: RateLimit = _core.current_scheduler().node_local.setdefault(LOGGED, RateLimit())
+    if logged.allows((state._key.kind, reason.kind), state._keeper.unix_ms()):
+        log.error(FAILED, *state._key, attempt, what, name, PAUSE_MS_MAX // 1000, reason, reason.trace)

@@ -1,0 +1,51 @@
+"""Tables of alarms and time-outs in a saved state, beside the fields of the class, whose names have no dot.
+
+    ALARMS                     {name: when it rings next}
+    TIMEOUTS                   {name: (when it is due, content)}
+    REPEATS                    {name: [the time of the schedule that rings next, *Schedule]}
+    RETRIES[ALARMS], ...       {name: [when it is retried, the time for which it was set, attempts that have failed]}
+
+Times are Unix times in ms. Older releases know the first two tables, and write the others back unchanged. So an entry
+of RETRIES counts only if the alarm still has its time, and an entry of REPEATS may have lost its alarm.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+from zmqcluster.native.ids import Pid
+from zmqcluster.stores.store import Key
+
+__all__ = ["ALARMS", "REPEATS", "RETRIES", "TIMEOUTS", "TableOwner", "attempts_of", "next_wake_ms", "stalled_repeats"]
+
+ALARMS, TIMEOUTS, REPEATS = "zc.alarms", "zc.timeouts", "zc.alarms.repeats"
+RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
+
+
+class TableOwner(Protocol):
+    """The state of a running server as its alarms know it: ``SavedState``."""
+
+    _key: Key
+    _pid: Pid
+    _keeper: Any
+    _others: dict[str, Any]  # the tables
+    alarms: Any
+
+    def put(self, table: str, name: str, value: Any) -> None: ...
+
+
+def next_wake_ms(state: dict[str, Any]) -> int | None:
+    """Return when a server with this state must be started, if it sleeps: for its first alarm or time-out."""
+    due_ms = [due_ms for due_ms, _ in state.get(TIMEOUTS, {}).values()]
+    return min([*state.get(ALARMS, {}).values(), *due_ms], default=None)
+
+
+def attempts_of(state: dict[str, Any], table: str, name: str, due_ms: int) -> tuple[int, int]:
+    """Return for which time an alarm or time-out that is due at ``due_ms`` was set, and how often it has failed."""
+    retry_ms, at_ms, failures = state.get(RETRIES[table], {}).get(name, (None, 0, 0))
+    return (at_ms, failures) if retry_ms == due_ms else (due_ms, 0)
+
+
+def stalled_repeats(state: dict[str, Any]) -> list[str]:
+    """Return the repeating alarms without a next time: a node of an older release has rung or cancelled them."""
+    return [name for name in state.get(REPEATS, ()) if name not in state.get(ALARMS, ())]

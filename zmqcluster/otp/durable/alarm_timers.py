@@ -1,0 +1,264 @@
+"""Timers of the alarms of one running server, and the way of an alarm to its handler.
+
+    set ──> saved, and a timer ──AlarmDue──> ring ──> handle_info ──returns──> removed, or moved to its next time
+                                                           └───────raises───> alarm_retries.py
+
+Rule: an alarm stays saved until its handler has returned, so the next copy gets it if the server ends meanwhile.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+from zmqcluster import _core
+from zmqcluster._core import UndroppableMessage
+from zmqcluster.core import message
+from zmqcluster.errors import find_process_exit
+from zmqcluster.native.ids import Ref
+from zmqcluster.otp.durable.alarm_retries import retry_later
+from zmqcluster.otp.durable.alarm_schedule import Schedule
+from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, RETRIES, TableOwner, attempts_of, stalled_repeats
+from zmqcluster.otp.durable.store_notes import REPEATS_NOTE, write_note
+from zmqcluster.runtime.process import cancel_timer, send_after
+from zmqcluster.stores.store import Key
+
+__all__ = ["Alarm", "AlarmDue", "Alarms", "alarms_of", "begin_alarms", "ring"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+SKEW_MS = 1_000  # between two clocks: those of two hosts, or the wall clock and that of timers
+LOOP_MS = 1_000  # see ``Alarms.may_loop``
+NOTED = "durable.repeating_kinds"  # key in ``node_local``
+CONTINUED = "%s %r: the repeating alarm %r continues, after a node of an older release has rung or cancelled it"
+
+
+@message(tag="durable.alarm")
+@dataclass(frozen=True, slots=True)
+class Alarm:
+    """Message to a server: its alarm ``name`` rings. ``at_ms`` is the Unix time for which it was set.
+
+    ``attempt`` is 1, and one more after each time that the handler has raised. It is not compared.
+    """
+
+    name: str
+    at_ms: int
+    attempt: int = field(default=1, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class AlarmDue(UndroppableMessage):
+    """Message of a timer: an alarm rings, unless it was cancelled or moved since."""
+
+    name: str
+    wake_ms: int
+
+
+class Alarms:
+    """The alarms of one running server. Their timers start with ``begin``, after ``init``."""
+
+    __slots__ = ("_has_begun", "_loaded", "_restarted_ms", "_ringing", "_state", "_timers", "last_fired", "may_loop")
+
+    def __init__(self, state: TableOwner) -> None:
+        self._state = state
+        self._timers: dict[str, Ref] = {}  # by alarm; one that has fired stays until its handler returns
+        self._has_begun = False
+        self._loaded: set[str] | None = None  # while ``init`` runs: the saved alarms that it has not touched
+        self._ringing: str | None = None  # the alarm whose handler runs, until that sets it again
+        self._restarted_ms = 0  # when this process began, if that was after a failed attempt
+        self.last_fired: tuple[str, str, int] | None = None  # table, name and time of an alarm or time-out
+        # Whether the restart itself may set the failing alarm again. Then no pause grows, and max_restarts must apply.
+        self.may_loop = False
+
+    @property
+    def _saved(self) -> dict[str, int]:
+        saved: dict[str, int] = self._state._others.get(ALARMS, {})
+        return saved
+
+    # --- the life of the server
+
+    def adopt(self) -> None:
+        """Take over the loaded tables, whose alarms a node of an older release may have rung, moved or cancelled."""
+        state, now_ms = self._state, self._state._keeper.unix_ms()
+        for name, (retry_ms, *_) in list(state._others.get(RETRIES[ALARMS], {}).items()):
+            self._restarted_ms = now_ms
+            if self._saved.get(name) != retry_ms:
+                state.put(RETRIES[ALARMS], name, None)
+        for name in stalled_repeats(state._others):
+            at_ms, *schedule = state._others[REPEATS][name]
+            if now_ms < at_ms - SKEW_MS:  # it cannot have rung
+                self.cancel(name)
+            else:
+                log.warning(CONTINUED, *state._key, name)
+                self._put(name, Schedule(*schedule).next_after(at_ms), Schedule(*schedule))
+        self._loaded = set(self._saved)
+
+    def begin(self) -> None:
+        self._has_begun, self._loaded = True, None
+        for name, wake_ms in self._saved.items():
+            self._ring_later(name, wake_ms)
+        _core.hide_from_collector(self)
+
+    def end(self) -> None:
+        """The server has ended."""
+        for timer in self._timers.values():
+            cancel_timer(timer)
+        if self is not NO_ALARMS:
+            self._state.alarms = None  # the garbage collector does not see this cycle
+
+    def restart_timers(self) -> None:
+        """The wall clock has jumped."""
+        for name, timer in list(self._timers.items()):
+            if cancel_timer(timer) is not None:
+                self._ring_later(name, self._saved[name])
+
+    # --- its handlers
+
+    def arm(self, name: str, wake_ms: int, schedule: Schedule | None, *, is_relative: bool) -> None:
+        """Let the server get ``Alarm(name)`` then. ``init`` runs at each start, so it must not put a ring off."""
+        if schedule is not None:
+            _note_repeats(self._state._key.kind)
+        if self._loaded and name in self._loaded:
+            before = self._schedule(name)
+            if is_relative and schedule is not None and before is not None and before.every_ms == schedule.every_ms:
+                return
+            at_ms, failures = attempts_of(self._state._others, ALARMS, name, self._saved[name])
+            if failures or at_ms <= self._state._keeper.unix_ms():
+                self._state.put(REPEATS, name, schedule and [at_ms, *schedule])
+                return
+        self.may_loop |= self._restarted_ms > 0 and wake_ms < self._restarted_ms + LOOP_MS
+        self._put(name, wake_ms, schedule)
+
+    def cancel(self, name: str) -> None:
+        self._put(name, None, None)
+
+    def next_ms(self, name: str) -> int | None:
+        """Return when an alarm rings next."""
+        return self._following_ms(name) if name == self._ringing else self._saved.get(name)
+
+    def _schedule(self, name: str) -> Schedule | None:
+        entry = self._state._others.get(REPEATS, {}).get(name)
+        return None if entry is None else Schedule(*entry[1:])
+
+    def _following_ms(self, name: str) -> int | None:
+        """Return the time that follows a ring. One that came a little early, or was moved, stands for the nearest."""
+        schedule = self._schedule(name)
+        if schedule is None:
+            return None
+        at_ms, _ = attempts_of(self._state._others, ALARMS, name, self._saved[name])
+        return schedule.next_after(max(self._state._keeper.unix_ms(), at_ms + schedule.every_ms // 2))
+
+    def _put(self, name: str, wake_ms: int | None, schedule: Schedule | None) -> None:
+        if name in self._timers:
+            cancel_timer(self._timers.pop(name))
+        if name == self._ringing:
+            self._ringing = None
+        if self._loaded:
+            self._loaded.discard(name)
+        self._state.put(ALARMS, name, wake_ms)
+        self._state.put(REPEATS, name, schedule and [wake_ms, *schedule])
+        self._state.put(RETRIES[ALARMS], name, None)
+        if wake_ms is not None and self._has_begun:
+            self._ring_later(name, wake_ms)
+
+    # --- rings
+
+    def _ring_later(self, name: str, wake_ms: int) -> None:
+        due = AlarmDue(name, wake_ms)
+        _core.hide_from_collector(due)
+        after_s = max(0.0, wake_ms - self._state._keeper.unix_ms()) / 1000
+        self._timers[name] = send_after(after_s, self._state._pid, due)
+        _core.hide_from_collector(self._timers)
+
+    def take(self, due: AlarmDue) -> Alarm | None:
+        """Return the alarm for the handler; None if it was cancelled or moved, or if its time has not come."""
+        name, wake_ms = due.name, due.wake_ms
+        if name not in self._timers or self._saved.get(name) != wake_ms:
+            return None
+        if self._state._keeper.unix_ms() < wake_ms - SKEW_MS:  # the clock was set back, or it is too far for one timer
+            self._ring_later(name, wake_ms)
+            return None
+        self._ringing, self.last_fired = name, (ALARMS, name, wake_ms)
+        at_ms, failures = attempts_of(self._state._others, ALARMS, name, wake_ms)
+        return Alarm(name, at_ms, failures + 1)
+
+    def finish(self) -> None:
+        """The handler has returned. The alarm is over, unless that has set it again or postponed it."""
+        name, self._ringing = self._ringing, None
+        if name in self._timers:
+            self._advance(name)
+        elif name is not None:
+            self.last_fired = None
+
+    def hold(self, alarm: Alarm) -> None:
+        """Keep an alarm that rings saved until ``release``, without a timer: a state machine may postpone it."""
+        if alarm.name == self._ringing:
+            del self._timers[alarm.name]
+
+    def release(self, alarm: Alarm) -> None:
+        """A held alarm was handled. It is over, unless it was set again since."""
+        name = alarm.name
+        if name in self._timers or name not in self._saved:
+            return
+        if attempts_of(self._state._others, ALARMS, name, self._saved[name])[0] == alarm.at_ms:
+            self._advance(name)
+
+    def _advance(self, name: str) -> None:
+        self._put(name, self._following_ms(name), self._schedule(name))
+
+
+NO_ALARMS = Alarms(cast(TableOwner, None))  # shared by the servers that have begun without any, as most do
+
+
+def alarms_of(state: TableOwner) -> Alarms:
+    """Return the alarms of a server. The object is made at its first use."""
+    if state.alarms is None:
+        state.alarms = Alarms(state)
+        state.alarms.adopt()
+    elif state.alarms is NO_ALARMS:
+        state.alarms = Alarms(state)
+        state.alarms.begin()
+    return cast(Alarms, state.alarms)
+
+
+def begin_alarms(state: TableOwner) -> None:
+    """Start the timers of the saved alarms. Called after ``init``, before its changes are saved."""
+    others = state._others
+    if state.alarms is not None or (others and (ALARMS in others or REPEATS in others or RETRIES[ALARMS] in others)):
+        alarms_of(state).begin()
+    else:
+        state.alarms = NO_ALARMS
+
+
+def ring(server: Any, due: AlarmDue) -> Any:
+    """Give an alarm to ``handle_info``, unless it was cancelled or moved since; return what that returns."""
+    alarms = alarms_of(server._saved)
+    alarm = alarms.take(due)
+    if alarm is None:
+        return None
+    result = server.handle_info(alarm)
+    if inspect.iscoroutine(result):
+        return _finish_later(server, alarms, result)
+    alarms.finish()
+    return result
+
+
+async def _finish_later(server: Any, alarms: Alarms, result: Any) -> Any:
+    try:
+        returned = await result
+    except BaseException as error:
+        if (end := find_process_exit(error)) is not None and _core.is_exiting():  # such as the crash of a linked task
+            retry_later(server, end.reason)
+        raise
+    alarms.finish()
+    return returned
+
+
+def _note_repeats(kind: str) -> None:
+    """Save, once for each node and before the alarm itself, that this kind has repeating alarms."""
+    noted: set[str] = _core.current_scheduler().node_local.setdefault(NOTED, set())
+    if kind not in noted:
+        noted.add(kind)
+        write_note(Key(REPEATS_NOTE, kind), 0, {})

@@ -1,0 +1,49 @@
+"""Notes: rows of the store in which nodes tell each other something about a kind, also if they never meet.
+
+They go through the keeper, as states do, because a node sends its store one request after another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+from zmqcluster._core import SettledState
+from zmqcluster.core import decode, encode
+from zmqcluster.otp.durable.keeper import current_keeper
+from zmqcluster.stores.store import Key, Saved
+
+__all__ = ["CLUSTERS_NOTE", "REPEATS_NOTE", "read_note", "write_note"]
+
+# The kinds of the rows. The name of a row is the kind of the servers that it is about.
+CLUSTERS_NOTE = "zc.clusters"  # see cluster/other_clusters.py
+REPEATS_NOTE = "zc.repeats"  # it exists if any of them has had a repeating alarm: see cluster/stalled_alarms.py
+
+FIELDS = SimpleNamespace(version=1)
+
+
+async def read_note(key: Key) -> tuple[int, dict[str, Any] | None]:
+    """Return the revision of a note, and its content if it exists."""
+    loaded: asyncio.Future[Saved] = asyncio.get_running_loop().create_future()
+    current_keeper().load(key, loaded)
+    revision, _, state = await loaded
+    content: Any = None if state is None else decode(state)
+    return revision, content
+
+
+def write_note(key: Key, revision: int, content: dict[str, Any]) -> None:
+    """Save a note with the next transaction, unless another process has changed it since ``revision``."""
+    keeper = current_keeper()
+    note = Note(FIELDS, key, keeper)
+    note._loaded, note._encoded = revision, encode(content)
+    keeper.save(note)
+
+
+class Note(SettledState):
+    """A note that waits for its transaction."""
+
+    __slots__ = ()
+
+    def on_answer(self, answer: bool | Exception | None, *, is_unsure: bool = False) -> None:
+        """Do nothing: the next read shows a refusal, and the keeper has logged an error."""
