@@ -1,50 +1,121 @@
-"""AlarmClock: starts the workers whose alarm rings while they sleep."""
+"""AlarmClock: starts the workers whose alarm rings while they sleep.
+
+It asks the store every 5 s, because any node may have written to it. The store in memory of tests tells of its commits,
+so there the checks that would find nothing are skipped, and a virtual year passes quickly.
+"""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+import math
+from collections.abc import Iterable, Sequence
+from typing import Any, Protocol
 
 from zmqcluster import _core
 from zmqcluster._core import LocalMessage
+from zmqcluster.cluster.other_clusters import OtherClusters
+from zmqcluster.cluster.registry import ClusterRegistry
+from zmqcluster.cluster.stalled_alarms import StalledAlarms
+from zmqcluster.cluster.supervisor import ClusterSupervisor
+from zmqcluster.ids import Ref
 from zmqcluster.otp.durable.keeper import current_keeper
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.runtime.copies_store import CopiesStore
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.process import send_after
-
-if TYPE_CHECKING:
-    from zmqcluster.cluster.workers import Workers
+from zmqcluster.runtime.process import cancel_timer, read_timer, send_after
+from zmqcluster.stores.memory import MemoryStore
 
 __all__ = ["AlarmClock"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
 ALARM_CHECK_S = 5.0  # so late may an alarm ring
+BUSY_CHECK_S = 1.0  # while another cluster may answer, or stalled alarms are searched
 WOKEN_MAX = 1_000  # workers with an alarm that are started at a time
+
+
+class WorkersOfKind(Protocol):
+    """``Workers`` as their clock knows them."""
+
+    names: ClusterRegistry
+    supervisor: ClusterSupervisor
+
+    async def start_many(self, keys: Iterable[str]) -> None: ...
 
 
 class AlarmsDue(LocalMessage):
     """It is time to look for alarms."""
 
 
+class StoreChanged(LocalMessage):
+    """The store in memory has had a commit."""
+
+
 class AlarmClock(GenServer):
     """Starts the workers whose alarm rings while they sleep. Each node has one, because any of them may be lost."""
 
-    def init(self, workers: Workers[Any]) -> None:
+    def init(self, workers: WorkersOfKind) -> None:
         self._workers = workers
         self._is_store_lost = False
         self._failed_count = 0
+        self._clusters = OtherClusters(workers.names.scope)
+        self._stalled = StalledAlarms(workers.names.scope)
+        self._checked_s = _core.current_scheduler().loop.time()
+        self._timer: Ref | None = send_after(ALARM_CHECK_S, _core.self(), AlarmsDue())
+        self._unrepaired: list[str] = []  # workers with a stalled alarm that have not started yet
+        self._is_watching = False  # whether a StoreChanged will come
         if node().store is not None:
             current_keeper()  # which compares the stores of the nodes, before any worker saves something
-        send_after(ALARM_CHECK_S, _core.self(), AlarmsDue())
 
     async def handle_info(self, message: Any) -> None:
-        if not isinstance(message, AlarmsDue):
+        if isinstance(message, AlarmsDue):
+            self._watch_store()
+            await self._check()
+            self._checked_s = _core.current_scheduler().loop.time()
+            self._timer = None
+            self._plan_check()
+        elif isinstance(message, StoreChanged):
+            self._is_watching = False
+            self._check_in(0.0)
+        elif self._stalled.on_message(message):
+            self._check_in(0.0)
+        else:
             super().handle_info(message)
-            return
+
+    # --- when to check
+
+    def _watch_store(self) -> None:
+        store, scheduler, me = node().store, _core.current_scheduler(), _core.self()
+        if isinstance(store, MemoryStore) and scheduler.virtual and not self._is_watching:
+            self._is_watching = True
+            store.next_commit().add_done_callback(lambda _: scheduler.deliver(me, StoreChanged()))
+
+    def _plan_check(self) -> None:
+        store = node().store
+        if not self._is_store_lost and (self._clusters.is_busy or self._stalled.is_busy):
+            self._timer = send_after(BUSY_CHECK_S, _core.self(), AlarmsDue())
+        elif self._is_store_lost or self._unrepaired or not (self._is_watching and isinstance(store, MemoryStore)):
+            self._check_in(0.0)
+        elif (wake_ms := store.first_wake_ms(self._workers.names.scope)) is not None:
+            self._check_in((wake_ms - current_keeper().unix_ms()) / 1000)
+
+    def _check_in(self, delay_s: float) -> None:
+        """Check at the first multiple of the interval after ``delay_s``, unless an earlier check is planned."""
+        since_s = _core.current_scheduler().loop.time() - self._checked_s
+        delay_s = max(1, math.ceil((since_s + delay_s) / ALARM_CHECK_S)) * ALARM_CHECK_S - since_s
+        if self._timer is not None:
+            if (read_timer(self._timer) or 0.0) <= delay_s:
+                return
+            cancel_timer(self._timer)
+        self._timer = send_after(max(delay_s, 0.0), _core.self(), AlarmsDue())
+
+    # --- a check
+
+    async def _check(self) -> None:
         try:
             failed = await self._wake_all()
+            if not isinstance(node().store, CopiesStore):  # which no other cluster can reach
+                await self._clusters.look()
             self._is_store_lost = False
         except Exception as problem:
             if not self._is_store_lost:
@@ -55,7 +126,6 @@ class AlarmClock(GenServer):
                 text = "%r: alarms ring late, because %d workers do not start; %s: %s"
                 log.warning(text, self._workers, len(failed), failed[0].__notes__[0], failed[0])
             self._failed_count = len(failed)
-        send_after(ALARM_CHECK_S, _core.self(), AlarmsDue())
 
     async def _wake_all(self) -> list[Exception]:
         """Start the workers that sleep and have an alarm. Return the errors of those that do not start."""
@@ -68,10 +138,21 @@ class AlarmClock(GenServer):
             if len(asleep) == WOKEN_MAX:
                 failed += await self._start(asleep)
                 asleep.clear()
-        return [*failed, *await self._start(asleep)]
+        failed += await self._start(asleep)
+        return [*failed, *await self._start_stalled()]
+
+    async def _start_stalled(self) -> Sequence[Exception]:
+        self._unrepaired += await self._stalled.step(self._workers.supervisor.members())
+        failed = await self._start(self._unrepaired)
+        names = self._workers.names
+        self._unrepaired = [key for key in dict.fromkeys(self._unrepaired) if failed and names.whereis(key) is None]
+        return failed
 
     async def _start(self, keys: list[str]) -> Sequence[Exception]:
         """Start workers, each node in another order: so it finds that others have started most of the last ones."""
+        if not keys:
+            return []
+        self._clusters.on_woken()
         members = self._workers.supervisor.members()
         first = len(keys) * members.index(_core.current_scheduler().node) // len(members)
         try:

@@ -18,6 +18,7 @@ class MemoryStore:
         self.alarms: dict[Key, int] = {}
         self.commits_count = 0
         self._delay_s = delay_s
+        self._watchers: list[asyncio.Future[None]] = []
 
     async def identity(self) -> str:
         return f"memory {id(self):x}"
@@ -29,6 +30,10 @@ class MemoryStore:
     async def save(self, changes: list[Change]) -> list[bool]:
         await asyncio.sleep(self._delay_s)
         self.commits_count += 1
+        watchers, self._watchers = self._watchers, []
+        for watcher in watchers:
+            if watcher.get_loop() is asyncio.get_running_loop():  # else its test is over
+                watcher.set_result(None)
         return [self._save(change) for change in changes]
 
     async def check(self, changes: list[Change]) -> list[bool]:
@@ -49,6 +54,15 @@ class MemoryStore:
 
     async def close(self) -> None:
         """Do nothing: the object keeps its rows."""
+
+    def next_commit(self) -> asyncio.Future[None]:
+        """Return a future that the next commit sets: who waits for it need not poll."""
+        self._watchers.append(asyncio.get_running_loop().create_future())
+        return self._watchers[-1]
+
+    def first_wake_ms(self, kind: str) -> int | None:
+        """Return when the first server of a kind is due."""
+        return min((wake_ms for key, wake_ms in self.alarms.items() if key.kind == kind), default=None)
 
     def _row(self, key: Key) -> tuple[str, Saved]:
         return self.rows.get(key, ("", Saved(0, 0, None)))

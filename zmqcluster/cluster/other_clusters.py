@@ -1,0 +1,91 @@
+"""OtherClusters: notices nodes that use the same store and are not connected to this one. Both ring the same alarms.
+
+    a node starts its first worker for an alarm ──> it writes its mark into a note in the store
+    a node reads a new mark of a stranger ────────> it writes a new one of its own, which the stranger answers
+    the stranger has answered often enough ───────> it is alive: log its name
+
+Rule: only answers count, and no times. So a node that has ended, or that connects soon, is never named.
+"""
+
+from __future__ import annotations
+
+import logging
+from secrets import token_hex
+
+from zmqcluster.otp.durable.store_notes import CLUSTERS_NOTE, read_note, write_note
+from zmqcluster.runtime.current_node import node
+from zmqcluster.stores.store import Key
+
+__all__ = ["OtherClusters"]
+
+log = logging.getLogger("zmqcluster.cluster")
+
+ANSWERS_MIN = 3  # marks of a stranger after which it is named
+ANSWERS_MAX = 2 * ANSWERS_MIN  # that are answered: the stranger may have missed some of ours
+MARKS_MAX = 64  # in a note; the oldest are dropped
+WAITED_LOOKS = 6  # for an answer
+WRITES_MAX = 3  # in one look: a write is refused if another node was quicker
+SHARED = (
+    "%s has workers of the kind %r in %r too, and is not connected to %s: it belongs to another cluster, or is cut "
+    "off. Both ring the same alarms. Give each cluster its own store, or let the nodes form one cluster"
+)
+
+
+class OtherClusters:
+    """The view of one node. The note is {token of a node's run: (its name, the number of its mark)}."""
+
+    def __init__(self, kind: str) -> None:
+        self._key = Key(CLUSTERS_NOTE, kind)
+        self._token = token_hex(8)
+        self._number = 0  # of the mark that the note is to have; 0: none
+        self._is_written = True
+        self._seen: dict[str, tuple[int, int]] = {}  # by token: its last mark, and how many it has made as a stranger
+        self._counted: set[str] = set()  # the tokens with a new mark in this look
+        self._looks_left = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether an answer may come soon."""
+        return self._looks_left > 0
+
+    def on_woken(self) -> None:
+        """This node starts workers for their alarms."""
+        if self._number == 0:
+            self._mark()
+
+    async def look(self) -> None:
+        """Read the marks of the others, and answer."""
+        self._looks_left = max(0, self._looks_left - 1)
+        self._counted.clear()
+        for _ in range(WRITES_MAX):
+            revision, note = await read_note(self._key)
+            marks: dict[str, tuple[str, int]] = note or {}
+            self._is_written |= marks.pop(self._token, ("", 0))[1] == self._number
+            self._seen = {token: self._on_mark(token, *mark) for token, mark in marks.items()}
+            if self._is_written or not self.is_busy:
+                return
+            others = dict(list(marks.items())[1 - MARKS_MAX :])
+            write_note(self._key, revision, {**others, self._token: (_own_name(), self._number)})
+
+    def _on_mark(self, token: str, name: str, number: int) -> tuple[int, int]:
+        """Return the entry of ``_seen`` for a mark."""
+        last, count = self._seen.get(token, (0, 0))
+        if name in node().nodes("connected"):
+            return number, 0
+        if number == last or token in self._counted:
+            return last, count  # one answer counts in each look, so a node that has just started has time to connect
+        self._counted.add(token)
+        if count + 1 == ANSWERS_MIN:
+            log.warning(SHARED, name, self._key.name, node().store, _own_name())
+        if count < ANSWERS_MAX:
+            self._mark()
+        return number, count + 1
+
+    def _mark(self) -> None:
+        self._number += 1
+        self._is_written = False
+        self._looks_left = WAITED_LOOKS
+
+
+def _own_name() -> str:
+    return str(node().name or "a node without a name")

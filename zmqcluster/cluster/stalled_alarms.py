@@ -1,0 +1,99 @@
+"""StalledAlarms: finds sleeping workers whose repeating alarm a node of an older release has left without a next time.
+
+Such a node keeps the schedule, but removes the alarm when it has rung, so the store never lists the worker as due. The
+worker repairs that when it starts on a newer node. To find it, all states of its kind are read: after a start of the
+node, and after an older member has left. One node does it, and only for a kind that has had a repeating alarm.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from zmqcluster import _core
+from zmqcluster.errors import DecodeError, LinkBusy
+from zmqcluster.otp.durable.alarm_tables import REPEATS, stalled_repeats
+from zmqcluster.otp.durable.keeper import current_keeper
+from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.otp.durable.store_notes import REPEATS_NOTE, read_note
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.node_events import NodeDown, NodeUp
+from zmqcluster.runtime.process import register, send
+from zmqcluster.stores.store import Key
+
+__all__ = ["StalledAlarms"]
+
+READ_MAX = 10_000  # states in one step; alarms that are due wait meanwhile
+HELLO, WELCOME = "hello", "welcome"  # with the name of the sender, to the clock of a peer. Older releases have none
+
+
+class StalledAlarms:
+    """The search of one node. It is made and used by the process of the alarm clock, which it registers."""
+
+    def __init__(self, kind: str) -> None:
+        self._kind = kind
+        self._name = f"zmqcluster.alarms:{kind}"
+        self._after: str | None = ""  # the last name that was read; None: no search is needed
+        self._newer: set[str] = set()  # the peers that have answered
+        self._members: set[str] = set()  # of the supervisor, at the last step
+        register(self._name)
+        node().monitor_nodes(_core.self())
+        for peer in node().nodes():
+            self._tell(peer, HELLO)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a search has begun, and has steps left."""
+        return bool(self._after) and self._is_my_turn()
+
+    def on_message(self, message: Any) -> bool:
+        """Learn which peers are of an older release. Return whether the message is about that."""
+        match message:
+            case NodeUp(peer):
+                self._tell(peer, HELLO)
+            case NodeDown(peer):
+                if peer in self._members and peer not in self._newer:
+                    self._after = ""
+                self._newer.discard(peer)
+            case (str(greeting), str(peer)) if greeting in (HELLO, WELCOME):
+                self._newer.add(peer)
+                if greeting == HELLO:
+                    self._tell(peer, WELCOME)
+            case _:
+                return False
+        return True
+
+    async def step(self, members: list[str]) -> list[str]:
+        """Read the next states, if a search is needed; return the keys of the workers to start."""
+        self._members = set(members)
+        if self._after is None or not self._is_my_turn():
+            return []
+        if (await read_note(Key(REPEATS_NOTE, self._kind)))[1] is None:
+            self._after = None
+            return []
+        found, count = [], 0
+        async for name, saved in current_keeper().store.states(self._kind, self._after):
+            if _is_stalled(saved.state or b""):
+                found.append(name)
+            count += 1
+            if count == READ_MAX:
+                self._after = name
+                return found
+        self._after = None
+        return found
+
+    def _is_my_turn(self) -> bool:
+        """Whether this is the first of the newer members by name. If that one leaves, the next one searches."""
+        return all(str(node().name) < peer for peer in self._newer & self._members)
+
+    def _tell(self, peer: str, greeting: str) -> None:
+        if peer in node().nodes():  # else it would be dialled
+            with suppress(LinkBusy):
+                send((self._name, peer), (greeting, str(node().name)))
+
+
+def _is_stalled(state: bytes) -> bool:
+    try:
+        return REPEATS.encode() in state and bool(stalled_repeats(decode_state(state)))
+    except DecodeError:
+        return True  # its start names the problem
