@@ -7,8 +7,10 @@ import os
 import secrets
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
+from benchmarks import reaper
 from benchmarks.contender import serve
 from benchmarks.fleet import NODES_COUNT, fleet
 from benchmarks.peer import free_ports
@@ -21,17 +23,29 @@ INTERFACE = ("-kernel", "inet_dist_use_interface")
 NO_TICKS = ("-kernel", "net_ticktime", "3600")  # with ticks it gave its idle peer up after a minute
 
 
-def compile_sources(folder: Path) -> None:
-    """Compile the programs into ``folder``.
+def prepare(folder: Path, timeout_s: float) -> str:
+    """Compile the programs into ``folder``; return the release of OTP.
 
     Raises:
-        subprocess.CalledProcessError: the compiler refused one; it said why on stderr.
+        subprocess.SubprocessError: the compiler or ``erl`` failed, or took too long.
     """
-    subprocess.run(["erlc", "-o", str(folder), *map(str, sorted(SOURCES.glob("*.erl")))], check=True)
+    reaper.output_of(["erlc", "-o", str(folder), *map(str, sorted(SOURCES.glob("*.erl")))], timeout_s)
+    release = 'io:format("~s", [erlang:system_info(otp_release)]), halt().'
+    return reaper.output_of(["erl", "-noshell", "-eval", release], timeout_s)
 
 
-def local_command(folder: Path) -> list[str]:
-    return ["erl", "-noshell", "-pa", str(folder), "-s", "local_bench", "main"]
+@contextlib.contextmanager
+def running_node(command: list[str]) -> Iterator[None]:
+    """Run a peer for the time of the block. It has nothing to save, and SIGTERM is lost on a node that still boots."""
+    with subprocess.Popen([*command, "-noinput"], stdin=subprocess.DEVNULL, stdout=sys.stderr, env=ENVIRONMENT) as node:
+        try:
+            yield
+        finally:
+            node.kill()
+
+
+def run_local(folder: str) -> int:
+    return subprocess.call(["erl", "-noshell", "-pa", folder, "-s", "local_bench", "main"], env=ENVIRONMENT)
 
 
 def run_link(folder: str) -> int:
@@ -40,17 +54,9 @@ def run_link(folder: str) -> int:
     distribution = ["-setcookie", cookie, "-start_epmd", "false", "-erl_epmd_port", port, "-pa", folder, *NO_TICKS]
     peer_name = f"bench_peer_{port}@127.0.0.1"
     loopback = ["-kernel", "inet_dist_use_interface", "{127,0,0,1}"]
-    with subprocess.Popen(
-        ["erl", "-noinput", "-name", peer_name, *distribution, *loopback, "-s", "link_bench", "peer"],
-        stdout=sys.stderr,
-        env=ENVIRONMENT,
-    ) as peer:
+    with running_node(["erl", "-name", peer_name, *distribution, *loopback, "-s", "link_bench", "peer"]):
         measuring = ["erl", "-noshell", "-name", f"bench_{port}@127.0.0.1", "-dist_listen", "false", *distribution]
-        try:
-            environment = {**ENVIRONMENT, "BENCH_PEER": peer_name}
-            return subprocess.call([*measuring, "-s", "link_bench", "main"], env=environment)
-        finally:
-            peer.terminate()
+        return subprocess.call([*measuring, "-s", "link_bench", "main"], env={**ENVIRONMENT, "BENCH_PEERS": peer_name})
 
 
 def run_three(folder: str, module: str) -> int:
@@ -65,9 +71,7 @@ def run_three(folder: str, module: str) -> int:
 
     with contextlib.ExitStack() as stack:
         for address in (2, 3):
-            peer = subprocess.Popen([*command(address, "peer"), "-noinput"], stdout=sys.stderr, env=ENVIRONMENT)
-            stack.callback(peer.wait)
-            stack.callback(peer.terminate)
+            stack.enter_context(running_node(command(address, "peer")))
         environment = {**ENVIRONMENT, "BENCH_PEERS": f"bench_{port}@127.0.0.2 bench_{port}@127.0.0.3"}
         return subprocess.call([*command(1, "main"), "-noshell"], env=environment)
 
@@ -86,7 +90,7 @@ def run_detect(folder: str) -> int:
     distribution = ["-setcookie", cookie, "-start_epmd", "false", "-erl_epmd_port", port]
     name = f"bench_peer_{port}@127.0.0.1"
     peer = ["exec", "erl", "-noinput", "-name", name, *distribution, *INTERFACE, "'{127,0,0,1}'"]
-    environment = {**ENVIRONMENT, "BENCH_PEER": name, "BENCH_PEER_COMMAND": " ".join(peer)}
+    environment = {**ENVIRONMENT, "BENCH_PEERS": name, "BENCH_PEER_COMMAND": " ".join(peer)}
     measuring = ["erl", "-noshell", "-name", f"bench_{port}@127.0.0.1", "-dist_listen", "false", "-pa", folder]
     return subprocess.call([*measuring, *distribution, "-s", "detect_bench", "main"], env=environment)
 
@@ -110,6 +114,7 @@ def run_mesh(folder: str) -> int:
 
 
 RUNS = {
+    "local": run_local,
     "link": run_link,
     "direct": run_link,
     "remote": run_link,

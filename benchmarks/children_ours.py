@@ -126,6 +126,7 @@ class Children:
     async def _kill(self, count: int) -> tuple[float, float]:
         """Kill a node with about ``count`` children; return when, and when their names led to them again."""
         ids = await self._ensure_all(count)
+        assert ids, "no child runs on the node that is killed"
         process_id = await self._observers[-1].process_id()
         await asyncio.sleep(1.0)  # updates that are on their way
         killed_s = clock()
@@ -168,7 +169,7 @@ async def answer() -> None:
 def main() -> None:
     nodes = [f"node{number}@127.0.0.1:{port}" for number, port in enumerate(free_ports(3))]
     module = "benchmarks.children_ours"
-    with running_peer(module, *nodes[1:]), running_peer(module, nodes[2], nodes[1]):
+    with running_peer(module, *nodes[1:]), running_peer(module, nodes[2], nodes[1], is_victim=True):
         zc.run(measure, *nodes, name=nodes[0], cookie=COOKIE, topologies=[zc.Static(nodes)])
 
 

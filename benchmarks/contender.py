@@ -4,7 +4,8 @@
     <- local.call 2931000.0\n                               or several pairs: name value name value\n
 
 The runner keeps one process per contender and asks them in turn, so that all of them meet the same noise; in any
-language, since it is only lines. End of input ends the contender.
+language, since it is only lines. End of input ends the contender. One whose work fails ends too, and does not answer.
+The runner limits the time for an answer, and ends all that a contender has started: see contender_process.py.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ import os
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+
+from benchmarks.peer import check_peers
 
 Figures = Mapping[str, float]
 SMALL = {"op": "credit", "id": 123456, "amount": 12.5, "currency": "USD"}  # the small message of every contender
@@ -39,6 +42,7 @@ async def serve_async(measures: Mapping[str, Callable[[], Awaitable[Figures]]]) 
 
 
 def answer(figures: Figures) -> None:
+    check_peers()
     print(*(f"{name} {value!r}" for name, value in figures.items()), flush=True)
 
 

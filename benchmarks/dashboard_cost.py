@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -27,6 +28,7 @@ from benchmarks.fleet import cpu_s, fleet
 NODES_COUNT, WORKERS_COUNT = 30, 10_000
 CALLERS_COUNT = 50
 TURNS_COUNT, TURN_S = 3, 10.0
+JOIN_S_MAX = 120.0
 
 donors = zc.ClusterSupervisor("donors")
 
@@ -38,8 +40,9 @@ class Donor(zc.GenServer):
 async def node(nodes_count: int, workers_count: int) -> None:
     """Run donors, as all nodes do; the first one starts them."""
     await zc.Supervisor.start_link([donors])
-    while len(donors.members()) < nodes_count:
-        await asyncio.sleep(0.1)
+    async with asyncio.timeout(JOIN_S_MAX):
+        while len(donors.members()) < nodes_count:
+            await asyncio.sleep(0.1)
     keys = iter(range(workers_count if zc.node().name == "n00@127.0.0.1" else 0))
 
     async def start_next() -> None:
@@ -48,7 +51,7 @@ async def node(nodes_count: int, workers_count: int) -> None:
 
     await asyncio.gather(*(start_next() for _ in range(CALLERS_COUNT)))
     print("started", flush=True)
-    await zc.receive("end")
+    await asyncio.to_thread(sys.stdin.read)
 
 
 class Page:
@@ -73,8 +76,10 @@ def dashboard() -> Iterator[tuple[str, int]]:
     command = [sys.executable, "-m", "zmqcluster", "dashboard", "n00", "--port", "0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
         assert server.stdout is not None
-        yield server.stdout.readline().strip(), server.pid
-        server.terminate()
+        try:
+            yield server.stdout.readline().strip(), server.pid
+        finally:
+            server.kill()
 
 
 def shares(pids: list[int], page: Page | None, seconds: float) -> list[float]:
@@ -117,4 +122,5 @@ if __name__ == "__main__":
     if len(sys.argv) > 3:
         zc.run(node, *counts, name=sys.argv[3], topologies=[zc.Local()])
     else:
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
         main(*counts)

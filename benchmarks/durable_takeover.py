@@ -82,7 +82,7 @@ def takeover(module: str, server: type[Worker], store: str | None) -> Figures:
     arguments = server, store is not None
     with ExitStack() as peers:
         for name in nodes[1:]:
-            peers.enter_context(running_peer("benchmarks.durable_takeover", module, name, *options))
+            peers.enter_context(running_peer("benchmarks.durable_takeover", module, name, *options, is_victim=True))
         took_ms = zc.run(measure, *arguments, name=nodes[0], cookie=COOKIE, topologies=[zc.Static(nodes)], store=store)
     return {"durable.takeover_ms": took_ms}
 

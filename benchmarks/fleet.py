@@ -46,11 +46,15 @@ class Fleet:
 
     def __init__(self, names: Sequence[str], command_of: Callable[[str], list[str]]) -> None:
         self.names = names
-        self.processes = [
-            subprocess.Popen(command_of(name), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-            for name in names
-        ]
-        self._await("started")
+        self.processes: list[subprocess.Popen[str]] = []
+        try:
+            for name in names:
+                pipe = subprocess.PIPE
+                self.processes.append(subprocess.Popen(command_of(name), stdin=pipe, stdout=pipe, text=True))
+            self._await("started")
+        except BaseException:
+            self.close()
+            raise
 
     def _await(self, word: str) -> None:
         for process in self.processes:
@@ -70,6 +74,7 @@ class Fleet:
 
     def cpu_s(self) -> float:
         """The time on a core that all of them have had."""
+        assert all(process.poll() is None for process in self.processes), "a node has ended"
         return sum(cpu_s(process.pid) for process in self.processes)
 
     def close(self) -> None:

@@ -25,6 +25,7 @@ from benchmarks.counted_rows import MARK, ROWS
 
 RECORD = Path(__file__).with_suffix(".json")
 TOLERANCE = 0.03
+COUNT_S_MAX = 3600.0
 TOTALS = re.compile(r"^totals: (\d+)$", re.MULTILINE)
 
 
@@ -42,7 +43,7 @@ def count_instructions() -> dict[str, int]:
         tool = ["valgrind", "--tool=callgrind", f"--dump-before={MARK}", f"--callgrind-out-file={output}"]
         program = [sys.executable, "-m", "benchmarks.counted_rows"]
         environment = {**os.environ, "BENCH_QUICK": "1", "PYTHONHASHSEED": "0"}
-        subprocess.run([*tool, *program], env=environment, capture_output=True, check=True)
+        subprocess.run([*tool, *program], env=environment, capture_output=True, check=True, timeout=COUNT_S_MAX)
         counts = [total(output.with_name(f"counts.{number}")) for number in range(2, 2 * len(ROWS) + 1, 2)]
     return dict(zip(ROWS, counts, strict=True))
 

@@ -47,7 +47,8 @@ class Nodes:
     def joined_ms(self, names: Sequence[str], topology: str, /, **options: Any) -> float:
         """Start nodes with these names at once; return how long it took until the last one had joined the others."""
         took_ms = self._ask([json.dumps([name, len(names), topology, options]) for name in names])
-        self._ask(["stop"] * len(names))
+        stopped = self._ask(["stop"] * len(names))
+        assert set(stopped) == {"stopped\n"}, stopped
         return max(map(float, took_ms))
 
     def _ask(self, lines: Sequence[str]) -> list[str]:
@@ -110,7 +111,7 @@ def dns(nodes: Nodes, server: NameServer) -> Figures:
     server.empty_count = 2 * len(server.hosts)  # A and AAAA
     names = [f"shop@{host}:{port}" for host in server.hosts]
     options = {"query": QUERY, "node_basename": "shop", "port": port, "interval_s": POLL_S, "resolver": server.port}
-    return {"join.dns_ms": nodes.joined_ms(names, "DNS", **options)}
+    return {"join.dns_after_poll_ms": nodes.joined_ms(names, "DNS", **options) - POLL_S * 1000}
 
 
 def measure() -> None:
@@ -125,7 +126,7 @@ def measure() -> None:
                 "join.local_ms": partial(local, nodes),
                 "join.multicast_3_ms": partial(multicast, nodes, 3),
                 "join.multicast_10_ms": partial(multicast, nodes, 10),
-                "join.dns_ms": partial(dns, nodes, server),
+                "join.dns_after_poll_ms": partial(dns, nodes, server),
             }
         )
     finally:

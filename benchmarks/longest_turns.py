@@ -247,15 +247,16 @@ async def supervised(nodes: Nodes, count: int) -> None:
 async def main(kind: str, count: int, found: list[str]) -> None:
     nodes = Nodes(kind, found)
     try:
-        for name in found:
-            while not await zc.connect(name):
-                await asyncio.sleep(0.1)
-            while True:
-                try:
-                    await Meter.at(("meter", name)).reset()
-                    break
-                except zc.NoProcessError:
+        async with asyncio.timeout(WAIT_S):
+            for name in found:
+                while not await zc.connect(name):
                     await asyncio.sleep(0.1)
+                while True:
+                    try:
+                        await Meter.at(("meter", name)).reset()
+                        break
+                    except zc.NoProcessError:
+                        await asyncio.sleep(0.1)
         await (supervised if kind == "children" else entries)(nodes, count)
     finally:
         for process in nodes.processes:

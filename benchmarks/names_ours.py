@@ -140,6 +140,7 @@ class Names:
         sent = count_published()
         await asyncio.sleep(IDLE_S)
         sent_bytes = sum(sent)
+        assert sent_bytes, "no message was counted"
         zc.send(holder, "end")
         await zc.stop(supervisor)
         return {"names.idle_bytes": sent_bytes / IDLE_S}

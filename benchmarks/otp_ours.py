@@ -97,6 +97,7 @@ async def registry_lookup() -> Figures:
     for _ in range(count):
         lookup("key")
     took = clock() - start
+    assert lookup("key")
     registry.unregister("key")
     await stop_registry(registry)
     return {"otp.registry_lookup": count / took}

@@ -11,6 +11,8 @@ from contextlib import contextmanager
 
 PORTS = range(10_000, 20_000)  # below those that nodes draw for their gossip
 
+_needed: list[subprocess.Popen[bytes]] = []
+
 
 def free_ports(count: int) -> list[int]:
     """Return ``count`` loopback ports that nobody listens on; drawn, since other contenders draw at the same time."""
@@ -29,13 +31,17 @@ def free_ports(count: int) -> list[int]:
 
 
 @contextmanager
-def running_peer(module: str, *arguments: str) -> Iterator[None]:
-    """Run ``python -m module arguments`` for the time of the block."""
+def running_peer(module: str, *arguments: str, is_victim: bool = False) -> Iterator[None]:
+    """Run ``python -m module arguments`` for the time of the block; a victim is one that a measure kills."""
     command = [sys.executable, "-m", module, *arguments]
     peer = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=sys.stderr)
+    if not is_victim:
+        _needed.append(peer)
     try:
         yield
     finally:
+        if not is_victim:
+            _needed.remove(peer)
         assert peer.stdin is not None
         peer.stdin.close()
         try:
@@ -43,3 +49,10 @@ def running_peer(module: str, *arguments: str) -> Iterator[None]:
         except subprocess.TimeoutExpired:
             peer.kill()
             peer.wait()
+
+
+def check_peers() -> None:
+    """Raise RuntimeError if a peer has ended: without it a replicated write, for one, is faster."""
+    for peer in _needed:
+        if peer.poll() is not None:
+            raise RuntimeError(f"a peer has ended with exit code {peer.returncode}: {peer.args}")

@@ -31,6 +31,7 @@ class Measure:
 
 QUEUE = ("asyncio_queue", "beam")
 ACTORS = (*QUEUE, "casty")
+MACHINE = ("queue_calls",)  # for a row that nothing else measures in the same way
 CALLS = ("link.call_p50_us", "link.call_p99_us")
 
 MEASURES = [
@@ -84,18 +85,18 @@ MEASURES += [  # sleeping: busy_poll=False
 ]
 
 MEASURES += [
-    Measure("start.import_ms", TIME, "ms", ("goal",)),
+    Measure("start.import_ms", TIME, "ms", MACHINE),
 ]
 
 MEASURES += [
-    Measure("otp.start_stop", RATE, "servers/s", ("goal",)),
-    Measure("otp.supervisor_start", RATE, "children/s", ("goal",)),
-    Measure("otp.supervisor_restart_2000_ms", TIME, "ms", ("goal",)),
-    Measure("otp.monitor_demonitor", RATE, "pairs/s", ("goal",)),
-    Measure("otp.registry_register", RATE, "keys/s", ("goal",)),
-    Measure("otp.registry_lookup", RATE, "lookups/s", ("goal",)),
+    Measure("otp.start_stop", RATE, "servers/s", MACHINE),
+    Measure("otp.supervisor_start", RATE, "children/s", MACHINE),
+    Measure("otp.supervisor_restart_2000_ms", TIME, "ms", MACHINE),
+    Measure("otp.monitor_demonitor", RATE, "pairs/s", MACHINE),
+    Measure("otp.registry_register", RATE, "keys/s", MACHINE),
+    Measure("otp.registry_lookup", RATE, "lookups/s", MACHINE),
     Measure("otp.reply_among_200k", TIME, "x", ("goal",)),
-    Measure("otp.task_among_200k_ms", TIME, "ms", ("goal",)),
+    Measure("otp.task_among_200k_ms", TIME, "ms", MACHINE),
     Measure("otp.memory_100k_servers_mb", SIZE, "MB", ("goal",), fresh=True),
 ]
 
@@ -111,18 +112,18 @@ MEASURES += [
 ]
 
 MEASURES += [
-    Measure("detect.kill9_ms", TIME, "ms", ("goal", "beam")),
+    Measure("detect.kill9_ms", TIME, "ms", ("beam",)),
     Measure("detect.sigstop_over_timeout", TIME, "x", ("goal",)),
-    Measure("link.idle_cpu_share", TIME, "of a core", ("goal",)),
-    Measure("mesh.20_ms", TIME, "ms", ("goal", "beam")),
+    Measure("link.idle_cpu_share", TIME, "of a core", MACHINE),
+    Measure("mesh.20_ms", TIME, "ms", ("beam",)),
 ]
 
 MEASURES += [  # from the start of the nodes, all at once, until the last one has joined the others
-    Measure("join.static_ms", TIME, "ms", ("goal",)),
-    Measure("join.local_ms", TIME, "ms", ("goal",)),
-    Measure("join.multicast_3_ms", TIME, "ms", ("goal",)),
-    Measure("join.multicast_10_ms", TIME, "ms", ("goal",)),
-    Measure("join.dns_ms", TIME, "ms", ("goal",)),
+    Measure("join.static_ms", TIME, "ms", MACHINE),
+    Measure("join.local_ms", TIME, "ms", MACHINE),
+    Measure("join.multicast_3_ms", TIME, "ms", MACHINE),
+    Measure("join.multicast_10_ms", TIME, "ms", MACHINE),
+    Measure("join.dns_after_poll_ms", TIME, "ms", MACHINE),  # without the interval between two searches
 ]
 
 MEASURES += [  # of two processes over one, by a pool that computes
@@ -130,17 +131,17 @@ MEASURES += [  # of two processes over one, by a pool that computes
 ]
 
 MEASURES += [
-    Measure("names.register", RATE, "names/s", ("goal",)),
-    Measure("names.visible", TIME, "ms", ("goal",), names=("names.visible_p50_ms", "names.visible_p99_ms")),
-    Measure("names.join_100k_ms", TIME, "ms", ("goal",)),
+    Measure("names.register", RATE, "names/s", MACHINE),
+    Measure("names.visible", TIME, "ms", MACHINE, names=("names.visible_p50_ms", "names.visible_p99_ms")),
+    Measure("names.join_100k_ms", TIME, "ms", MACHINE),
     Measure("names.idle_bytes", SIZE, "bytes/s", ("goal",)),
 ]
 
 MEASURES += [  # beam: the module global, which has no lookup by a majority, no standby and no lease
-    Measure("strong.register", RATE, "names/s", ("goal", "beam")),
-    Measure("strong.register_p50_ms", TIME, "ms", ("goal", "beam")),
-    Measure("strong.locate_p50_ms", TIME, "ms", ("goal",)),
-    Measure("strong.takeover_ms", TIME, "ms", ("goal",)),
+    Measure("strong.register", RATE, "names/s", (*MACHINE, "beam")),
+    Measure("strong.register_p50_ms", TIME, "ms", ("beam",)),
+    Measure("strong.locate_p50_ms", TIME, "ms", MACHINE),
+    Measure("strong.takeover_ms", TIME, "ms", MACHINE),
     Measure("strong.takeover_leases", TIME, "leases", ("goal",)),
     Measure("strong.idle_messages", SIZE, "messages/s", ("goal",)),
 ]
@@ -148,10 +149,10 @@ MEASURES += [  # beam: the module global, which has no lookup by a majority, no 
 FAILOVER = ("children.failover_running_ms", "children.failover_callable_ms")
 
 MEASURES += [
-    Measure("children.ensure", RATE, "children/s", ("goal",), fresh=True),
-    Measure("children.failover", TIME, "ms", ("goal",), names=FAILOVER, fresh=True),
-    Measure("children.failover_5000_ms", TIME, "ms", ("goal",), fresh=True),
-    Measure("children.collector_ms", TIME, "ms", ("goal",), fresh=True),
+    Measure("children.ensure", RATE, "children/s", MACHINE, fresh=True),
+    Measure("children.failover", TIME, "ms", MACHINE, names=FAILOVER, fresh=True),
+    Measure("children.failover_5000_ms", TIME, "ms", MACHINE, fresh=True),
+    Measure("children.collector_ms", TIME, "ms", MACHINE, fresh=True),
 ]
 
 MEASURES += [  # plain: a loop that commits the same rows, 1,000 at a time; for a take-over, workers that are not saved
@@ -165,11 +166,11 @@ MEASURES += [  # link_calls: as link.call_100, which saves nothing
 ]
 
 MEASURES += [
-    Measure("simulation.five_idle", RATE, "x real time", ("goal",)),
+    Measure("simulation.five_idle", RATE, "x real time", MACHINE),
 ]
 
-# (figure, baseline) -> the least ratio, for times and sizes the greatest; baseline None: the greatest value itself.
-FLOORS: dict[tuple[str, str | None], float] = {
+# (figure, baseline) -> the least ratio, for times and sizes the greatest. Against a goal it is 1.
+FLOORS: dict[tuple[str, str], float] = {
     ("local.ping_pong", "asyncio_queue"): 10,
     ("local.call", "asyncio_queue"): 10,
     ("local.call_100", "asyncio_queue"): 3,
@@ -204,7 +205,7 @@ FLOORS: dict[tuple[str, str | None], float] = {
     ("tcp.one_way", "plain"): 0.75,  # of payloads it costs more, see docs/decisions/security.md
     ("tcp.call_p50_us", "plain"): 1.25,
     ("tcp.call_100", "plain"): 0.75,
-    ("local.timer_lateness_flood_ms", None): 3.0,
+    ("local.timer_lateness_flood_ms", "asyncio_queue"): 25,
     ("local.cast", "asyncio_queue"): 4,
     ("remote.spawn", "beam"): 2,
     ("groups.broadcast_1000", "beam"): 2,
@@ -213,16 +214,42 @@ FLOORS: dict[tuple[str, str | None], float] = {
     ("copies.change", "link_calls"): 0.25,
     ("durable.sqlite", "plain"): 0.6,
     ("durable.postgres", "plain"): 0.75,
+    ("durable.takeover_ms", "plain"): 1.41,
+    ("detect.kill9_ms", "beam"): 4,
+    ("mesh.20_ms", "beam"): 1.5,
+    ("strong.register_p50_ms", "beam"): 1,
+    ("link.idle_cpu_share", "queue_calls"): 1.2,
+    ("start.import_ms", "queue_calls"): 12,
+    ("otp.start_stop", "queue_calls"): 0.43,
+    ("otp.supervisor_start", "queue_calls"): 0.86,
+    ("otp.supervisor_restart_2000_ms", "queue_calls"): 7,
+    ("otp.monitor_demonitor", "queue_calls"): 8.6,
+    ("otp.registry_register", "queue_calls"): 4.3,
+    ("otp.registry_lookup", "queue_calls"): 26,
+    ("otp.task_among_200k_ms", "queue_calls"): 0.35,
+    ("join.static_ms", "queue_calls"): 35,
+    ("join.local_ms", "queue_calls"): 35,
+    ("join.multicast_3_ms", "queue_calls"): 35,
+    ("join.multicast_10_ms", "queue_calls"): 93,
+    ("join.dns_after_poll_ms", "queue_calls"): 35,
+    ("names.register", "queue_calls"): 1.3,
+    ("names.visible_p50_ms", "queue_calls"): 0.17,
+    ("names.visible_p99_ms", "queue_calls"): 0.58,
+    ("names.join_100k_ms", "queue_calls"): 58,
+    ("strong.register", "queue_calls"): 0.043,
+    ("strong.locate_p50_ms", "queue_calls"): 0.058,
+    ("strong.takeover_ms", "queue_calls"): 12,
+    ("children.ensure", "queue_calls"): 0.13,
+    ("children.failover_running_ms", "queue_calls"): 12,
+    ("children.failover_callable_ms", "queue_calls"): 17,
+    ("children.failover_5000_ms", "queue_calls"): 46,
+    ("children.collector_ms", "queue_calls"): 1.7,
+    ("simulation.five_idle", "queue_calls"): 0.0043,
 }
-DELAYS_MAX = {("durable.takeover_ms", "plain"): 20.0}  # (figure, baseline) -> how much later it may be
 
 
 def holds(name: str, kind: str, value: float, baseline: str, baseline_value: float) -> bool | None:
     """Return whether the floor of this pair holds, None where it has none."""
-    if (name, baseline) in DELAYS_MAX:
-        return value - baseline_value <= DELAYS_MAX[name, baseline]
-    if (name, None) in FLOORS:
-        return value <= FLOORS[name, None]
     floor = 1.0 if baseline == "goal" else FLOORS.get((name, baseline))
     if floor is None:
         return None

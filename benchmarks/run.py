@@ -4,6 +4,8 @@ Each measure is asked of zmqcluster and of its baselines in turn, round after ro
 up; so a slow phase of the machine slows all of them. The median of the rounds counts; quote the ratios. A row
 that takes longer than ``ROW_S`` has fewer rounds, down to one, so that all rows take 8 minutes on a quiet machine.
 With ``--against FOLDER`` the only baseline is another checkout of this project: was a change slower or faster?
+A baseline that fails is left out of its row, with a line. If zmqcluster fails, the other rows are measured, nothing is
+written, and the exit code is 1.
 BENCH_QUICK=1 shows in a minute that everything works, not how fast it is, and writes nothing.
 """
 
@@ -18,19 +20,20 @@ import math
 import os
 import platform
 import shutil
+import signal
 import statistics
 import subprocess
 import sys
 import tempfile
-import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import zmqcluster as zc
 from benchmarks import beam
+from benchmarks.contender_process import ContenderError, ContenderProcess
 from benchmarks.plan import MEASURES, Measure, holds
 from tests.support.postgres_server import postgres_program
 
@@ -40,7 +43,6 @@ ROUNDS_COUNT = 5
 ROW_S = 4.0
 ANSWER_S_MAX = 60.0
 OUTPUT = Path(__file__).parent / "latest.json"
-LOG_LINES = 20
 PACKAGES = ("pyzmq", "msgpack", "uvloop")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
 MODULES = {
@@ -56,20 +58,15 @@ MODULES = {
     ("polling", OURS): "benchmarks.polling_ours",
     ("polling", "sleeping"): "benchmarks.polling_sleeping",
     ("start", OURS): "benchmarks.start_ours",
-    ("start", "goal"): "benchmarks.cluster_goals",
     ("link", "nats"): "benchmarks.link_nats",
     ("link", "zmq_asyncio"): "benchmarks.link_zmq_asyncio",
     ("link", "zmq_blocking"): "benchmarks.link_blocking",
     ("link", "zmq_blocking_batched"): "benchmarks.link_blocking",
     ("link", "raw_echo"): "benchmarks.link_blocking",
-    ("link", "epoll_echo"): "benchmarks.link_epoll",
     ("direct", OURS): "benchmarks.direct_ours",
     ("direct", "zmq_blocking"): "benchmarks.link_blocking",
-    ("direct", "epoll_echo"): "benchmarks.link_epoll",
     ("remote", OURS): "benchmarks.remote_ours",
-    ("remote", "epoll_echo"): "benchmarks.link_epoll",
     ("otp", OURS): "benchmarks.otp_ours",
-    ("otp", "goal"): "benchmarks.otp_goals",
     ("groups", OURS): "benchmarks.groups_ours",
     ("names", OURS): "benchmarks.names_ours",
     ("strong", OURS): "benchmarks.strong_ours",
@@ -84,14 +81,11 @@ MODULES = {
     ("processes", OURS): "benchmarks.processes_ours",
     ("processes", "plain_loops"): "benchmarks.processes_plain",
     ("simulation", OURS): "benchmarks.simulation_ours",
-    ("simulation", "goal"): "benchmarks.cluster_goals",
-    ("link", "goal"): "benchmarks.cluster_goals",
-    ("detect", "goal"): "benchmarks.cluster_goals",
-    ("mesh", "goal"): "benchmarks.cluster_goals",
-    ("join", "goal"): "benchmarks.cluster_goals",
-    ("names", "goal"): "benchmarks.cluster_goals",
-    ("strong", "goal"): "benchmarks.cluster_goals",
-    ("children", "goal"): "benchmarks.cluster_goals",
+}
+SHARED_MODULES = {  # baselines of several families
+    "epoll_echo": "benchmarks.link_epoll",
+    "queue_calls": "benchmarks.queue_calls",
+    "goal": "benchmarks.goals",
 }
 PEERS = {  # optional baselines: the interpreter of each, and a file that is there where it is installed
     "casty": (CASTY_PYTHON, CASTY_PYTHON),
@@ -105,77 +99,31 @@ Row = dict[str, Any]
 Rounds = dict[str, dict[str, list[float]]]  # contender -> figure -> one value per round
 
 
-class Contender:
-    """One process that measures on request; see benchmarks/contender.py."""
-
-    def __init__(self, name: str, command: list[str], folder: Path | None = None) -> None:
-        self.name, self._command = name, command
-        self._log = tempfile.TemporaryFile("a+", errors="replace")  # noqa: SIM115  on the terminal it would stand between rows
-        self._process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._log, text=True, cwd=folder
-        )
-
-    def ask(self, request: str) -> dict[str, float]:
-        """Return the figures of one measure, by name.
-
-        Raises:
-            RuntimeError: the contender ended, or took too long and was killed; with the end of its log.
-        """
-        assert self._process.stdin is not None and self._process.stdout is not None
-        timer = threading.Timer(ANSWER_S_MAX, self._process.kill)
-        timer.start()
-        with contextlib.suppress(BrokenPipeError):
-            self._process.stdin.write(f"{request}\n")
-            self._process.stdin.flush()
-        words = self._process.stdout.readline().split()
-        timer.cancel()
-        if not words:
-            raise RuntimeError(f"{self.name} did not answer {request}: {' '.join(self._command)}\n{self._last_lines()}")
-        try:
-            return {name: float(value) for name, value in zip(words[::2], words[1::2], strict=True)}
-        except ValueError:
-            raise RuntimeError(f"{self.name} answers {request} with {' '.join(words)[:200]}") from None
-
-    def _last_lines(self) -> str:
-        self._log.seek(0)
-        return "".join(self._log.readlines()[-LOG_LINES:])
-
-    def close(self) -> None:
-        assert self._process.stdin is not None and self._process.stdout is not None
-        with contextlib.suppress(BrokenPipeError):
-            self._process.stdin.close()
-        try:
-            self._process.wait(10)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
-        self._process.stdout.close()
-        self._log.close()
-
-
 @dataclass(frozen=True, slots=True)
 class Baselines:
     """Where the baselines are that are not Python modules of this checkout."""
 
-    beam_folder: Path | None  # compiled Erlang; None: there is no Erlang here
+    beam_folder: Path  # compiled Erlang
     other: Path | None  # another checkout, which is then the only baseline
     missing: Collection[str]  # baselines that are not installed
+    timeout_s: float  # for each answer
 
     def names_of(self, measure: Measure) -> list[str]:
         if self.other is not None:
             return [OTHER]
         return [name for name in measure.baselines if name not in self.missing]
 
-    def start(self, family: str, name: str) -> Contender:
+    def start(self, family: str, name: str) -> ContenderProcess:
         if name == OTHER:
             assert self.other is not None
-            return Contender(name, [str(self.other / ".venv/bin/python"), "-m", MODULES[family, OURS]], self.other)
+            python = self.other.absolute() / ".venv/bin/python"
+            return ContenderProcess([str(python), "-m", MODULES[family, OURS]], self.timeout_s, self.other)
         if name == "beam":
-            assert self.beam_folder is not None
-            nodes = [sys.executable, "-m", "benchmarks.beam", family, str(self.beam_folder)]
-            return Contender(name, nodes if family in beam.RUNS else beam.local_command(self.beam_folder))
-        python = PEERS[name][0] if name in PEERS else sys.executable
-        return Contender(name, [str(python), "-m", MODULES[family, name]])
+            command = [sys.executable, "-m", "benchmarks.beam", family, str(self.beam_folder)]
+        else:
+            module = SHARED_MODULES.get(name) or MODULES[family, name]
+            command = [str(PEERS[name][0]) if name in PEERS else sys.executable, "-m", module]
+        return ContenderProcess(command, self.timeout_s)
 
 
 def request_of(measure: Measure, name: str) -> str:
@@ -185,14 +133,40 @@ def request_of(measure: Measure, name: str) -> str:
     return f"{request} batched" if name == "zmq_blocking_batched" else request
 
 
-@contextlib.contextmanager
-def contenders_of(family: str, names: list[str], baselines: Baselines) -> Iterator[dict[str, Contender]]:
-    with contextlib.ExitStack() as stack:
-        running: dict[str, Contender] = {}
+class Contenders:
+    """The running contenders of a family. One that fails is ended at once, and the next row starts another."""
+
+    def __init__(self, family: str, baselines: Baselines) -> None:
+        self._family, self._baselines = family, baselines
+        self._running: dict[str, ContenderProcess] = {}
+
+    def __enter__(self) -> Contenders:
+        return self
+
+    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
+        with contextlib.ExitStack() as stack:
+            for contender in self._running.values():
+                stack.callback(contender.close, is_graceful=error is None)
+
+    def start(self, names: Iterable[str]) -> None:
         for name in names:
-            running[name] = baselines.start(family, name)
-            stack.callback(running[name].close)
-        yield running
+            if name not in self._running:
+                self._running[name] = self._baselines.start(self._family, name)
+
+    def ask(self, measure: Measure, name: str) -> dict[str, float] | None:
+        """Return the figures by their names in ``measure``; of a contender that fails None, and print why."""
+        own = {each: each if name in (OURS, OTHER) else measure.figure_of_baseline(each) for each in measure.figures()}
+        contender = self._running[name]
+        try:
+            figures = contender.ask(request_of(measure, name), own.values())
+            if name != OURS and min(figures.values()) <= 0:
+                raise ContenderError(f"answered {min(figures.values())}, which gives no ratio")
+        except ContenderError as problem:
+            line = f"{measure.request}: {name} {'FAILED' if name == OURS else 'is left out'}: it {problem}"
+            print(line, *contender.last_lines(), sep="\n    ", flush=True)
+            self._running.pop(name).close(is_graceful=False)
+            return None
+        return {figure: figures[own[figure]] for figure in own}
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,18 +184,19 @@ class Pace:
                 return
 
 
-def measure_rounds(measure: Measure, running: dict[str, Contender], pace: Pace) -> Rounds:
-    """Ask the contenders in turn. A baseline that fails is left out.
+def measure_rounds(measure: Measure, names: list[str], contenders: Contenders, pace: Pace) -> Rounds:
+    """Ask the contenders in turn; return the rounds of those that never failed.
 
     The first round warms up and does not count, unless the row is so slow that it is the only one.
     """
+    contenders.start(names)
     began_s = time.monotonic()
-    found = ask_all(measure, running, no_rounds(measure, running))
+    found = ask_all(measure, contenders, no_rounds(measure, names))
     if time.monotonic() - began_s > pace.row_s:
         return found
-    found = no_rounds(measure, running)
+    found = no_rounds(measure, found)
     for _ in pace.rounds():
-        ask_all(measure, running, found)
+        ask_all(measure, contenders, found)
     return found
 
 
@@ -229,8 +204,9 @@ def measure_fresh(measure: Measure, names: list[str], baselines: Baselines, pace
     """As ``measure_rounds`` with new processes in each round, in which nothing needs to warm up."""
     found = no_rounds(measure, names)
     for _ in pace.rounds():
-        with contenders_of(measure.request.split(".")[0], list(found), baselines) as running:
-            ask_all(measure, running, found)
+        with Contenders(measure.request.split(".")[0], baselines) as contenders:
+            contenders.start(found)
+            ask_all(measure, contenders, found)
     return found
 
 
@@ -238,19 +214,18 @@ def no_rounds(measure: Measure, names: Iterable[str]) -> Rounds:
     return {name: {figure: [] for figure in measure.figures()} for name in names}
 
 
-def ask_all(measure: Measure, running: dict[str, Contender], found: Rounds) -> Rounds:
-    """Ask the contenders in turn, and add their figures to ``found``. A baseline that fails leaves both dicts."""
-    for name, contender in list(running.items()):
-        try:
-            figures = contender.ask(request_of(measure, name))
-        except RuntimeError as problem:
-            if name == OURS:
-                raise
-            print(f"{measure.request}: left out {problem}", flush=True)
-            del running[name], found[name]
-            continue
-        for figure in measure.figures():
-            found[name][figure].append(figures[figure if name in (OURS, OTHER) else measure.figure_of_baseline(figure)])
+def ask_all(measure: Measure, contenders: Contenders, found: Rounds) -> Rounds:
+    """Add a round to ``found``. A baseline that fails leaves it with its earlier rounds; with zmqcluster all do."""
+    for name in list(found):
+        figures = contenders.ask(measure, name)
+        if figures is not None:
+            for figure, value in figures.items():
+                found[name][figure].append(value)
+        elif name == OURS:
+            found.clear()
+            break
+        else:
+            del found[name]
     return found
 
 
@@ -268,7 +243,7 @@ def rows_of(measure: Measure, rounds: Rounds, versions: dict[str, str]) -> list[
                     "unit": measure.unit,
                     "baseline_name": name,
                     "baseline": baseline,
-                    "ratio": value / baseline if baseline else None,
+                    "ratio": value / baseline,
                     "runs": len(rounds[OURS][figure]),
                     "python": platform.python_version(),
                     "versions": versions,
@@ -279,11 +254,13 @@ def rows_of(measure: Measure, rounds: Rounds, versions: dict[str, str]) -> list[
 
 
 @dataclass(slots=True)
-class Floors:
-    """Which floors hold."""
+class Summary:
+    """Which floors hold, and what could not be measured."""
 
     held_count: int = 0
     missed: list[str] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)  # baselines that failed, with their rows
+    failed: list[str] = field(default_factory=list)  # rows in which zmqcluster did
 
     def add(self, row: Row, kind: str) -> str:
         """Return the mark of a row."""
@@ -298,9 +275,11 @@ class Floors:
 
     def __str__(self) -> str:
         all_count = self.held_count + len(self.missed)
-        return "\n  ".join(
-            [f"{self.held_count} of {all_count} floors hold{', but not' if self.missed else ''}", *self.missed]
-        )
+        floors = f"{self.held_count} of {all_count} floors hold{', but not' if self.missed else ''}"
+        parts = [[floors, *self.missed]]
+        parts += [["left out, because the baseline failed", *self.left_out]] if self.left_out else []
+        parts += [["zmqcluster FAILED in", *self.failed]] if self.failed else []
+        return "\n".join(map("\n  ".join, parts))
 
 
 def print_row(row: Row, mark: str) -> None:
@@ -310,29 +289,34 @@ def print_row(row: Row, mark: str) -> None:
 
 def versions_here() -> dict[str, str]:
     installed = {each.name: each.version for each in importlib.metadata.distributions()}
-    versions = {"zmqcluster": zc.__version__, **{name: installed[name] for name in PACKAGES if name in installed}}
-    if shutil.which("erl"):
-        release = ["erl", "-noshell", "-eval", 'io:format("~s", [erlang:system_info(otp_release)]), halt().']
-        versions["otp"] = subprocess.run(release, capture_output=True, text=True, check=True).stdout
-    return versions
+    return {"zmqcluster": zc.__version__, **{name: installed[name] for name in PACKAGES if name in installed}}
 
 
-def measure_family(family: str, measures: list[Measure], baselines: Baselines, pace: Pace, floors: Floors) -> list[Row]:
+def measure_family(
+    family: str, measures: list[Measure], baselines: Baselines, pace: Pace
+) -> Generator[tuple[Measure, Rounds], None, None]:
     """Measure the local or the link figures, with one set of processes for all that need no fresh ones."""
-    rows, versions = [], versions_here()
-    names = list(dict.fromkeys(name for measure in measures for name in (OURS, *baselines.names_of(measure))))
-    with contenders_of(family, names, baselines) as running:
+    with Contenders(family, baselines) as contenders:
+        contenders.start(name for each in measures if not each.fresh for name in (OURS, *baselines.names_of(each)))
         for measure in measures:
-            own = [OURS, *baselines.names_of(measure)]
+            names = [OURS, *baselines.names_of(measure)]
             row_pace = Pace(pace.rounds_count, max(pace.row_s, measure.row_s))
             if measure.fresh:
-                rounds = measure_fresh(measure, own, baselines, row_pace)
+                yield measure, measure_fresh(measure, names, baselines, row_pace)
             else:
-                rounds = measure_rounds(measure, {name: running[name] for name in own}, row_pace)
-            for row in rows_of(measure, rounds, versions):
-                print_row(row, floors.add(row, measure.kind))
-                rows.append(row)
-    return rows
+                yield measure, measure_rounds(measure, names, contenders, row_pace)
+
+
+def prepare_beam(folder: Path, timeout_s: float) -> str | None:
+    """Return the release of OTP; None, with a line, where there is no Erlang that works."""
+    if shutil.which("erl") is None:
+        print("no erl on the PATH: the rows against beam are left out (on Debian: apt-get install erlang-base)")
+        return None
+    try:
+        return beam.prepare(folder, timeout_s)
+    except subprocess.SubprocessError as problem:
+        print(f"the rows against beam are left out: {problem}", *(problem.output or "").splitlines(), sep="\n    ")
+        return None
 
 
 def main(arguments: list[str]) -> int:
@@ -341,41 +325,69 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--rounds", type=int, help=f"of each row; by default {ROUNDS_COUNT}, of slow rows fewer")
     parser.add_argument("--check", action="store_true", help="exit 1 where a floor does not hold")
     parser.add_argument("--against", type=Path, metavar="FOLDER", help="compare with another, built checkout alone")
+    parser.add_argument("--timeout", type=float, default=ANSWER_S_MAX, help="seconds for each answer (%(default)g)")
     options = parser.parse_args(arguments)
     if options.against is not None and not (options.against / ".venv/bin/python").exists():
         parser.error(f"{options.against} is no checkout that was built: run `make build` there")
-    has_beam = options.against is None and shutil.which("erl") is not None
-    if options.against is None and not has_beam:
-        print("no erl on the PATH: the rows against beam are left out (on Debian: apt-get install erlang-base)")
-    missing = [name for name, (_, program) in PEERS.items() if not program.exists()]
+    if not 0 < options.timeout < math.inf or (options.rounds is not None and options.rounds < 1):
+        parser.error("--timeout and --rounds must be positive numbers")
+    measures = [each for each in MEASURES if each.request.startswith(options.only)]
+    if not measures:
+        parser.error(f"no row begins with {options.only}: benchmarks/plan.py lists them")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        with tempfile.TemporaryDirectory() as folder:
+            return measure_with(options, measures, Path(folder))
+    except KeyboardInterrupt:
+        print("interrupted", file=sys.stderr)
+        return 130
+
+
+def measure_with(options: argparse.Namespace, measures: list[Measure], beam_folder: Path) -> int:
+    """Print all rows, write them to the results file unless only a part was measured, and return the exit code."""
+    versions, missing = versions_here(), [name for name, (_, program) in PEERS.items() if not program.exists()]
     if options.against is None and missing:
         print(f"not installed: the rows against {' and '.join(missing)} are left out (make bench-peers installs them)")
-    with tempfile.TemporaryDirectory() as folder:
-        if has_beam:
-            beam.compile_sources(Path(folder))
-        missing += [] if has_beam else ["beam"]
-        return measure_all(options, Baselines(Path(folder) if has_beam else None, options.against, missing))
+    needs_beam = options.against is None and any("beam" in each.baselines for each in measures)
+    if needs_beam and (release := prepare_beam(beam_folder, options.timeout)) is not None:
+        versions["otp"] = release
+    else:
+        missing.append("beam")
+    baselines = Baselines(beam_folder, options.against, missing, options.timeout)
+    pace = Pace(ROUNDS_COUNT, ROW_S) if options.rounds is None else Pace(options.rounds, math.inf)
+    rows, summary = measure_all(measures, baselines, pace, versions)
+    print(summary)
+    if summary.failed:
+        return 1
+    if os.environ.get("BENCH_QUICK") != "1" and not options.only and options.against is None:
+        OUTPUT.write_text(json.dumps(rows, indent=1) + "\n", encoding="utf-8")
+        print(f"written to {OUTPUT.relative_to(Path.cwd()) if OUTPUT.is_relative_to(Path.cwd()) else OUTPUT}")
+    return 1 if options.check and summary.missed else 0
 
 
-def measure_all(options: argparse.Namespace, baselines: Baselines) -> int:
-    """Print all rows, write them to the results file unless only a part was measured, and return the exit code."""
+def measure_all(
+    measures: list[Measure], baselines: Baselines, pace: Pace, versions: dict[str, str]
+) -> tuple[list[Row], Summary]:
+    """Measure and print the rows, family by family."""
     print(f"{'':32}{'zmqcluster':>14}{'':15}{'baseline':>14}{'':23}{'ratio':>8}  (rates: more is better, else less)")
     missing = [name for name, (find, _) in NEEDS.items() if find(name) is None]
     for name in missing:
         print(f"no {name} here: the rows that need it are left out ({NEEDS[name][1]})")
-    pace = Pace(ROUNDS_COUNT, ROW_S) if options.rounds is None else Pace(options.rounds, math.inf)
     rows: list[Row] = []
-    floors = Floors()
-    for family in dict.fromkeys(each.request.split(".")[0] for each in MEASURES):
-        wanted = [each for each in MEASURES if each.request.startswith(options.only) and each.needs not in missing]
-        measures = [each for each in wanted if each.request.startswith(f"{family}.")]
-        if measures:
-            rows += measure_family(family, measures, baselines, pace, floors)
-    print(floors)
-    if os.environ.get("BENCH_QUICK") != "1" and not options.only and options.against is None:
-        OUTPUT.write_text(json.dumps(rows, indent=1) + "\n", encoding="utf-8")
-        print(f"written to {OUTPUT.relative_to(Path.cwd()) if OUTPUT.is_relative_to(Path.cwd()) else OUTPUT}")
-    return 1 if options.check and floors.missed else 0
+    summary = Summary()
+    for family in dict.fromkeys(each.request.split(".")[0] for each in measures):
+        wanted = [each for each in measures if each.request.startswith(f"{family}.") and each.needs not in missing]
+        with contextlib.closing(measure_family(family, wanted, baselines, pace)) as measured:
+            for measure, rounds in measured:
+                if not rounds:
+                    summary.failed.append(measure.request)
+                    continue
+                absent = [name for name in baselines.names_of(measure) if name not in rounds]
+                summary.left_out += [f"{measure.request} against {name}" for name in absent]
+                for row in rows_of(measure, rounds, versions):
+                    print_row(row, summary.add(row, measure.kind))
+                    rows.append(row)
+    return rows, summary
 
 
 if __name__ == "__main__":

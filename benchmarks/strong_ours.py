@@ -93,7 +93,9 @@ class Names:
             await asyncio.sleep(0.5)
             began_s = clock()
             os.kill(holder.pid, number)
-            return await standby.result(60.0) - began_s
+            took_s = await standby.result(60.0) - began_s
+            assert took_s > 0, "the holder had lost the name before the signal"
+            return took_s
         finally:
             holder.kill()
             holder.wait()
@@ -111,6 +113,7 @@ class Names:
         sent = count_sent()
         await asyncio.sleep(IDLE_S)
         sent_count = len(sent)
+        assert sent_count, "no message was counted"
         zc.exit(holder, zc.Kill())
         return {"strong.idle_messages": sent_count / IDLE_S}
 

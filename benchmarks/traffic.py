@@ -26,6 +26,7 @@ SIZES = (3, 10, 30, 100)
 WORKERS_COUNT = 10  # on each node, in the mean
 CHURN_PER_S = 30  # workers that start and end in the cluster
 JOIN_STEP_MS = 500  # between two looks, which cost n² for n nodes
+JOIN_MS_MAX = 120_000
 MEASURED_MS = 5_000
 
 names, workers = ClusterRegistry("names"), ClusterSupervisor("workers")
@@ -96,8 +97,11 @@ def rows(nodes_count: int) -> Iterator[tuple[str, float, float]]:
         memory.transport = partial(CountingTransport, memory)  # type: ignore[method-assign]
         for name in node_names:
             simulation.start(name, main)
-        while any(len(peers) < nodes_count - 1 for peers in simulation.peers().values()):
-            simulation.run_ms(JOIN_STEP_MS)
+        simulation.eventually(
+            lambda: all(len(peers) >= nodes_count - 1 for peers in simulation.peers().values()),
+            JOIN_MS_MAX,
+            step_ms=JOIN_STEP_MS,
+        )
         for name in node_names:
             simulation.run_on(name, partial(ensure, name, range(WORKERS_COUNT)))
         simulation.run_ms(MEASURED_MS)  # until the digests are quiet

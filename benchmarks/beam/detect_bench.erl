@@ -8,32 +8,21 @@
 
 main() ->
     net_kernel:monitor_nodes(true, [{node_type, all}]),
-    loop(open_port({spawn, "/bin/sh"}, [])).
-
-loop(Shell) ->
-    case io:get_line("") of
-        eof -> halt(0);
-        "detect.kill9_ms\n" ->
-            io:format("detect.kill9_ms ~w~n", [median([kill_ms(Shell, Number) || Number <- lists:seq(1, ?KILLS)])]),
-            loop(Shell)
-    end.
+    Shell = open_port({spawn, "/bin/sh"}, []),
+    contender:serve(fun() -> [] end, fun("detect.kill9_ms" = Name) ->
+        [{Name, median([kill_ms(Shell, Number) || Number <- lists:seq(1, ?KILLS)])}]
+    end).
 
 kill_ms(Shell, Number) ->
-    Peer = list_to_atom(os:getenv("BENCH_PEER")),
+    [Peer] = contender:peers(),
     port_command(Shell, [os:getenv("BENCH_PEER_COMMAND"), " >/dev/null 2>&1 &\n"]),
-    connect(Peer, 200),
-    OsPid = rpc:call(Peer, os, getpid, []),
+    contender:connect(Peer),
+    OsPid = erpc:call(Peer, os, getpid, []),
     receive {nodeup, Peer, _} -> ok end,
-    timer:sleep(50 * Number),
+    receive {nodedown, Peer, _} -> error(down_before_the_kill) after 50 * Number -> ok end,
     Start = erlang:monotonic_time(microsecond),
     port_command(Shell, ["kill -9 ", OsPid, "\n"]),
     receive {nodedown, Peer, _} -> (erlang:monotonic_time(microsecond) - Start) / 1000 end.
-
-connect(Peer, Left) when Left > 0 ->
-    case net_kernel:connect_node(Peer) of
-        true -> ok;
-        _ -> timer:sleep(50), connect(Peer, Left - 1)
-    end.
 
 median(Values) ->
     lists:nth(length(Values) div 2 + 1, lists:sort(Values)).

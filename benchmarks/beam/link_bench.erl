@@ -1,38 +1,25 @@
 %% Baseline beam, between two nodes of two OS processes on loopback: gen_server over Erlang distribution.
 %%
 %% A contender as benchmarks/contender.py describes it. The measuring node is hidden and listens nowhere; it starts its
-%% peer at a port both know, so that no epmd is needed. The peer ends when the measuring node does.
+%% peer at a port both know, so that no epmd is needed.
 -module(link_bench).
 -behaviour(gen_server).
 -export([main/0, peer/0, nothing/0, init/1, handle_call/3, handle_cast/2]).
+-import(contender, [scaled/1, per_s/2]).
 
 -define(CALLERS, 100).
 -define(SMALL, #{<<"op">> => <<"credit">>, <<"id">> => 123456, <<"amount">> => 12.5, <<"currency">> => <<"USD">>}).
 
 main() ->
-    Server = {?MODULE, connect(list_to_atom(os:getenv("BENCH_PEER")), 100)},
-    loop(Server).
+    [Peer] = contender:peers(),
+    contender:serve(fun() -> connect(Peer), [Peer] end, fun(Name) -> measure(Name, {?MODULE, Peer}) end).
 
-connect(Peer, Left) when Left > 0 ->
-    case net_kernel:connect_node(Peer) andalso rpc:call(Peer, erlang, whereis, [?MODULE]) of
-        Pid when is_pid(Pid) -> Peer;
-        _ -> timer:sleep(100), connect(Peer, Left - 1)
-    end.
+connect(Peer) ->
+    contender:connect(Peer),
+    contender:eventually(serving, fun() -> is_pid(erpc:call(Peer, erlang, whereis, [?MODULE])) end).
 
 peer() ->
-    {ok, _} = gen_server:start({local, ?MODULE}, ?MODULE, [], []),
-    net_kernel:monitor_nodes(true, [{node_type, all}]),
-    receive {nodeup, _, _} -> ok after 20000 -> halt(1) end,
-    receive {nodedown, _, _} -> halt(0) end.
-
-loop(Server) ->
-    case io:get_line("") of
-        eof -> halt(0);
-        Line ->
-            [io:format("~s ~w ", [Name, Value]) || {Name, Value} <- measure(string:trim(Line), Server)],
-            io:format("~n"),
-            loop(Server)
-    end.
+    {ok, _} = gen_server:start({local, ?MODULE}, ?MODULE, [], []).
 
 measure("link.one_way", Server) ->
     [{"link.one_way", one_way(Server, stream(), scaled(60000))}];
@@ -57,26 +44,12 @@ measure("remote.erpc_call" = Name, {_, Peer}) ->
 %% How many a second so many processes start, each one after the other.
 together(Count, Callers, Start) ->
     Each = Count div Callers,
-    per_s(Each * Callers, fun() ->
-        Processes = [spawn_monitor(fun() -> repeat(Start, Each) end) || _ <- lists:seq(1, Callers)],
-        [receive {'DOWN', Ref, _, _, normal} -> ok end || {_, Ref} <- Processes]
-    end).
+    per_s(Each * Callers, fun() -> contender:together(Callers, fun(_) -> repeat(Start, Each) end) end).
 
 repeat(_, 0) -> ok;
 repeat(Start, Left) -> Start(), repeat(Start, Left - 1).
 
 nothing() -> ok.
-
-scaled(Count) ->
-    case os:getenv("BENCH_QUICK") of
-        "1" -> max(200, Count div 50);
-        _ -> Count
-    end.
-
-per_s(Count, Fun) ->
-    Start = erlang:monotonic_time(nanosecond),
-    Fun(),
-    Count * 1.0e9 / (erlang:monotonic_time(nanosecond) - Start).
 
 %% The 1000 small messages that every contender sends over and over.
 stream() -> [?SMALL#{<<"id">> := 123456 + N, <<"amount">> := 12.5 + N / 4} || N <- lists:seq(0, 999)].
@@ -102,10 +75,7 @@ percentile(Sorted, Percent) -> lists:nth(max(1, length(Sorted) * Percent div 100
 
 calls(Server, Count) ->
     Each = Count div ?CALLERS,
-    per_s(Each * ?CALLERS, fun() ->
-        Processes = [spawn_monitor(fun() -> call_all(Server, Each) end) || _ <- lists:seq(1, ?CALLERS)],
-        [receive {'DOWN', Ref, _, _, _} -> ok end || {_, Ref} <- Processes]
-    end).
+    per_s(Each * ?CALLERS, fun() -> contender:together(?CALLERS, fun(_) -> call_all(Server, Each) end) end).
 
 call_all(_, 0) -> ok;
 call_all(Server, Left) -> #{<<"op">> := _} = gen_server:call(Server, ?SMALL), call_all(Server, Left - 1).

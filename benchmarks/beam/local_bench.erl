@@ -4,17 +4,11 @@
 -module(local_bench).
 -behaviour(gen_server).
 -export([main/0, init/1, handle_call/3, handle_cast/2]).
+-import(contender, [scaled/1, per_s/2]).
 
 -define(CALLERS, 100).
 
-main() ->
-    case io:get_line("") of
-        eof -> halt(0);
-        Line ->
-            Name = string:trim(Line),
-            io:format("~s ~w~n", [Name, measure(Name)]),
-            main()
-    end.
+main() -> contender:serve(fun() -> [] end, fun(Name) -> [{Name, measure(Name)}] end).
 
 measure("local.burst") -> burst(scaled(1000000));
 measure("local.ping_pong") -> ping_pong(scaled(300000));
@@ -25,17 +19,6 @@ measure("local.spawn") -> spawns(scaled(200000));
 measure("local.memory_coroutine") -> idle_bytes(fun() -> spawn(fun idle/0) end);
 measure("local.memory_server") -> idle_bytes(fun start_server/0);
 measure("local.timer_lateness_flood_ms") -> timer_lateness().
-
-scaled(Count) ->
-    case os:getenv("BENCH_QUICK") of
-        "1" -> max(200, Count div 50);
-        _ -> Count
-    end.
-
-per_s(Count, Fun) ->
-    Start = erlang:monotonic_time(nanosecond),
-    Fun(),
-    Count * 1.0e9 / (erlang:monotonic_time(nanosecond) - Start).
 
 burst(Count) ->
     Self = self(),
@@ -66,16 +49,12 @@ ping(Echo, Left) -> Echo ! Left, receive Left -> ping(Echo, Left - 1) end.
 calls(Count, Callers) ->
     Server = start_server(),
     Each = Count div Callers,
-    Rate = per_s(Count, fun() ->
-        wait_for([spawn_monitor(fun() -> call_all(Server, Each) end) || _ <- lists:seq(1, Callers)])
-    end),
+    Rate = per_s(Each * Callers, fun() -> contender:together(Callers, fun(_) -> call_all(Server, Each) end) end),
     gen_server:stop(Server),
     Rate.
 
 call_all(_, 0) -> ok;
 call_all(Server, Left) -> Left = gen_server:call(Server, Left), call_all(Server, Left - 1).
-
-wait_for(Processes) -> [receive {'DOWN', Ref, _, _, _} -> ok end || {_, Ref} <- Processes].
 
 casts(Count) ->
     Server = start_server(),
@@ -86,7 +65,9 @@ casts(Count) ->
 cast_all(_, 0) -> ok;
 cast_all(Server, Left) -> gen_server:cast(Server, Left), cast_all(Server, Left - 1).
 
-spawns(Count) -> per_s(Count, fun() -> [spawn_batch(10000) || _ <- lists:seq(1, Count div 10000)] end).
+spawns(Count) ->
+    Batch = min(Count, 10000),
+    per_s(Count div Batch * Batch, fun() -> [spawn_batch(Batch) || _ <- lists:seq(1, Count div Batch)] end).
 
 %% From start over one message to the end of each.
 spawn_batch(Count) ->

@@ -1,18 +1,167 @@
-"""The runner of the benchmarks, on whichever Python and packages are here. No figure is judged."""
+"""The runner of the benchmarks, on whichever Python and packages are here. No figure is judged.
+
+The benchmarks run in processes of their own, because importing them fails on a development build.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import os
+import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from tests.support import faulty_contender
+from tests.support.loops import eventually
+
+ROOT = Path(__file__).parents[2]
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has subreapers")
+
+
+def python(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    environment = {**os.environ, "BENCH_QUICK": "1", **variables}
+    return subprocess.run([sys.executable, *arguments], cwd=ROOT, env=environment, capture_output=True, text=True)
+
+
+def run_with_fault(
+    fault: str, folder: Path, name: str = "bare_loop", only: str = "local.burst"
+) -> subprocess.CompletedProcess[str]:
+    arguments = ("-m", faulty_contender.MODULE, name, "--rounds", "2", "--only", only)
+    return python(*arguments, FAULT=fault, PIDS=str(folder / "pids"))
+
+
+def survivors(folder: Path) -> list[str]:
+    pids = (folder / "pids").read_text().split()
+    assert pids
+    return [pid for pid in pids if Path("/proc", pid).exists()]
+
+
+def rows_of(ended: subprocess.CompletedProcess[str], name: str) -> list[str]:
+    return [line for line in ended.stdout.splitlines() if line.startswith(f"{name} ")]
+
 
 def test_one_row_then_it_is_printed_with_its_baselines_and_the_floors_are_summed_up() -> None:
-    command = [sys.executable, "-m", "benchmarks.run", "--only", "local.ping_pong", "--rounds", "1"]
-    environment = {**os.environ, "BENCH_QUICK": "1"}
-    ended = subprocess.run(command, cwd=Path(__file__).parents[2], env=environment, capture_output=True, text=True)
+    ended = python("-m", "benchmarks.run", "--only", "local.ping_pong", "--rounds", "1")
     assert ended.returncode == 0, ended.stderr
-    rows = [line for line in ended.stdout.splitlines() if line.startswith("local.ping_pong")]
+    rows = rows_of(ended, "local.ping_pong")
     assert "asyncio_queue" in rows[0] and "bare_loop" in rows[-1]
     assert "of 2 floors hold" in ended.stdout
+
+
+@on_linux
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [
+        ("hang", "did not answer within 0.1 s"),
+        ("exit", "ended with exit code 1\n    the peer is gone"),
+        *((fault, "answered") for fault in faulty_contender.GARBAGE),
+    ],
+    ids=["hang", "exit", *faulty_contender.GARBAGE],
+)
+def test_baseline_that_fails_is_left_out_and_leaves_no_process(fault: str, reason: str, tmp_path: Path) -> None:
+    """Its good round does not count either. A daemon that it has started holds its pipes."""
+    ended = run_with_fault(fault, tmp_path)
+    assert ended.returncode == 0, ended.stderr
+    assert f"local.burst: bare_loop is left out: it {reason}" in ended.stdout
+    assert rows_of(ended, "local.burst") == []
+    assert "0 of 0 floors hold\nleft out, because the baseline failed\n  local.burst against bare_loop" in ended.stdout
+    assert survivors(tmp_path) == []
+
+
+@on_linux
+def test_zmqcluster_fails_then_the_next_row_is_tried_and_the_run_fails(tmp_path: Path) -> None:
+    ended = run_with_fault("exit", tmp_path, name="zmqcluster", only="local")
+    assert (ended.returncode, ended.stderr) == (1, "")
+    assert ended.stdout.endswith("zmqcluster FAILED in\n  local.burst\n  local.cast\n")
+    assert len((tmp_path / "pids").read_text().splitlines()) == 2
+    assert survivors(tmp_path) == []
+
+
+@on_linux
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
+def test_interrupted_runner_ends_after_all_of_its_processes(name: str, tmp_path: Path) -> None:
+    ended = run_with_fault(name, tmp_path)
+    assert (ended.returncode, ended.stderr) == (130, "interrupted\n")
+    assert survivors(tmp_path) == []
+
+
+@on_linux
+def test_killed_runner_leaves_no_process(tmp_path: Path) -> None:
+    assert run_with_fault("SIGKILL", tmp_path).returncode == -signal.SIGKILL
+    asyncio.run(eventually(lambda: not survivors(tmp_path), 60.0))
+
+
+def test_erlang_that_does_not_compile_is_left_out(tmp_path: Path) -> None:
+    for name in ("erl", "erlc"):
+        (tmp_path / name).write_text("#!/bin/sh\necho too old\nexit 1\n")
+        (tmp_path / name).chmod(0o755)
+    ended = python("-m", "benchmarks.run", "--only", "local.spawn", "--rounds", "1", PATH=str(tmp_path))
+    assert ended.returncode == 0, ended.stderr
+    assert "the rows against beam are left out" in ended.stdout and "too old" in ended.stdout
+    assert ["asyncio_queue" in row for row in rows_of(ended, "local.spawn")] == [True]
+
+
+LOST_ERLANG_PEER = """
+import os, signal, sys
+from pathlib import Path
+from benchmarks import beam
+from benchmarks.contender_process import ContenderProcess
+
+folder, family, request = sys.argv[1:]
+beam.prepare(Path(folder), 100.0)
+contender = ContenderProcess([sys.executable, "-m", "benchmarks.beam", family, folder], 100.0)
+print(*contender.ask(request, [request]))
+
+def children(pid):
+    return Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+
+(wrapper,) = children(contender._reaper.pid)
+peer = next(pid for pid in children(wrapper) if "-noinput" in Path(f"/proc/{pid}/cmdline").read_text())
+os.kill(int(peer), signal.SIGKILL)
+print(contender.ask(request, [request]))
+"""
+
+
+@on_linux
+@pytest.mark.skipif(shutil.which("erl") is None, reason="no Erlang is installed")
+@pytest.mark.parametrize(("family", "name"), [("link", "link.call_100"), ("strong", "strong.register_p50_ms")])
+def test_erlang_gives_no_figure_after_it_has_lost_a_peer(family: str, name: str, tmp_path: Path) -> None:
+    ended = python("-c", LOST_ERLANG_PEER, str(tmp_path), family, name)
+    assert ended.stdout == f"{name}\n", ended.stderr
+    assert "ContenderError: ended with exit code 1" in ended.stderr
+
+
+LOST_PEER = """
+from benchmarks import contender, peer
+
+with peer.running_peer("platform"):
+    peer._needed[0].wait()
+    contender.answer({"copies.change": 1.0})
+"""
+
+
+def test_contender_gives_no_figure_after_it_has_lost_a_peer() -> None:
+    ended = python("-c", LOST_PEER)
+    assert ended.stdout == "" and "RuntimeError: a peer has ended" in ended.stderr
+
+
+PLAN = """
+from benchmarks.goals import GOALS
+from benchmarks.plan import FLOORS, MEASURES
+
+units = {(name, baseline): each.unit for each in MEASURES for name in each.figures() for baseline in each.baselines}
+assert FLOORS.keys() <= units.keys(), FLOORS.keys() - units.keys()
+assert {pair for pair in units if pair[1] == "queue_calls"} <= FLOORS.keys()
+assert {name for name, baseline in units if baseline == "goal"} == GOALS.keys()
+print(*sorted(f"{name} {units[name, 'goal']}" for name in GOALS if units[name, "goal"] not in ("x", "leases", "MB")))
+"""
+
+
+def test_no_floor_is_an_absolute_speed() -> None:
+    """What an idle node sends a second depends on its timers alone."""
+    ended = python("-c", PLAN)
+    assert ended.stdout == "names.idle_bytes bytes/s strong.idle_messages messages/s\n", ended.stderr
