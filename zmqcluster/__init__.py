@@ -65,7 +65,7 @@ NAMES_OF_MODULES = {
     "otp.backoff": "Backoff",
     "otp.child_spec": "Child ChildSpec",
     "otp.dynamic_supervisor": "DynamicSupervisor",
-    "otp.durable.alarms": "Alarm cancel_alarm set_alarm",
+    "otp.durable.alarms": "Alarm cancel_alarm get_alarm set_alarm",
     "otp.durable.functions": "forget own_key saved states",
     "otp.gen_server": "GenServer call caller cast reply stop",
     "otp.partition_supervisor": "PartitionSupervisor",
@@ -94,6 +94,7 @@ NAMES_OF_MODULES = {
     "runtime.remote.exported_functions": "remote",
     "runtime.remote.remote_spawn": "spawn_link_on spawn_monitor_on spawn_on",
     "runtime.timing": "Timing",
+    "runtime.wall_clock": "now",
     "transport.security.keyring": "Keyring",
 }
 MODULE_OF = {name: f"{__name__}.{module}" for module, names in NAMES_OF_MODULES.items() for name in names.split()}

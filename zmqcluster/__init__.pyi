@@ -61,7 +61,7 @@ from zmqcluster.otp.agent import Agent
 from zmqcluster.otp.application import Application
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec
-from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, set_alarm
+from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.functions import forget, own_key, saved, states
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
@@ -137,6 +137,7 @@ from zmqcluster.runtime.process import (
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.runtime.remote.remote_spawn import spawn_link_on, spawn_monitor_on, spawn_on
 from zmqcluster.runtime.timing import Timing
+from zmqcluster.runtime.wall_clock import now
 from zmqcluster.transport.security.keyring import Keyring
 
 __version__: str
@@ -253,6 +254,7 @@ __all__ = [
     "erpc",
     "exit",
     "forget",
+    "get_alarm",
     "hibernate",
     "inspect",
     "is_alive",
@@ -269,6 +271,7 @@ __all__ = [
     "node",
     "node_state",
     "nodes",
+    "now",
     "own_key",
     "process_info",
     "read_timer",

@@ -25,7 +25,7 @@ TOPICS = {
         "Normal Shutdown Crashed Kill Killed NoProcess NoConnection TimedOut BadReturn NameConflict NameLost "
         "Superseded is_expected"
     ),
-    "Durable state": "Workers states forget own_key saved set_alarm cancel_alarm Alarm",
+    "Durable state": "Workers states forget own_key saved set_alarm cancel_alarm get_alarm Alarm now",
     "Nodes": (
         "run running run_node Background Node node nodes connect disconnect joined node_state monitor_node "
         "monitor_nodes NodeUp NodeDown Gossip NodeName Timing set_cookie keyring Keyring"

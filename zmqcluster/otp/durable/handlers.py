@@ -8,7 +8,7 @@ from typing import Any
 from zmqcluster.core import Exit, ServerAction, Stop
 from zmqcluster.errors import NoSuchMethod, Refusal, UsageError
 from zmqcluster.exits import is_expected
-from zmqcluster.otp.durable.alarms import AlarmDue, ring
+from zmqcluster.otp.durable.alarm_timers import AlarmDue, ring
 from zmqcluster.otp.durable.saved_state import MISSING, SavedState
 
 __all__ = ["call_once", "handle_info", "wait_until_saved"]

@@ -20,7 +20,8 @@ from zmqcluster.core import decode, encode
 from zmqcluster.errors import EncodeError, NotSaved, ProcessExit, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import ExitReason, Superseded
 from zmqcluster.native.ids import Pid
-from zmqcluster.otp.durable.alarms import TIMEOUTS, Alarms, begin_alarms, next_wake_ms
+from zmqcluster.otp.durable.alarm_tables import TIMEOUTS, next_wake_ms
+from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
 from zmqcluster.otp.durable.fields import IMMUTABLE, DurableFields
 from zmqcluster.otp.durable.keeper import ASLEEP, Keeper, current_keeper
 from zmqcluster.runtime.process import exit

@@ -24,6 +24,7 @@ from zmqcluster.core import Behaviour, Call, Cast, Continue, NoReply, Reply, Ser
 from zmqcluster.errors import AlreadyReplied, ProcessExit
 from zmqcluster.exits import BadReturn, is_expected
 from zmqcluster.native.brief_text import brief_call
+from zmqcluster.otp.durable.alarm_retries import retry_later
 from zmqcluster.otp.durable.handlers import call_once, handle_info, wait_until_saved
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.maybe_await import maybe_await
@@ -147,6 +148,7 @@ async def end_with_error(server: Any, message: Any, error: BaseException) -> Non
 async def _end(server: Any, message: Any, reason: Any, stop: Stop | None) -> None:
     """Call terminate, report a crash, reply, end the process: in this order."""
     if server._durable is not None and not is_expected(reason):
+        reason = retry_later(server, reason)
         server._saved.has_crashed = True
     try:
         terminating = server.terminate(reason)

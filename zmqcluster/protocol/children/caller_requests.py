@@ -59,6 +59,11 @@ class CallerRequests:
         self._problems = problems
         self._decided: dict[str, str] = {}  # by child that is about to start, its host
 
+    @property
+    def has_hosts(self) -> bool:
+        """Whether ``forget_hosts`` has something to forget."""
+        return bool(self._decided or self._selection.expected)
+
     def forget_hosts(self) -> None:
         """Forget which children are about to start, and where. Call it at intervals: by then they have records."""
         self._decided.clear()

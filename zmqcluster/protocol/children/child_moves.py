@@ -59,6 +59,11 @@ class ChildMoves:
             effects += self.report("a node has joined")
         return effects
 
+    @property
+    def has_waiting(self) -> bool:
+        """Whether children are yet to be looked at."""
+        return bool(self._waiting)
+
     def on_tick(self, now_ms: int) -> list[Effect]:
         """Go on where the last step found no child to move. Call it at intervals."""
         return self._move_next(now_ms) if self._waiting else []

@@ -301,6 +301,11 @@ class ChildReconciler:
         return [*mine, *self.reconcile_orphans(now_ms)]
 
     @property
+    def has_away_children(self) -> bool:
+        """Whether an owner is gone, and not given up yet."""
+        return len(self._gone) > len(self._given_up)
+
+    @property
     def is_ending(self) -> bool:
         """Whether some children are yet to be told to end."""
         return bool(self._to_end)

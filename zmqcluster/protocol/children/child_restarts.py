@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 from zmqcluster.exits import NameConflict, Superseded
+from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.protocol.children.child_record import FAILED, FINISHED, STARTING, WAITING
 from zmqcluster.protocol.children.child_runs import ChildRun, RunPhase, conflict_ms, plan_of, replies
 from zmqcluster.protocol.children.host_selection import HostSelection
@@ -76,7 +77,8 @@ class ChildRestarts:
             return replies(run, FirstStartFailed(reason))
         if run.phase is RunPhase.STARTING:
             return self._start_elsewhere(run, reason, now_ms)
-        if not isinstance(reason, Superseded):  # no crash: in a partition two copies overtake each other by turns
+        # In a partition two copies overtake each other by turns, and the attempts of an alarm have their own pauses.
+        if not isinstance(reason, Superseded | TimerFailed):
             run.restarted_ms = with_restart(run.restarted_ms, now_ms, plan.max_restarts_ms)
         if len(run.restarted_ms) > plan.max_restarts:
             return self._fail(run, reason, now_ms)

@@ -130,11 +130,12 @@ class ReplicatedSupervisor:
         self._digest_ms = digest_ms
         self._pause_ms = pause_ms
         self._understands = understands
-        self._ticked_ms: int | None = None
+        self._ticked_ms: int | None = None  # None while no tick is expected
         self._listens_until_ms = 0  # after a pause of this node
         self._resumes_ms: int | None = None  # when its children may start again, now that there is a quorum
         self._next_digest_ms = 0
         self._members_changed_ms = 0
+        self._is_stable = False  # whether an interval has found the present members stable
         self._crashed: dict[Pid, int] = {}  # by replica, until when the next one on its node is waited for
 
     @property
@@ -243,7 +244,6 @@ class ReplicatedSupervisor:
 
     def on_tick(self, now_ms: int) -> list[Effect]:
         self._notice_pause(now_ms)
-        self._ticked_ms = now_ms
         effects = self.reconciler.on_tick(now_ms)
         if self.members.awaited and self._listens_until_ms <= now_ms:
             self.members.awaited.clear()
@@ -254,11 +254,12 @@ class ReplicatedSupervisor:
         if self._next_digest_ms <= now_ms:
             self._next_digest_ms = now_ms + self._digest_ms
             effects += self._on_interval(now_ms)
+        self._ticked_ms = None if self._is_idle() else now_ms
         return [*effects, *self.flush()]
 
     def _on_interval(self, now_ms: int) -> list[Effect]:
         """Forget what is old, move children to members that have joined, agree on the roster, and send the digest."""
-        is_stable = now_ms - self._members_changed_ms >= STABLE_DIGESTS * self._digest_ms
+        is_stable = self._is_stable = now_ms - self._members_changed_ms >= STABLE_DIGESTS * self._digest_ms
         self.requests.forget_hosts()
         for child_id in [each for each in self._problems if not self.requests.problem_of(each)]:
             del self._problems[child_id]
@@ -278,8 +279,18 @@ class ReplicatedSupervisor:
             effects.append(Broadcast(TableDigest(self.table.digest())))
         return effects
 
-    def deadline_ms(self) -> int:
+    def _is_idle(self) -> bool:
+        """Whether this replica is alone, and its intervals would do nothing but drop tombstones."""
+        if self.members.sessions or self.members.peers or not self._is_stable or self.quorum is not None:
+            return False
+        is_busy = self.members.awaited or self._crashed or self.reconciler.runs.waiting or self.moves.has_waiting
+        return not (is_busy or self.requests.has_hosts or self.reconciler.has_away_children)
+
+    def deadline_ms(self) -> int | None:
         due_ms = self._next_digest_ms
+        if self._is_idle():
+            dropped_ms = self.table.next_drop_ms()
+            return None if dropped_ms is None else max(due_ms, dropped_ms)
         if self.members.awaited:
             due_ms = min(due_ms, self._listens_until_ms)
         if self._resumes_ms is not None:
@@ -420,7 +431,7 @@ class ReplicatedSupervisor:
         return self._on_members_changed(now_ms) if overdue else []
 
     def _on_members_changed(self, now_ms: int) -> list[Effect]:
-        self._members_changed_ms = now_ms
+        self._members_changed_ms, self._is_stable = now_ms, False
         self._updates.repeat(self.table.children)
         reports: list[Effect] = [Send(peer, Members(self.members.report())) for peer in self.members.peers]
         return [*reports, *self._check_quorum(now_ms), *self.reconciler.reconcile_orphans(now_ms), *self.flush()]

@@ -48,6 +48,12 @@ class ReplicatedTable(RecordTable):
         if len(self.tombstones) >= TOMBSTONES_MAX + DROPPED_MAX:
             self.drop_tombstones(0)  # at this time none is old
 
+    def next_drop_ms(self) -> int | None:
+        """Return when ``drop_tombstones`` has something to do."""
+        if len(self.tombstones) > TOMBSTONES_MAX:
+            return 0
+        return next((ended_ms + TOMBSTONE_MS for ended_ms in self.tombstones.values()), None)
+
     def drop_tombstones(self, now_ms: int) -> None:
         """Drop old tombstones, and those beyond ``TOMBSTONES_MAX``; of very many the oldest."""
         excess = len(self.tombstones) - TOMBSTONES_MAX
