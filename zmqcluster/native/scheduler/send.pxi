@@ -167,7 +167,7 @@ cdef Call call_to(Scheduler scheduler, object dest, object request, object timeo
     else:
         call_anywhere(scheduler, dest, call, number)
     if call.state == OPEN and call.timeout_s >= 0:
-        arm(call, call.timeout_s)
+        arm_timeout(call)
     call.unawaited = 1
     if scheduler.debug:
         frame = sys._getframe()                     # of the caller: this function has none
