@@ -10,8 +10,6 @@ Rule: only answers count, and no times. So a node that has ended, or that connec
 from __future__ import annotations
 
 import logging
-import os
-import socket
 from secrets import token_hex
 
 from zmqcluster.otp.durable.store_notes import CLUSTERS_NOTE, read_note, write_note
@@ -90,6 +88,4 @@ class OtherClusters:
 
 
 def _own_name() -> str:
-    if node().links is not None:
-        return str(node().name)
-    return f"the node without a name in process {os.getpid()} on {socket.gethostname()}"
+    return str(node().name or "a node without a name")

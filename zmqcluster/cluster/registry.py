@@ -26,7 +26,7 @@ from zmqcluster.cluster.map_replica import CatchUp
 from zmqcluster.cluster.registry_server import PREFIX, RegistryServer, Resolve
 from zmqcluster.cluster.replica import notify_replica, replica_core, replica_name, running_replica
 from zmqcluster.core import encode
-from zmqcluster.errors import ConfigError, NameTimeout, NoMeta
+from zmqcluster.errors import AlreadyRegistered, ConfigError, NameTimeout, NoMeta
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_signal
 from zmqcluster.native.scoped_name import ScopedName
@@ -53,12 +53,13 @@ class RegistryVia(ScopedName):
         return f"{ClusterRegistry(self.scope)!r}.via({self.key!r})"
 
     def whereis(self) -> Pid | None:
+        scheduler = _core.current_scheduler()
         try:
-            names = _core.current_scheduler().node_local[PREFIX + self.scope]
+            names = scheduler.node_local[PREFIX + self.scope]
         except KeyError:
             names = replica_core(PREFIX + self.scope)
         key = self.key
-        entry = names.view.get(key if type(key) is str else encode_key(key))
+        entry = scheduler.live_entry(names.view, key if type(key) is str else encode_key(key))
         return None if entry is None else entry[PID]
 
     def register(self, pid: Pid) -> Awaitable[None]:
@@ -161,8 +162,13 @@ class ClusterRegistry:
         """Register a process of this node, most often without a message."""
         await let_others_run(scheduler)
         names = scheduler.node_local.get(self._name)
-        if names is None or names.registrar is None or not names.registrar.register(key, pid, value, rank):
-            await self._call_registry_of(pid, (key, pid, value, rank), "register")
+        try:
+            if names is not None and names.registrar is not None and names.registrar.register(key, pid, value, rank):
+                return
+        except AlreadyRegistered:
+            if self.whereis(key) is not None:  # else its holder was just killed, and ends before the call is handled
+                raise
+        await self._call_registry_of(pid, (key, pid, value, rank), "register")
 
     def unregister(self, key: Any, pid: Pid | None = None) -> Awaitable[None]:
         """Remove ``key`` of ``pid``, by default the running process; must be awaited. Raises NotRegistered."""
@@ -188,11 +194,12 @@ class ClusterRegistry:
 
     def lookup(self, key: Any) -> tuple[Pid, Any] | None:
         """Return the process registered under ``key`` and its value, as far as this node knows; sends no message."""
+        scheduler = _core.current_scheduler()
         try:
-            names = _core.current_scheduler().node_local[self._name]
+            names = scheduler.node_local[self._name]
         except KeyError:
             names = replica_core(self._name)
-        entry = names.view.get(key if type(key) is str else encode_key(key))
+        entry = scheduler.live_entry(names.view, key if type(key) is str else encode_key(key))
         return None if entry is None else (entry[PID], entry[VALUE])
 
     def whereis(self, key: Any) -> Pid | None:

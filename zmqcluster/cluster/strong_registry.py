@@ -235,7 +235,7 @@ class StrongRegistry:
 
     def lookup(self, key: Any) -> tuple[Pid, Any] | None:
         """Return the holder of ``key`` and its value, as far as this node knows; sends no message."""
-        entry = self._held().view.get(encode_key(key))
+        entry = _core.current_scheduler().live_entry(self._held().view, encode_key(key))
         return None if entry is None else (entry[PID], entry[VALUE])
 
     def whereis(self, key: Any) -> Pid | None:

@@ -400,3 +400,15 @@ def test_register_when_one_process_registers_many_names_then_others_have_their_t
     cluster.run_ms(PUSH_MS)
 
     assert turns_by_then and turns_by_then[0] >= 5
+
+
+def test_name_of_a_killed_process_is_free_on_its_node_in_the_same_turn(cluster: Simulation) -> None:
+    async def kill_and_look() -> None:
+        pid = (await Adder.start(name=names.via("one"))).pid
+        exit(pid, Kill())
+        assert not is_alive(pid)
+        assert (names.whereis("one"), names.lookup("one"), names.via("one").whereis()) == (None, None, None)
+        await names.register("one")
+        assert names.whereis("one") == this_process()
+
+    cluster.run_on("a", kill_and_look)

@@ -323,3 +323,14 @@ def test_a_node_without_the_registry_says_so() -> None:
             names.whereis("x")
 
     run(main)
+
+
+@on_node
+async def test_the_name_of_a_killed_process_is_not_found_in_the_same_turn() -> None:
+    pid = spawn(forever)
+    await names.register("killed", pid)
+    exit(pid, Kill())
+    assert not is_alive(pid)
+    assert (names.whereis("killed"), names.lookup("killed"), names.via("killed").whereis()) == (None, None, None)
+    await names.register("killed", wait=True)
+    assert names.whereis("killed") == this_process()

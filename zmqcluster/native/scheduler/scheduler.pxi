@@ -5,6 +5,14 @@ cdef object SCHEDULER = contextvars.ContextVar("zmqcluster.scheduler")
 cdef object OPEN_SCHEDULERS = weakref.WeakSet()     # searched by code that runs without that context variable
 
 
+cdef object without_node(str what):
+    """Return the error for code that needs a node, and whose event loop has none."""
+    error = NotInProcess(what)
+    others = [each.node for each in OPEN_SCHEDULERS if each.owner and not each.has_left and not each.loop.is_closed()]
+    error.other_node = min(others, default="")
+    return error
+
+
 @cython.final
 cdef class Scheduler(FrameReceiver):
     """Drives the processes of one node on one event loop.
@@ -254,6 +262,17 @@ cdef class Scheduler(FrameReceiver):
     def registered(self):
         """The names in use, sorted."""
         return sorted([name for name, process in self.names.items() if not (<Process>process).exiting])
+
+    def live_entry(self, dict entries not None, key):
+        """``entries.get(key)`` of a cluster's registry, or None if its process is of this node and not alive.
+
+        The registry removes the entry of a killed process when that is unwound, which is later in the run queue.
+        """
+        entry = entries.get(key)
+        if entry is None:
+            return None
+        cdef Pid pid = <Pid?>entry[1]
+        return None if self.is_local(pid) and self.find_pid(pid) is None else entry
 
     # --- sending, also from outside of a process
     def deliver(self, dest, message):
