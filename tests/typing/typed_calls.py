@@ -132,3 +132,20 @@ async def supervision() -> None:
     assert_type(zc.start_timer(1.0, "name", "tick"), zc.Ref)
     assert_type(await zc.sys.get_state("account"), dict[str, Any])
     await tree.terminate_child(7)  # E: Argument 1 to "__call__" of "BoundCall" has incompatible type "int"
+
+
+class Vault(zc.GenServer):
+    """A server whose calls have options."""
+
+    @zc.call(read_only=True)
+    def count(self) -> int:
+        return 0
+
+    @zc.call(raises=(KeyError, ValueError))
+    async def take(self, key: str) -> bytes | zc.NoReply:
+        return b""
+
+
+async def calls_with_options(vault: Vault) -> None:
+    assert_type(await vault.count(), int)
+    assert_type(await vault.take.once("id")("key"), bytes)

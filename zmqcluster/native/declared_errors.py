@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 from zmqcluster.errors import ConfigError, Refusal
 from zmqcluster.native.wire_names import wire_name
 
-__all__ = ["declare", "is_builtin", "is_declared", "known_classes", "refusing"]
+__all__ = ["declare", "is_builtin", "known_classes", "refusing"]
 
 ErrorClasses = tuple[type[Exception], ...]
 
@@ -40,11 +40,6 @@ def declare(raises: object) -> ErrorClasses:
 
 def is_builtin(cls: type) -> bool:
     return cls.__module__ == "builtins"
-
-
-def is_declared(cls: type) -> bool:
-    """Whether any method of this program declares ``cls`` or a base of it."""
-    return any(wire_name(base) in _declared for base in cls.__mro__)
 
 
 def known_classes(names: tuple[str, ...]) -> list[type[Exception]]:

@@ -20,10 +20,10 @@ from typing import Any, NamedTuple
 
 from zmqcluster.errors import CallRefused
 from zmqcluster.native.codec import decode, encode
-from zmqcluster.native.declared_errors import is_builtin, is_declared, known_classes
+from zmqcluster.native.declared_errors import is_builtin, known_classes
 from zmqcluster.native.wire_names import wire_name
 
-__all__ = ["describe_error", "rebuild_error", "refusal_by_text"]
+__all__ = ["RefusedCopy", "describe_error", "rebuild_error", "refusal_by_text"]
 
 Value = bytes | str  # encoded, or why it cannot be
 
@@ -52,16 +52,14 @@ class RefusedCopy(CallRefused):
         return _refused_copy, (self.original_class, *_state_of(self))
 
 
-def describe_error(error: BaseException, text: str, is_declared_by_method: bool) -> tuple[Any, ...]:
+def describe_error(error: BaseException, text: str, is_declared: bool) -> tuple[Any, ...]:
     """Return what another node needs to build a copy of ``error``, whose ``str`` is ``text``."""
     cls = error.original_class if isinstance(error, RefusedCopy) else type(error)
     classes = tuple(wire_name(base) for base in cls.__mro__ if issubclass(base, Exception))
     args, attributes = _state_of(error)
-    if not (is_builtin(cls) or is_declared(cls)):
-        attributes = {}  # of a class that nobody builds
     encoded = {name: _encoded(value) for name, value in attributes.items()}
     kind = error.kind if isinstance(error, RefusedCopy) and is_builtin(cls) else cls.__name__
-    is_exact = is_declared_by_method and not isinstance(error, RefusedCopy)
+    is_exact = is_declared and not isinstance(error, RefusedCopy)
     return tuple(ErrorDescription(classes, kind, text, tuple(map(_encoded, args)), encoded, is_exact))
 
 
@@ -87,7 +85,7 @@ def refusal_by_text(server: Any, kind: str, text: str) -> Exception:
 
 
 def _advice(kind: str) -> str:
-    return f"To get {kind} itself on every node, declare it: @zc.call(raises={kind}), in a module that all nodes import."
+    return f"To get {kind} itself on every node, declare it with @zc.call(raises={kind}), and import it on all nodes."
 
 
 def _refusal(
@@ -106,12 +104,12 @@ def _refusal(
     return _with_notes(refused, notes)
 
 
-def _refused_copy(cls: type[Exception], args: tuple[Any, ...], attributes: dict[str, Any]) -> Exception:
+def _refused_copy(cls: type, args: tuple[Any, ...], attributes: dict[str, Any]) -> Exception:
     return _build(_refused_class(cls), args, attributes)
 
 
 @lru_cache(maxsize=256)
-def _refused_class(cls: type[Exception]) -> type[Exception]:
+def _refused_class(cls: type) -> type[Exception]:
     members = {"original_class": cls, "__str__": RefusedCopy.__str__, "__reduce__": RefusedCopy.__reduce__}
     return type(cls.__name__, (cls, RefusedCopy), {**members, "__module__": __name__})
 
@@ -125,7 +123,7 @@ def _with_notes(error: Exception, notes: list[str]) -> Exception:
 # --- the state of an exception
 
 
-def _builtin_base(cls: type[Any]) -> type[Any]:
+def _builtin_base(cls: type) -> Any:
     """Return the builtin class whose fields the instances of ``cls`` have."""
     while not is_builtin(cls):
         cls = cls.__base__ or object

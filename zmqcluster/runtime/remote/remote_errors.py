@@ -13,7 +13,8 @@ from typing import Any
 
 from zmqcluster import errors
 from zmqcluster.core import encode
-from zmqcluster.errors import ClusterError, RemoteError
+from zmqcluster.errors import CallRefused, ClusterError, RemoteError
+from zmqcluster.native.error_copies import RefusedCopy
 
 __all__ = ["portable_reason", "remote_error", "restored"]
 
@@ -54,6 +55,8 @@ def portable_reason(reason: Any) -> Any:
 
 
 def _detail(error: BaseException) -> tuple[str, tuple[Any, ...]] | None:
+    if isinstance(error, RefusedCopy):
+        error = CallRefused(error.server, type(error).__name__, str(error))
     name = type(error).__name__
     if not isinstance(error, ClusterError) or getattr(errors, name, None) is not type(error):
         return None

@@ -81,7 +81,8 @@ def worker_on(simulation: Simulation, node: str, prefix: str) -> str:
     async def find() -> str:
         keys = [f"{prefix}{number}" for number in range(20)]
         await banks.start_many(keys)
-        return [key for key in keys if (await banks.names.wait_for(key)).node == simulation.full_name(node)][0]
+        by_node = {(await banks.names.wait_for(key)).node: key for key in keys}
+        return by_node[simulation.full_name(node)]
 
     return simulation.run_on("a", find)
 
