@@ -124,6 +124,7 @@ class NotInProcess(UsageError):
 
     FIELDS: tuple[str, ...] = ("what",)
     what: str
+    other_node: str = ""  # a node of this OS process that runs on another event loop
 
     @property
     def user(self) -> str:
@@ -133,8 +134,18 @@ class NotInProcess(UsageError):
     @property
     def place(self) -> str:
         """Where it can be used. Before Python 3.12 ``asyncio.wait_for`` awaits in a separate Task."""
+        if self.what in NEEDS_NODE_ONLY and self.other_node:
+            return (
+                f"a node on its own event loop, and the node {self.other_node} runs on another one. Give a test and the"
+                " fixture that starts its node one loop (pytest-asyncio: the same loop_scope=), or write an async test"
+                " with the fixture node. From another thread use asyncio.run_coroutine_threadsafe with the node's loop,"
+                " or client.portal.call of a TestClient"
+            )
         if self.what in NEEDS_NODE_ONLY:
-            return "a node: start main with zc.run, not asyncio.run; where a loop runs already, see docs/asyncio.md"
+            return (
+                "a node: start main with zc.run, not asyncio.run; give a test the fixture node; where a loop runs"
+                " already, see docs/asyncio.md"
+            )
         place = "a process: the function that zc.run runs, or one that is spawned; a Task is none"
         if self.what == "receive()":
             return f"{place}. For a time-out write receive(timeout_s=...), not asyncio.wait_for(receive(), ...)"

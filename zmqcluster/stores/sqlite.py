@@ -15,6 +15,7 @@ import os
 import sqlite3
 import time
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from secrets import token_hex
@@ -24,7 +25,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores import sqlite_batches
 from zmqcluster.stores.sql_rows import expired_tombstones
 from zmqcluster.stores.store import Change, Key, Saved
-from zmqcluster.stores.store_thread import StoreThread
 
 __all__ = ["SqliteStore"]
 
@@ -75,7 +75,7 @@ class SqliteStore:
     def __init__(self, path: str | Path) -> None:
         self.path = Path(path).absolute()
         self._lock_path = self.path.with_name(self.path.name + "-lock")
-        self._thread = StoreThread("zmqcluster-sqlite")  # a commit waits for the disk
+        self._thread = ThreadPoolExecutor(1, "zmqcluster-sqlite")  # a commit waits for the disk
         self._database: sqlite3.Connection | None = None
         self._lock: IO[bytes] | None = None
         self._file_id: tuple[int, int] | None = None

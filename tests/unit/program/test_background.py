@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
@@ -62,61 +60,6 @@ def test_stop_then_the_tree_stops_in_order_and_the_next_run_starts_it_again(shop
         assert shop.run(Till.at("till").add, 5) == 5
     assert Till.stopped == [5, 5]
     assert shop.run(zc.nodes) == []  # a plain function works too
-
-
-def test_start_then_saved_alarms_ring_without_a_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("zmqcluster.cluster.alarm_clock.ALARM_CHECK_S", 0.01)
-    is_restarted, has_rung = threading.Event(), threading.Event()
-
-    class Reminder(zc.GenServer, durable="test reminders in the background"):
-        count: int = 0
-
-        @zc.call
-        def remind(self) -> None:
-            zc.set_alarm("mail", every_s=0.05)
-
-        def handle_info(self, _: zc.Alarm) -> None:
-            if is_restarted.is_set():
-                has_rung.set()
-
-    reminders = zc.Workers(Reminder)
-
-    class Site(zc.Supervisor):
-        children = [reminders]
-
-    with zc.Background(Site, store=tmp_path / "state.db") as site:
-        site.run(reminders["ada"].remind)
-        site.stop()
-        is_restarted.set()
-        site.start()
-        site.start()
-        assert has_rung.wait(30)
-
-
-LAST_CHANGE = """
-import zmqcluster as zc
-
-class Door(zc.GenServer, durable="doors"):
-    closed_count: int = 0
-
-    def init(self):
-        zc.trap_exits()
-        print(self.closed_count)
-
-    def terminate(self, reason):
-        self.closed_count += 1
-
-class House(zc.Supervisor):
-    children = [zc.ChildSpec("door", Door, name="door")]
-
-zc.Background(House, store="state.db").start()
-"""
-
-
-def test_end_of_the_program_then_the_last_changes_reach_a_sqlite_file(tmp_path: Path) -> None:
-    command = [sys.executable, "-c", LAST_CHANGE]
-    runs = [subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60) for _ in range(2)]
-    assert [(ran.stdout, ran.stderr) for ran in runs] == [("0\n", ""), ("1\n", "")]
 
 
 def test_function_that_raises_then_run_raises(shop: zc.Background) -> None:

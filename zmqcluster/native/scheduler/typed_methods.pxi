@@ -214,4 +214,10 @@ cdef object decorated(str what, object function):
         raise UsageError(f"{what}(dest, request) needs a request")
     if isinstance(function, type) and issubclass(function, BaseException):
         raise UsageError(f"@{what} decorates a method; to declare an error write @call(raises={function.__name__})")
+    if inspect.isasyncgenfunction(function) or (what == "cast" and inspect.isgeneratorfunction(function)):
+        raise ConfigError(f"{function.__qualname__} cannot be a {what}, because it yields: its body would not run in "
+                          "the server. Return a list, or take a pid as an argument and zc.send each item to it")
+    if inspect.isgeneratorfunction(function):
+        warnings.warn(f"{function.__qualname__} yields: its body runs in the caller, not in the server, and no caller "
+                      "on another node gets a reply. Return a list", RuntimeWarning)
     return function

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
+import zmqcluster as zc
 from tests.support.scheduler_network import Echo, SchedulerNetwork, outcome, start_echo
 from zmqcluster.errors import CallRefused, EncodeError, NoConnectionError, NoProcessError, Refusal, ServerExited
+from zmqcluster.testing import Simulation
 
 
 def test_error_that_cannot_be_sent_then_its_text_arrives(connected: SchedulerNetwork) -> None:
@@ -36,3 +40,26 @@ def test_error_of_another_process_is_passed_on_then_it_does_not_name_the_server(
     missing, exited = (outcome(call) for call in calls)
     assert (type(missing), missing.dest) == (NoProcessError, "ledger")
     assert (type(exited), exited.server, exited.reason) == (ServerExited, "ledger", "tired")
+
+
+def test_method_that_the_other_release_lacks_names_the_node_and_works_after_its_upgrade() -> None:
+    class Before(zc.GenServer):
+        pass
+
+    class After(zc.GenServer):
+        @zc.call
+        def refund(self) -> str:
+            return "done"
+
+    with Simulation(seed=1, nodes=2) as cluster:
+        cluster.start("a")
+        node = cluster.start("b").name
+        cluster.run_on("b", lambda: Before.start(name="till"))
+        with pytest.raises(zc.NoSuchMethod, match=f"It runs on {node}, .* retry when that node is upgraded") as caught:
+            cluster.run_on("a", lambda: After.at(("till", node)).refund())
+        assert caught.value.node == node
+        cluster.stop("b")
+        cluster.restart("b")
+        cluster.run_on("b", lambda: After.start(name="till"))
+        cluster.eventually(lambda: cluster.node("a").nodes(), 10_000)
+        assert cluster.run_on("a", lambda: After.at(("till", node)).refund()) == "done"

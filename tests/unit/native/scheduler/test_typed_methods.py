@@ -206,3 +206,39 @@ def test_misplaced_options_of_the_decorator_are_refused() -> None:
         call(KeyError)
     with pytest.raises(zc.ConfigError, match="not 'KeyError'"):
         call(raises="KeyError")(Echo.echo.function)
+
+
+def test_method_that_yields_is_named_where_it_is_defined() -> None:
+    async def stream(self: Any) -> Any:
+        yield 1
+
+    def rows(self: Any) -> Any:
+        yield 1
+
+    for decorator, function in [(zc.call, stream), (zc.call(read_only=True), stream), (zc.cast, rows)]:
+        with pytest.raises(zc.ConfigError, match=f"{function.__name__} cannot be a .* Return a list, or take a pid"):
+            decorator(function)
+    with pytest.warns(RuntimeWarning, match="rows yields") as warned:
+        zc.call(rows)
+    assert warned[0].filename == __file__
+
+
+async def test_both_ways_out_for_a_method_that_yields_work_between_nodes(cluster: Any) -> None:
+    async def stream() -> Any:
+        yield 1
+        yield 2
+
+    class Feed(zc.GenServer):
+        @zc.call
+        async def as_list(self) -> list[int]:
+            return [item async for item in stream()]
+
+        @zc.call
+        async def send_to(self, pid: zc.Pid) -> None:
+            async for item in stream():
+                zc.send(pid, item)
+
+    feed = cluster.run_on("b", Feed.start)
+    await feed.send_to(zc.self())
+    assert await feed.as_list() == [await zc.receive(), await zc.receive()] == [1, 2]
+    await zc.stop(feed)
