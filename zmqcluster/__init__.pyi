@@ -62,7 +62,8 @@ from zmqcluster.otp.application import Application
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec
 from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
-from zmqcluster.otp.durable.functions import forget, own_key, saved, states
+from zmqcluster.otp.durable.forgetting import forget
+from zmqcluster.otp.durable.functions import own_key, saved, states
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
 from zmqcluster.otp.partition_supervisor import PartitionSupervisor

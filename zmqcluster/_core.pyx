@@ -32,6 +32,8 @@ functions, one topic per file. Read the files in this order, which is also that 
         run_coroutine.pxi       runs a coroutine until it waits
         run_server.pxi          calls the handlers of a server
         durable_server.pxi      holds a reply until the state that it shows is saved
+        durable_messages.pxi    copies the messages to a durable server, and confirms its casts
+        draining.pxi            lets it finish its messages before it ends
         server_flags.pxi        time-outs, hibernation, suspension and observers of servers
         notices.pxi             tells many others of the end of a process or a connection
         process_exit.pxi        unwinds a process, and tells its callers, links and monitors
@@ -183,6 +185,8 @@ include "native/process/receive.pxi"
 include "native/process/run_coroutine.pxi"
 include "native/process/run_server.pxi"
 include "native/process/durable_server.pxi"
+include "native/process/durable_messages.pxi"
+include "native/process/draining.pxi"
 include "native/process/server_flags.pxi"
 include "native/process/notices.pxi"
 include "native/process/process_exit.pxi"

@@ -197,7 +197,7 @@ def test_a_node_stops_while_it_loads_the_states_of_its_children_then_they_start_
         assert cluster.run_on("a", homes) == [cluster.full_name("a")] * len(IDS)
 
 
-def test_a_side_without_the_store_reads_and_cannot_change_while_the_other_goes_on() -> None:
+def test_a_side_without_the_store_neither_reads_nor_changes_while_the_other_continues() -> None:
     store = FaultyStore(random.Random(1))
     with Simulation(1, 3, store=store) as cluster:
         for name in cluster.names:
@@ -215,10 +215,10 @@ def test_a_side_without_the_store_reads_and_cannot_change_while_the_other_goes_o
 
         async def use_old_copy() -> list[object]:
             copy = Account.at(names.via(here[0]))
-            return [await copy.read(), *await asyncio.gather(copy.give(1), return_exceptions=True)]
+            return await asyncio.gather(copy.read(), copy.give(1), return_exceptions=True)
 
         read, changed = cluster.run_on("b", use_old_copy)
-        assert read == 1 and isinstance(changed, zc.CallTimeout)
+        assert isinstance(read, zc.CallTimeout) and isinstance(changed, zc.CallTimeout)
         assert cluster.run_on("a", give) == 60
         store.away = set()
         cluster.heal()
@@ -422,8 +422,6 @@ def test_a_child_is_superseded_again_and_again_then_it_has_not_failed(cluster: S
             account = await workers.ensure("d00", Account, name=names.via("d00"))
             assert await account.give(1) == 1
             assert await zc.forget("test accounts", "d00")
-            with pytest.raises(zc.NotSaved):
-                await account.give(1)
             await asyncio.sleep(0.1)
 
     cluster.run_on("a", give_and_forget)

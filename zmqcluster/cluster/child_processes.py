@@ -4,7 +4,7 @@
                                              ├─> StatesLoaded              a durable child: call start_loaded()
                                              ├─> Started(pid)              its init has returned
                                              └─> NotStarted(pid, reason)   its init raised, or its name is taken
-    stop(run)  ──> exit signal ── shutdown_ms ──> Kill
+    stop(run)  ──> exit signal ── shutdown_ms ──> Kill; a durable child stops draining its mailbox at half of that time
     Exit(pid, reason), NotStarted ──> ended(pid) returns the run
 
 A *run* is the number of one start of a child. Many children start side by side, because none waits for another's init,
@@ -62,6 +62,7 @@ class ChildProcesses:
         self._pids: dict[int, Pid] = {}  # by run
         self._started: dict[Pid, StartProcess] = {}
         self._timers: dict[int, Ref] = {}  # of the children that are told to stop, by run
+        self._draining: set[int] = set()  # the durable ones among them, in the first half of their time
         self._loading = LoadingChildren()
         self._registries: dict[str, RegistryServer] = {}  # by scope, those with new names of children
 
@@ -134,14 +135,25 @@ class ChildProcesses:
         pid = self._pids.get(order.run)
         if pid is not None:
             exit(pid, order.reason)
-            timeout = ShutdownTimeout(order.run)
-            _core.hide_from_collector(timeout)
-            timer = send_after(self._started[pid].plan.shutdown_ms / 1000, self._supervisor, timeout)
-            add_item(self._timers, order.run, timer, 30)
+            shutdown_s = self._started[pid].plan.shutdown_ms / 1000
+            if _core.is_draining_at(pid):
+                self._draining.add(order.run)
+                shutdown_s /= 2
+            self._time_out(order.run, shutdown_s)
 
-    def kill(self, run: int) -> None:
+    def _time_out(self, run: int, after_s: float) -> None:
+        timeout = ShutdownTimeout(run)
+        _core.hide_from_collector(timeout)
+        add_item(self._timers, run, send_after(after_s, self._supervisor, timeout), 30)
+
+    def on_timeout(self, run: int) -> None:
+        """Kill a child whose shutdown time is over. A draining one has the second half for its running handler."""
         pid = self._pids.get(run)
-        if pid is not None:
+        if pid is not None and run in self._draining:
+            self._draining.remove(run)
+            _core.hurry_drain(pid)
+            self._time_out(run, self._started[pid].plan.shutdown_ms / 2000)
+        elif pid is not None:
             exit(pid, Kill())
 
     def kill_all(self) -> None:
@@ -165,6 +177,7 @@ class ChildProcesses:
         if child is None:
             return None
         del self._pids[child.run]
+        self._draining.discard(child.run)
         timer = self._timers.pop(child.run, None)
         if timer is not None:
             cancel_timer(timer)

@@ -58,6 +58,7 @@ __all__ = [
     "CatchUp",
     "Ensure",
     "HostOptions",
+    "Leave",
     "SupervisorServer",
     "Terminate",
 ]
@@ -86,6 +87,10 @@ class Terminate:
 
 class CatchUp(LocalMessage):
     """Request to reply when the messages before this one are handled."""
+
+
+class Leave(LocalMessage):
+    """Request to give all children to other nodes, and take none any more. The replica still serves its callers."""
 
 
 class ReconcileStep(UndroppableMessage):
@@ -158,6 +163,21 @@ class SupervisorServer(Replica):
     def children_count(self) -> int:
         """The children whose processes are on this node."""
         return len(self._processes)
+
+    @property
+    def peers(self) -> tuple[str, ...]:
+        """The other members."""
+        return self._supervisor.members.peers
+
+    @property
+    def has_successor(self) -> bool:
+        """Whether another member takes children."""
+        return any(node != self._me.node for node in self._supervisor.members.accepting)
+
+    @property
+    def has_left(self) -> bool:
+        """Whether it has handled ``Leave``, and all its children have ended."""
+        return self._supervisor.reconciler.is_leaving and not self._processes
 
     def child_id_of(self, pid: Pid) -> str | None:
         """Return the id of the child with this process; None if it has none here."""
@@ -267,7 +287,9 @@ class SupervisorServer(Replica):
             case SpawnFailed(run, reason):
                 self._on_ended(run, reason)
             case ShutdownTimeout(run):
-                self._processes.kill(run)
+                self._processes.on_timeout(run)
+            case Leave():
+                self.perform(self._supervisor.leave(self.now_ms()))
             case SendStep():
                 self._is_send_due = False
                 self._send_next()
@@ -358,7 +380,7 @@ class SupervisorServer(Replica):
                 case SpawnFailed(run, end):
                     self._on_ended(run, end)
                 case ShutdownTimeout(run):
-                    self._processes.kill(run)
+                    self._processes.on_timeout(run)
         self.perform(self._supervisor.left())
         while self._unsent:
             self._send_next()

@@ -3,61 +3,36 @@
     donors = zc.Workers(Donor)                 # a durable class; in the children of a supervisor on each node
     await donors["aisha"].give(10)             # starts the worker where the cluster puts it, unless it runs
 
-    call ──> its name is known: call it ──> it has ended, or lost its state to another copy: nothing was done ──┐
-         └─> it is not: ensure it ──────^<─────────────────────────── start it again, after a pause ────────────┘
-
-A call that counts once, ``donors["aisha"].give.once(key)(10)``, is also repeated where it may have been handled.
-A worker ends when nobody has called it for ``sleep_after_s`` of its class, and the next call starts it. Its saved state
-makes that invisible. Source: the virtual actors of Orleans.
+A worker ends when nobody has called it for ``sleep_after_s`` of its class, and the next message starts it. Its saved
+state makes that invisible, and what did not reach it is repeated: see worker_call.py and worker_route.py.
+Source: the virtual actors of Orleans.
 """
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from functools import partial
 from inspect import signature
-from typing import Any, Generic, TypeVar, Unpack, cast
+from typing import Any, Generic, TypeVar, Unpack
 
-from zmqcluster import _core
-from zmqcluster._core import BoundCall, CallMethod, CastMethod
+from zmqcluster._core import CallMethod, CastMethod
 from zmqcluster.cluster.alarm_clock import AlarmClock
 from zmqcluster.cluster.registry import ClusterRegistry, RegistryVia
 from zmqcluster.cluster.supervisor import ClusterSupervisor, ManyOptions
-from zmqcluster.errors import (
-    CallTimeout,
-    ClusterError,
-    ConfigError,
-    NoConnectionError,
-    NoMember,
-    NoProcessError,
-    NotRegistered,
-    NotSaved,
-    ServerExited,
-)
-from zmqcluster.exits import Crashed
-from zmqcluster.ids import Pid
+from zmqcluster.cluster.worker_call import WorkerCall
+from zmqcluster.cluster.worker_outbox import current_outbox
+from zmqcluster.cluster.worker_starter import WorkerStarter
+from zmqcluster.cluster.workers_supervisor import WorkersSupervisor
+from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.durable.keeper import ASLEEP, current_keeper
 from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.fairness import let_others_run
 
 __all__ = ["Workers"]
 
 S = TypeVar("S", bound=GenServer)
 
-log = logging.getLogger("zmqcluster.cluster")
-
-START_S_MAX = 5.0  # of one try to start a worker, unless ``timeout_s`` is an option
-CASTS = "workers.casts"  # key in ``node_local``: the casts that wait until their worker has started, by its name
 TYPED_METHODS = (CallMethod, CastMethod)
-NOT_DONE = (NoProcessError, NotRegistered, NotSaved, NoMember)  # errors of a call that had no effect
-MAYBE_DONE = (NoConnectionError, CallTimeout)
-PAUSES_S = (0.0, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)  # between two tries of a call
+CLASS_SETTINGS = ("sleep_after_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
 
 
 class Workers(Generic[S]):
@@ -85,19 +60,17 @@ class Workers(Generic[S]):
                 "at any time, on any node. Its key is zc.own_key()"
             )
         if unknown := options.keys() - ManyOptions.__annotations__.keys():
-            raise ConfigError(
-                f"Workers has no option {min(unknown)}, but {', '.join(ManyOptions.__annotations__)}. What belongs to "
-                f"the worker itself is an attribute of its class: class {server.__name__}: {min(unknown)} = ..."
-            )
+            raise ConfigError(_unknown_option(server, server._durable.kind, min(unknown)))
         self.server = server
         self.names = ClusterRegistry(server._durable.kind)
         self.supervisor = supervisor or ClusterSupervisor(server._durable.kind)
-        self._options: ManyOptions = {"restart": "transient", **options}
+        self._starter = WorkerStarter(server, self.names, self.supervisor, options)
         self._handle_class = _handle_class(server)
 
     def child_spec(self) -> ChildSpec:
         children = [self.names, self.supervisor.child_spec(revives=True), (AlarmClock, self)]
-        return ChildSpec(f"workers:{self.names.scope}", Supervisor, (children,))
+        arguments = (children, self.names.scope, self.supervisor.scope, self._starter.shutdown_s)
+        return ChildSpec(f"workers:{self.names.scope}", WorkersSupervisor, arguments)
 
     def __getitem__(self, key: str) -> S:
         """Return a handle to the worker ``key``. Its calls start the worker if they have to."""
@@ -105,18 +78,25 @@ class Workers(Generic[S]):
 
     async def start(self, key: str) -> None:
         """Start the worker, unless it runs. Raises as ``ClusterSupervisor.ensure``."""
-        await self._start_within(key, START_S_MAX)
-
-    async def _start_within(self, key: str, timeout_s: float) -> None:
-        options: Any = {"timeout_s": timeout_s, **self._options, "name": self.names.via(key)}
-        await self.supervisor.ensure(key, cast(Any, self.server), **options)
+        await self._starter.start(key)
 
     async def start_many(self, keys: Iterable[str]) -> None:
         """Start all these workers, unless they run. Raises as ``ClusterSupervisor.start_many``."""
-        await self.supervisor.start_many(self.server, dict.fromkeys(keys, ()), name=self.names.via, **self._options)
+        await self._starter.start_many(keys)
 
     def __repr__(self) -> str:
         return f"Workers({self.server.__name__})"
+
+
+def _unknown_option(server: type[GenServer], kind: str, option: str) -> str:
+    """Return the error for an option that ``Workers`` do not have, with the place where it belongs."""
+    if option in CLASS_SETTINGS:
+        advice = f"It is an attribute of the class: write class {server.__name__}: {option} = ..."
+    elif option in signature(ClusterSupervisor).parameters:
+        advice = f"Write Workers({server.__name__}, supervisor=zc.ClusterSupervisor({kind!r}, {option}=...))"
+    else:
+        advice = f"Its options are supervisor, {', '.join(ManyOptions.__annotations__)}"
+    return f"Workers has no option {option}. {advice}"
 
 
 def _starts_without_arguments(server: type[GenServer]) -> bool:
@@ -134,7 +114,8 @@ class WorkerHandle:
 
     def __init__(self, workers: Workers[Any], key: str) -> None:
         if not isinstance(key, str) or not key:
-            raise ConfigError(f"a worker is named by a non-empty string, not {key!r}")
+            advice = "" if key is None or key == "" else ": write workers[str(key)]"
+            raise ConfigError(f"a worker is named by a non-empty string, not {key!r}{advice}")
         self._workers = workers
         self._key = key
 
@@ -145,36 +126,9 @@ class WorkerHandle:
         return _binder(method)(self)
 
     def _cast(self, method: CastMethod[...], /, *arguments: Any, **keywords: Any) -> None:
-        """Cast at once if the worker is known to run, else when it has started. They keep their order."""
-        via, waiting = RegistryVia(self._workers.names.scope, self._key), _waiting_casts()
-        if not (waiting and via in waiting):
-            if (pid := via.whereis()) is not None:
-                method.bind(pid)(*arguments, **keywords)
-                return
-            waiting[via] = WaitingCasts()
-            _core.current_scheduler().spawn(self._cast_when_started(via))
-        waiting[via].casts.append(_core.with_this_sender(partial(method.bind(via), *arguments, **keywords)))
-
-    async def _cast_when_started(self, via: RegistryVia) -> None:
-        try:
-            while not await self._has_started():
-                await asyncio.sleep(PAUSES_S[-1])
-        finally:
-            waiting = _waiting_casts().pop(via)
-            waiting.have_left.set()  # whoever waits for it runs after this turn
-        for cast_now in waiting.casts:
-            try:
-                cast_now()
-            except Exception:  # such as a value that cannot be sent; the others are in order
-                log.exception("%r: a cast has failed", self)
-
-    async def _has_started(self) -> bool:
-        """Start the worker. False: it may still start, for example when its store is back."""
-        try:
-            await self._workers.start(self._key)
-        except MAYBE_DONE:
-            return False
-        return True
+        workers = self._workers
+        via = RegistryVia(workers.names.scope, self._key)
+        current_outbox().cast(via, workers._starter.start, method.name, arguments, keywords)
 
     def __repr__(self) -> str:
         return f"{self._workers!r}[{self._key!r}]"
@@ -194,91 +148,6 @@ def _binder(method: CallMethod[..., Any] | CastMethod[...]) -> Callable[[WorkerH
 
     def bind(handle: WorkerHandle) -> WorkerCall:
         workers = handle._workers
-        return WorkerCall(workers, method.bind(RegistryVia(workers.names.scope, handle._key)))
+        return WorkerCall(workers._starter, method.bind(RegistryVia(workers.names.scope, handle._key)))
 
     return bind
-
-
-@dataclass(slots=True)
-class WaitingCasts:
-    """Casts that wait until their worker has started, the first one first. If it cannot start they are dropped."""
-
-    casts: list[Callable[[], None]] = field(default_factory=list)
-    have_left: asyncio.Event = field(default_factory=asyncio.Event)
-
-    async def wait(self, via: RegistryVia, timeout_s: float | None) -> None:
-        """Return when they have left. Raises CallTimeout, for the call that waits behind them."""
-        try:
-            await asyncio.wait_for(self.have_left.wait(), timeout_s)
-        except TimeoutError:
-            error = CallTimeout(via, timeout_s)
-            error.store_problem = "" if node().store is None else current_keeper().problem()
-            raise error from None
-
-
-def _waiting_casts() -> dict[RegistryVia, WaitingCasts]:
-    waiting: dict[RegistryVia, WaitingCasts] = _core.current_scheduler().node_local.setdefault(CASTS, {})
-    return waiting
-
-
-class WorkerCall:
-    """A call method of one worker. ``method`` is bound to its name."""
-
-    __slots__ = ("_method", "_workers")
-
-    def __init__(self, workers: Workers[Any], method: BoundCall[..., Any]) -> None:
-        self._workers = workers
-        self._method = method
-
-    def within(self, timeout_s: float | None) -> WorkerCall:
-        """Return the same method with another time-out in seconds."""
-        return WorkerCall(self._workers, self._method.within(timeout_s))
-
-    def once(self, key: str) -> WorkerCall:
-        """Return the same method for a call that counts once, see ``BoundCall.once``."""
-        return WorkerCall(self._workers, self._method.once(key))
-
-    async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
-        """Call the method. If the worker has ended, start it and call again, unless that may count twice.
-
-        No new try begins when the time-out of the call is over.
-        """
-        method, scheduler = self._method, _core.current_scheduler()
-        via, began_s, tries_count = method.dest, scheduler.loop.time(), 0
-        while True:
-            is_called, pid = False, None
-            try:
-                if (waiting := scheduler.node_local.get(CASTS)) and via in waiting:
-                    await waiting[via].wait(via, method.timeout_s)  # a call does not overtake casts
-                if (pid := via.whereis()) is None:
-                    timeout_s = START_S_MAX if method.timeout_s is None else min(method.timeout_s, START_S_MAX)
-                    await self._workers._start_within(via.key, timeout_s)
-                    pid = via.whereis()
-                is_called = True
-                return await method(*arguments, **keywords)
-            except ClusterError as error:
-                is_late = method.timeout_s is not None and scheduler.loop.time() >= began_s + method.timeout_s
-                if is_late or not self._may_repeat(error, is_called) or (is_called and not _is_about(error, via, pid)):
-                    await let_others_run(scheduler)
-                    raise
-            await asyncio.sleep(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)])
-            tries_count += 1
-
-    def _may_repeat(self, error: ClusterError, is_called: bool) -> bool:
-        """Whether another try may succeed, and does no harm: nothing was done, or it counts once."""
-        is_once = self._method.once_key is not None
-        if isinstance(error, ServerExited):
-            return error.reason == ASLEEP or (is_once and not isinstance(error.reason, Crashed))
-        return isinstance(error, NOT_DONE) or ((is_once or not is_called) and isinstance(error, MAYBE_DONE))
-
-
-def _is_about(error: ClusterError, via: RegistryVia, pid: Pid | None) -> bool:
-    """Whether ``error`` is about the worker that was called. If not, its method has run, and raised it as a Refusal."""
-    match error:
-        case NoProcessError(dest=server) | ServerExited(server=server) | CallTimeout(server=server):
-            return server in (via, pid)
-        case NoConnectionError():
-            return pid is not None and error.node == pid.node
-        case NotSaved():
-            return (error.kind, error.name) == (via.scope, via.key)
-    return False

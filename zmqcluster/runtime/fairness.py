@@ -6,13 +6,15 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from zmqcluster._core import has_used_turn
 from zmqcluster.core import Scheduler
 
-__all__ = ["AWAITS_MAX", "end_long_turn", "let_others_run"]
+__all__ = ["AWAITS_MAX", "end_long_turn", "let_others_run", "wait_until"]
 
 AWAITS_MAX = 256  # of 2 to 30 microseconds each
+POLL_S_MAX = 0.02
 COUNT = "runtime.awaits"  # key in ``node_local``
 
 
@@ -30,3 +32,12 @@ async def end_long_turn(scheduler: Scheduler) -> None:
         await asyncio.sleep(0)
     else:
         await let_others_run(scheduler)
+
+
+async def wait_until(is_over: Callable[[], bool], limit_s: float | None) -> None:
+    """Poll with growing pauses until ``is_over()``, at most for ``limit_s``. For rare waits, such as at a shutdown."""
+    loop, pause_s = asyncio.get_running_loop(), 0.0
+    began_s = loop.time()
+    while not is_over() and (limit_s is None or loop.time() - began_s < limit_s):
+        await asyncio.sleep(pause_s)
+        pause_s = min(POLL_S_MAX, pause_s + 0.001)

@@ -106,7 +106,7 @@ cdef class Behaviour:
     functions, which are the slow paths: ``on_action(server, message, action)`` when a handler returned a ServerAction,
     ``on_parent_exit(server, reason)``, and ``on_exception(server, message, error)`` when a handler raised. An
     ``isolated`` server has context variables of its own. ``bound`` and ``policy`` are those of its mailbox.
-    ``on_exit`` is for servers whose state is saved, see durable_server.pxi.
+    ``on_exit`` and the names of ``read_only`` calls are for servers whose state is saved, see durable_server.pxi.
     """
     cdef readonly str name
     cdef dict calls
@@ -118,6 +118,7 @@ cdef class Behaviour:
     cdef object on_parent_exit
     cdef object on_exception
     cdef object on_exit
+    cdef frozenset read_only
     cdef bint is_durable
     cdef bint isolated
     cdef object bound
@@ -125,7 +126,7 @@ cdef class Behaviour:
 
     def __init__(self, str name, dict calls, dict casts, *, handle_call, handle_cast, handle_info,
                  on_action, on_parent_exit, on_exception, on_exit=None, bint isolated=False, bound=None,
-                 str policy not None="drop_new"):
+                 str policy not None="drop_new", read_only=()):
         self.name = name
         self.calls = calls
         self.casts = casts
@@ -136,6 +137,7 @@ cdef class Behaviour:
         self.on_parent_exit = on_parent_exit
         self.on_exception = on_exception
         self.on_exit = on_exit
+        self.read_only = frozenset(read_only)
         self.is_durable = on_exit is not None
         self.isolated = isolated
         self.bound = bound

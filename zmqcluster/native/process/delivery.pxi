@@ -9,7 +9,7 @@ cdef uint32_t LONG_MAILBOX = 65536  # from this length on, each doubling of an u
 cdef inline int deliver(Process process, object message) except -1:
     if process.exited or process.exiting:
         return 0
-    if process.bounded and not make_room(process, message):
+    if process.mailbox_rules & HAS_BOUND and not make_room(process, message):
         return 0
     if process.mailbox.used == process.mailbox.capacity and process.mailbox.capacity >= LONG_MAILBOX:
         held = process                              # the hook may end it
@@ -47,7 +47,7 @@ cdef int set_bound(Process process, object bound, str policy) except -1:
     process.ensure_extras()
     process.extras.policy = policy_of(policy)
     process.extras.bound = bound
-    process.bounded = 1
+    process.mailbox_rules |= HAS_BOUND
     return 0
 
 

@@ -7,6 +7,9 @@
 # on meanwhile. When it is told to end, ``on_exit(server, reason)`` waits for the rest, within the time of any cleanup.
 #
 # The servers that have changed wait in the ``ChangeQueue`` of their node, whose keeper saves them in batches.
+#
+# A server that may be stale waits there also without a change, before it replies: the keeper checks its revision. That
+# check is numbered as a change is. See otp/durable/staleness.py for when a server may be stale.
 
 KEEPER = "durable.keeper"               # key in ``node_local`` of the keeper
 cdef Py_ssize_t LARGE_STATE_BYTES = constants.LARGE_STATE_BYTES
@@ -15,9 +18,18 @@ cdef Py_ssize_t LARGE_STATE_BYTES = constants.LARGE_STATE_BYTES
 cdef class ChangeQueue:
     """Durable servers with a change that no transaction has yet, in the order of their first such change."""
     cdef public list _changed
+    cdef public double asked_s          # when the request to the store began that is open now
+    cdef public double trusted_from_s   # a server that the store has not confirmed since may be stale
+    cdef public double awake_until_s    # if the clock is past it, the node was paused: ``on_pause`` is called
 
     def __cinit__(self, *_):
         self._changed = []
+
+    cdef double read_clock(self) except? -1:
+        cdef double now_s = self.now_s()
+        if now_s > self.awake_until_s:
+            self.on_pause()
+        return now_s
 
     cpdef save(self, SettledState state):
         """Save ``state`` with the next transaction."""
@@ -26,22 +38,27 @@ cdef class ChangeQueue:
             self.wake()
 
     def take_changes(self, Py_ssize_t count_max, Py_ssize_t bytes_max, change_type):
-        """Remove the next servers from the queue. Return their states, and a ``change_type`` of each to be saved.
+        """Remove the next servers from the queue. Return their states and a ``change_type`` of each to be saved, then
+        the same of those that are only to be checked.
 
         Args:
             bytes_max: the last change may exceed it.
         """
         cdef SettledState state
-        states, changes = [], []
+        states, changes, unchanged, checks = [], [], [], []
         for state in self._changed[:count_max]:
             state._sent = state._changed
+            if state.only_checks:
+                unchanged.append(state)
+                checks.append(SettledState.last_change(state, change_type))
+                continue
             states.append(state)
             changes.append(SettledState.last_change(state, change_type))
             bytes_max -= len(state._encoded)
             if bytes_max < 0:
                 break
-        del self._changed[:len(states)]
-        return states, changes
+        del self._changed[:len(states) + len(unchanged)]
+        return states, changes, unchanged, checks
 
 
 cdef class SettledState:
@@ -63,7 +80,16 @@ cdef class SettledState:
     cdef public uint64_t _sent
     cdef public uint64_t _saved
     cdef public double _used_s          # when the last message came
+    cdef public double confirmed_s      # when the last request began that has found it up to date
+    cdef public bint has_begun          # its ``init`` has returned
     cdef public bint has_crashed        # its attributes may be half changed: the last settled state stays
+    cdef public bint is_in_once         # so it does until a call that counts once has its reply
+    cdef public bint only_checks        # it waits in the queue without a change
+    cdef bint is_hurried                # see draining.pxi, also for the next two
+    cdef int drain_count                # messages that it is to handle yet
+    cdef readonly object drain_reason   # None unless it drains
+    cdef Call receipt                   # of the cast that it handles, see durable_messages.pxi
+    cdef list withheld                  # (call, reply): given in the middle of a call that counts once
     cdef public object _waiter          # a future: all changes are saved, or refused
     cdef dict hidden_attributes         # of the server, while the garbage collector does not see them
     cdef list held                      # (the change that the reply may show, the call, the reply), the oldest first
@@ -77,6 +103,7 @@ cdef class SettledState:
         self._keeper = keeper
         self._others = {}
         self._encoded = b""
+        self.confirmed_s = keeper.read_clock()
 
     def hide(self, server):
         """Hide what the server has from the garbage collector, until ``show``: see process_table.pxi."""
@@ -96,27 +123,88 @@ cdef class SettledState:
         Raises:
             EncodeError, StateTooLarge, UsageError: the state cannot be saved; the last one remains.
         """
-        self._used_s = self._keeper.now_s()
+        self._used_s = self._keeper.read_clock()
         self._fields = server._durable              # of another class after ``sys.change_code``
-        encoded = self._encoded if self.has_crashed else self.encode_fields(server.__dict__)
-        if encoded != self._encoded:
-            if len(encoded) > LARGE_STATE_BYTES:
-                self._fields.check_size(self._key.name, len(encoded))
-            self._encoded = encoded
-            self._wake_ms = self._next_wake_ms() if self._others else None
-            self._changed += 1
-            if self._changed == self._sent + 1:     # else it waits for the next transaction already
-                self._keeper.save(self)
+        if not (self.has_crashed or self.is_in_once):
+            self.take_state(server)
+            if self.withheld is not None:
+                self.release_withheld()
         return call is not None and self.hold(call, reply)
+
+    cpdef take_state(self, server):
+        """Have the present state saved, if it differs from the last one."""
+        encoded = self.encode_fields(server.__dict__)
+        if encoded == self._encoded:
+            return
+        if len(encoded) > LARGE_STATE_BYTES:
+            self._fields.check_size(self._key.name, len(encoded))
+        self._encoded = encoded
+        self._wake_ms = self._next_wake_ms() if self._others else None
+        self.only_checks = 0
+        self._changed += 1
+        if self._changed == self._sent + 1:         # else it waits for the next transaction already
+            self._keeper.save(self)
+
+    cpdef bint has_changed(self, server) except -1:
+        """Whether the state differs from the last one that was settled."""
+        return self.encode_fields(server.__dict__) != self._encoded
+
+    cpdef bint may_be_stale(self) except -1:
+        self._keeper.read_clock()
+        return self.confirmed_s < self._keeper.trusted_from_s
+
+    cpdef check_revision(self):
+        """Let later replies wait until the store has confirmed that no other instance has saved a later state."""
+        if self._changed == self._sent:             # else the change that waits for the next transaction shows that
+            self.only_checks = 1
+            self._changed += 1
+            self._keeper.save(self)
+
+    def confirm(self, Call promise not None):
+        """Reply to ``promise`` when the store has confirmed this instance; it fails if that is stale."""
+        SettledState.check_revision(self)
+        self.hold(promise, None)
+
+    def is_running_now(self):
+        """Whether the caller is a handler of this server."""
+        return is_in_process() and running.id == self._pid.id
 
     cdef bint hold(self, Call call, object reply) except -1:
         """Hold a reply until all changes that are settled now are saved; return whether there are any."""
+        if self.confirmed_s < self._keeper.trusted_from_s and not is_system_call(call):
+            SettledState.check_revision(self)
         if self._changed == self._saved:
             return False
         if self.held is None:
             self.held = []
         self.held.append((self._changed, call, reply))
         return True
+
+    cdef bint withhold(self, server, Call call, object reply) except -1:
+        """Keep a reply that may show a part of a call that counts once until all of it is settled, if it does."""
+        if not self.is_in_once or self.has_crashed or not self.has_changed(server):
+            return False
+        if self.withheld is None:
+            self.withheld = []
+        self.withheld.append((call, reply))
+        return True
+
+    cdef int release_withheld(self) except -1:
+        cdef Call call
+        withheld, self.withheld = self.withheld, None
+        for call, reply in withheld:
+            call.is_held = self.hold(call, reply)
+            if not call.is_held:
+                call.reply_with(reply)
+        return 0
+
+    def fail_withheld(self, error):
+        """The call that counts once has not returned."""
+        cdef Call call
+        withheld, self.withheld = self.withheld, None
+        for call, _ in withheld or ():
+            call.is_held = 0
+            call.fail_with(error)
 
     cdef bytes encode_fields(self, dict attributes):
         cdef dict state = self._others.copy()
@@ -141,6 +229,7 @@ cdef class SettledState:
         cdef Py_ssize_t count = 0
         cdef list held = self.held
         self._saved = self._sent
+        self.confirmed_s = max(self.confirmed_s, self._keeper.asked_s)
         if held is not None:
             for change, call, reply in held:
                 if <uint64_t>change > self._saved:
@@ -203,11 +292,17 @@ cdef inline SettledState state_of(object server):
 cdef bint settle_result(Process process, object message, object value) except -1:
     """Save what the handler of ``message`` has changed. Returns whether nothing is left to do for its result."""
     cdef Call call = None
+    cdef SettledState state = state_of(process.server)
     cdef bint has_reply = type(message) is Call and not isinstance(value, ServerAction) and not is_action_class(value)
     if has_reply and (<Call>message).state == OPEN and not (<Call>message).is_held:
         call = message
     try:
-        is_held = state_of(process.server).settle(process.server, call, value)
+        if call is not None and call.method in process.behaviour.read_only:
+            is_held = settle_read(process, call, value)
+        else:
+            is_held = state.settle(process.server, call, value)
+            if state.receipt is not None:
+                send_receipt(state)
         if has_reply and (<Call>message).is_held and value is not None:
             raise AlreadyReplied(repr(message))
     except Exception as error:
@@ -218,6 +313,16 @@ cdef bint settle_result(Process process, object message, object value) except -1
     return has_reply and (<Call>message).is_held
 
 
+cdef bint settle_read(Process process, Call call, object value) except -1:
+    """As ``settle``, after a method that is declared read-only. Only the test kit compares the state then."""
+    cdef SettledState state = state_of(process.server)
+    if (process.scheduler.virtual or process.scheduler.copy_messages) and state.has_changed(process.server):
+        raise UsageError(f"{process.behaviour.name}.{call.method} is declared read-only, and has changed the state: "
+                         "remove read_only=True, or the change")
+    state._used_s = state._keeper.read_clock()
+    return state.hold(call, value)
+
+
 cdef inline bint may_show_state(Call call) noexcept:
     """Whether a reply by hand may show the state of a durable server: the one that replies, or has put it off."""
     return is_durable(running) or is_durable(call.callee)
@@ -225,10 +330,14 @@ cdef inline bint may_show_state(Call call) noexcept:
 
 cdef bint hold_reply(Call call, object value) except -1:
     """As ``settle_result``, for a reply by hand for which ``may_show_state`` is true."""
+    cdef SettledState state
     if is_durable(running):
-        call.is_held = state_of(running.server).settle(running.server, call, value)
+        state = state_of(running.server)
+        call.is_held = state.withhold(running.server, call, value) or state.settle(running.server, call, value)
     else:
-        call.is_held = state_of(call.callee.server).hold(call, value)
+        state = state_of(call.callee.server)
+        state._keeper.read_clock()
+        call.is_held = state.hold(call, value)
     return call.is_held
 
 

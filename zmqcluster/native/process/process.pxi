@@ -25,6 +25,10 @@ cdef enum ProcessFlag:              # see server_flags.pxi
     TRACED = 128                    # some of its messages have the context of a trace: see tracing.pxi
     HAS_STOPPER = 64                # its parent or its node told it to end, and kills it when the time is over
 
+cdef enum MailboxRule:              # with one of them a message does not take the short way into the mailbox
+    HAS_BOUND = 1                   # extras.bound
+    TAKES_COPIES = 2                # see durable_messages.pxi
+
 cdef Process running = None         # the process whose code runs now
 
 
@@ -92,7 +96,7 @@ cdef class Process(Runnable):
     cdef uint8_t traps_exits
     cdef uint8_t failed             # outcome holds an exception
     cdef uint8_t was_cancelled
-    cdef uint8_t bounded            # the mailbox has a bound: extras.bound
+    cdef uint8_t mailbox_rules
     cdef uint8_t hibernated
     cdef uint8_t must_cancel
     cdef uint8_t blocking

@@ -180,6 +180,8 @@ cdef int end_process(Process process, object reason) except -1:
         if extras.end_callbacks is not None:
             run_end_callbacks(process, False)       # nobody who hears of its end finds it in a registry
             extras.end_callbacks = None
+    if process.mailbox.used and is_durable(process):
+        hand_over_casts(process, reason)
     fail_callers(process, reason)
     if process.receive_awaitable is not None:
         process.receive_awaitable.process = NULL
@@ -247,7 +249,12 @@ def take_calls(Process process):
     while process.mailbox.used:
         message = steal(ring_pop(&process.mailbox))
         if type(message) is Call:
-            yield message
+            yield as_unhandled(process, message)
+
+
+cdef object as_unhandled(Process process, Call call):
+    """Mark a call in the mailbox of a durable server for ``fail_caller``: its sender is told that it did not run."""
+    return (call,) if process.mailbox_rules & TAKES_COPIES and not is_system_call(call) else call
 
 
 def take_refused_calls(Process process):
@@ -258,7 +265,7 @@ def take_refused_calls(Process process):
     while mailbox.used:
         message = steal(ring_pop(&mailbox))
         if type(message) is Call and not is_system_message(process, message):
-            calls.append(message)
+            calls.append(as_unhandled(process, message))
         else:
             ring_push(&process.mailbox, message)
     ring_clear(&mailbox)
@@ -270,7 +277,9 @@ def take_refused_calls(Process process):
 
 cdef int fail_caller(object process, object reason, object failed) except -1:
     """Fail a call to a process that has ended. Whoever asked it to stop with this very reason gets a reply."""
-    cdef Call call = failed
+    cdef Call call = failed[0] if type(failed) is tuple else failed
+    if call is not failed:
+        return call.fail_with(NoProcessError(call.server))
     if call.method == "$stop" and type(call.request) is tuple and len(<tuple>call.request) == 1 \
             and (<tuple>call.request)[0] is reason:
         return call.reply_with(None)

@@ -10,7 +10,7 @@ cdef dict description(Process process):
         "trap_exits": bool(process.traps_exits),
         "aliases": list(extras.aliases or ()),
         "queued": process.mailbox.used - process.mailbox.holes,
-        "bound": extras.bound if process.bounded else None,
+        "bound": extras.bound if process.mailbox_rules & HAS_BOUND else None,
         "status": status_of(process),
         "current": frame_of(process.coroutine),
         "memory": memory_of(process),

@@ -79,7 +79,7 @@ cdef inline int wait_or_requeue(Process process) except -1:
         return 0
     if process.exiting or (process.phase == SERVING and has_message(process)):
         enqueue(process)
-    elif process.phase == SERVING:
+    elif process.phase == SERVING and not (process.flags and is_draining(process) and end_if_drained(process)):
         process.waiting = 1
     return 0
 
@@ -88,13 +88,15 @@ cdef inline int handle(Process process, object message) except -1:
     """Call the handler for ``message``, and handle its result."""
     cdef PyObject* result
     cdef Behaviour behaviour = process.behaviour    # held: the handler may become another, or end its node
+    if behaviour.is_durable and type(message) is Call:
+        (<Call>message).changes_before = state_of(process.server)._changed
+        if is_receipted(<Call>message):
+            message = open_receipted(process, <Call>message)
     if process.flags & OBSERVED:
         call_observer(process, "in", message, None)
     if type(message) is Cast:
         result = invoke_cast(behaviour, <PyObject*>process.server, <Cast>message)
     elif type(message) is Call:                     # handled even if the caller has given up
-        if behaviour.is_durable:
-            (<Call>message).changes_before = state_of(process.server)._changed
         result = invoke_call(behaviour, process, <Call>message)
     elif is_parent_exit(process, message):
         return run_slow_path(process, behaviour.on_parent_exit(process.server, (<Exit>message).reason), message)
@@ -210,6 +212,8 @@ cdef int refuse_arguments(Process process, object message, object error) except 
 
 cdef int refuse_cast(Process process, Cast cast, object problem) except -1:
     process.scheduler.call_hook("on_refused_cast", (process.behaviour.name, cast.method, problem))
+    if process.behaviour.is_durable and state_of(process.server).receipt is not None:
+        send_receipt(state_of(process.server))
     return 0
 
 
@@ -355,4 +359,4 @@ cdef int remove_open_call(Process process, Call call) except -1:
     call.next_open = None
     call.previous_open = None
     call.callee = None
-    return 0
+    return wake_draining(process) if process.flags & HAS_STOPPER else 0

@@ -5,9 +5,11 @@
 # are handled before any other message, do not end a handler's time-out, and are not observed.
 
 cdef bint is_system_message(Process process, object message) except -1:
-    if type(message) is Call:
-        return (<Call>message).method is not None and (<str>(<Call>message).method).startswith("$")
-    return is_parent_exit(process, message)
+    return is_system_call(<Call>message) if type(message) is Call else is_parent_exit(process, message)
+
+
+cdef inline bint is_system_call(Call call) except -1:
+    return call.method is not None and call.method.startswith("$")
 
 
 cdef inline bint is_parent_exit(Process process, object message) except -1:
@@ -30,6 +32,8 @@ cdef PyObject* take_allowed(Process process) except? NULL:
     cdef int64_t position = find_system_message(process) if process.flags & SUSPENDED else 0
     cdef PyObject* message
     if position < 0:
+        return NULL
+    if process.flags & HAS_STOPPER and is_draining(process) and end_if_drained(process):
         return NULL
     message = ring_take(&process.mailbox, <uint32_t>position)
     if process.flags & (HAS_TIMEOUT | AUTO_HIBERNATE):

@@ -52,7 +52,7 @@ cdef inline PyObject* find_neighbour(PyObject* scheduler, PyObject* dest) noexce
             or (<Pid>dest).incarnation != (<Scheduler>scheduler).incarnation or (<Scheduler>scheduler).copy_messages):
         return NULL
     found = table_find(&(<Scheduler>scheduler).table, (<Pid>dest).id)
-    return NULL if found == NULL or (<Process>found).bounded else found
+    return NULL if found == NULL or (<Process>found).mailbox_rules else found
 
 
 # --- messages
@@ -83,6 +83,8 @@ cdef int send_local(Scheduler scheduler, object dest, object message) except -1:
     cdef Process process = find_local(scheduler, dest)
     if scheduler.copy_messages:
         message = copy_message(message)
+    elif process is not None and process.mailbox_rules & TAKES_COPIES:
+        message = copy_for_durable(message)
     if process is not None:
         return deliver(process, message)
     if type(dest) is str:
@@ -223,6 +225,9 @@ cdef inline int call_local(Process process, Call call) except -1:
     if process.scheduler.copy_messages:
         call.request = copy_message(call.request)
         call.keywords = copy_message(call.keywords)
+    elif process.mailbox_rules & TAKES_COPIES and not is_system_call(call):
+        call.request = copy_request(call.method, call.request)
+        call.keywords = copy_keywords(call.keywords)
     return deliver_call(process, call)
 
 
@@ -280,11 +285,11 @@ def with_this_sender(send):
     return partial(send_as, running if is_in_process() else None, send)
 
 
-def send_as(Process sender, send):
+def send_as(Process sender, send, *arguments):
     global running
     cdef Process outer = running
     running = None if sender is None or sender.exited else sender
     try:
-        send()
+        return send(*arguments)
     finally:
         running = outer

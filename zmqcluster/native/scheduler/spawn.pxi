@@ -63,6 +63,8 @@ cdef Process new_server(Scheduler scheduler, Behaviour behaviour, object server)
     cdef Process process = new_process(scheduler)
     if behaviour.bound is not None:
         set_bound(process, behaviour.bound, behaviour.policy)
+    if behaviour.is_durable:
+        process.mailbox_rules |= TAKES_COPIES
     if behaviour.isolated:
         process.context = PyContext_Copy(scheduler.context)
     process.behaviour = behaviour

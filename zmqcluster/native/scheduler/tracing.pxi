@@ -39,8 +39,11 @@ cdef int trace_call(Scheduler scheduler, object dest, Call call, uint32_t number
         process = find_local(scheduler, dest)
         add_context(process, call, tracer.current())
         return call_local(process, call)
-    name = call_names[number] if number != OTHER_CALL else call.method
-    span = tracer.start_call(name, call.request, node_of(dest))
+    if is_receipted(call):
+        span = tracer.start_cast(call.request[0], node_of(dest))
+    else:
+        name = call_names[number] if number != OTHER_CALL else call.method
+        span = tracer.start_call(name, call.request, node_of(dest))
     ensure_origin(call).context = span.carrier
     call.callbacks = [(span.end_call, None)]
     try:
@@ -59,7 +62,11 @@ cdef int trace_cast(Scheduler scheduler, object dest, object request, str method
         context = tracer.current()
         if context is None or process is None or process.behaviour is None:
             return cast_local(scheduler, dest, cast)
-        return deliver_or_drop(process, cast_with(copy_message(cast) if scheduler.copy_messages else cast, context))
+        if scheduler.copy_messages:
+            cast = copy_message(cast)
+        elif process.mailbox_rules & TAKES_COPIES:
+            cast = copy_for_durable(cast)
+        return deliver_or_drop(process, cast_with(cast, context))
     span = tracer.start_cast(method, node_of(dest))
     try:
         cast_remote(scheduler, dest, request, method, keywords, span.carrier)
@@ -122,7 +129,10 @@ cdef object enter_trace(Process process, object message):
     process.extras.span = None
     if context is not None and tracer is not None:
         try:
-            span = tracer.start_handler(context, handler_name(process, message), type(message) is Call)
+            named = message
+            if type(message) is Call and is_receipted(<Call>message):
+                named = new_cast((), (<Call>message).request[0], None)
+            span = tracer.start_handler(context, handler_name(process, named), type(named) is Call)
             span.enter()
             process.extras.span = span
         except Exception as error:

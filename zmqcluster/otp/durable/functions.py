@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from typing import Any
-from uuid import uuid4
 
 from zmqcluster import _core
 from zmqcluster.otp.durable.keeper import current_keeper
 from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.state_format import decode_state
-from zmqcluster.stores.store import Change, Key
 
-__all__ = ["forget", "own_key", "saved", "states"]
+__all__ = ["own_key", "saved", "states"]
 
 
 def own_key() -> str:
@@ -45,17 +43,3 @@ async def states(kind: str, after: str = "") -> AsyncIterator[tuple[str, dict[st
         assert found.state is not None
         state = decode_state(found.state)
         yield name, {field: value for field, value in state.items() if "." not in field}
-
-
-async def forget(kind: str, name: str) -> bool:
-    """Delete the saved state of a server; return whether there was one. A copy that runs ends within seconds.
-
-    Raises:
-        ConfigError: this node has no store. OSError: it cannot be reached; the state may be deleted.
-    """
-    store, key = current_keeper().store, Key(kind, name)
-    (found,) = await store.load([key])
-    if found.state is None:
-        return False
-    await store.save([Change(key, f"forget {uuid4()}", found.revision, found.version, None)])
-    return True

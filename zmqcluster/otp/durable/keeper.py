@@ -4,39 +4,49 @@
         more changes meanwhile ──────> the next transaction
 
 While the store cannot be reached the keeper tries again, and servers go on: their callers wait until the time-outs of
-their calls are over. A change that was refused, because a later copy of the server has saved one, ends this copy.
+their calls are over. A change that was refused, because another instance of the server has saved one, ends this one.
+So does a check of its revision: before its replies while it may be stale (staleness.py), and every CHECK_S.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from zmqcluster import _core
 from zmqcluster._core import KEEPER, ChangeQueue, LocalMessage, on_saved_all
-from zmqcluster.core import message
+from zmqcluster.core import Call, message
 from zmqcluster.errors import ConfigError, LinkBusy
-from zmqcluster.exits import Shutdown
-from zmqcluster.native.ids import Pid
+from zmqcluster.native.ids import Pid, Ref
+from zmqcluster.otp.durable.idle_round import IdleRound
+from zmqcluster.otp.durable.kept_server import KeptServer
+from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
+from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.store_requests import StoreRequests
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.node_events import NodeDown, NodeUp
-from zmqcluster.runtime.process import receive, register, send, send_after, spawn
+from zmqcluster.runtime.node_log import RateLimit
+from zmqcluster.runtime.process import cancel_timer, receive, register, send, send_after, spawn
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
-__all__ = ["Keeper", "current_keeper"]
+__all__ = ["END_S_MAX", "LISTENER", "Keeper", "current_keeper"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 NAME = "zmqcluster.keeper"
 LISTENER = "zmqcluster.store_problems"
-ASLEEP = Shutdown("asleep")  # the reason of a server that ends because nobody calls it
-CHECK_S = 5.0  # so long a copy that was overtaken may answer from its old state
+DUPLICATE_ENDED = "duplicate ended"  # message to the listeners of other nodes
+CHECK_S = 5.0  # so long an instance may be stale because of a writer outside of its cluster
+QUIET_S = 60.0  # see ``_check_later``
+END_S_MAX = 5.0  # so long ``forget`` waits for an instance to end
 DELAY_S_MAX = 100 * 365 * 86_400.0
 JUMP_S_MIN = 1.0  # of the wall clock; a smaller one delays no alarm that matters
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
@@ -45,31 +55,6 @@ STARTED_BYTES_MAX = 1024 * 1024  # of the states of servers that go on in one tu
 START_BYTES = 8 * 1024  # a server without a state takes as long as one with so much
 COMPARE_S = 0.05  # for the answers of other nodes, before the first state is loaded
 END_PAUSE_S = 0.002
-
-
-class Durable(Protocol):
-    """A server as its keeper knows it: ``SavedState``."""
-
-    def last_change(self, change_type: type[Change]) -> Change:
-        """Return the present state, to check it."""
-        ...
-
-    def restart_timers(self) -> None:
-        """Start the timers of alarms and time-outs again, because the wall clock has jumped."""
-        ...
-
-    def end_if_idle(self, now_s: float) -> None:
-        """End the server if it has had no message for ``sleep_after_s``."""
-        ...
-
-    def on_answer(self, answer: bool | Exception | None, *, is_unsure: bool = False) -> None:
-        """Take the answer of the store to the last change that was taken, or to a check that has failed.
-
-        Args:
-            answer: None: the store refuses the change now, and may have saved it before.
-            is_unsure: the same is true of a refusal, because the store was asked before.
-        """
-        ...
 
 
 class StateReceiver(Protocol):
@@ -132,10 +117,20 @@ class Keeper(ChangeQueue):
         self._epoch_s = self.epoch_s()
         self.pid: Pid | None = None
         self._is_woken = False  # whether a Wake is in the mailbox
-        self._awake: dict[Durable, None] = {}
+        self._awake: dict[KeptServer, None] = {}
         self._loads: list[tuple[Key, StateReceiver]] = []
         self._identity = ""
         self._other_stores: dict[str, str] = {}  # nodes with another store, and what it is
+        self._latest: dict[Key, KeptServer] = {}  # of the instances that are awake; rarely two have one key
+        self.orphaned_casts = OrphanedCasts()
+        self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
+        self._staleness = None if node().links is None else Staleness(self, node())
+        self._is_duplicate_told = False
+        self._check_timer: Ref | None = None
+        self._checked_s = self._used_s = self.now_s()  # of the last check; of the last message that it has found
+        self._warned: set[tuple[str, str]] = set()  # see IdleRound
+        self._logged = RateLimit()
+        finish_before_stop(self.is_idle)
 
     def epoch_s(self) -> float:
         """Return the Unix time at which the clock of the event loop was 0.
@@ -156,6 +151,29 @@ class Keeper(ChangeQueue):
         """Return what is wrong with the store, for the error of a call without a reply; "" if nothing is known."""
         return self._requests.problem()
 
+    def may_log(self, topic: Hashable) -> bool:
+        """Whether a warning about ``topic`` is due: once a minute."""
+        return self._logged.allows(topic, self.unix_ms())
+
+    def is_idle(self, kinds: Container[str] | None = None) -> bool:
+        """Whether no server of these kinds, or of any, has a message to handle or a change to save."""
+        scheduler = _core.current_scheduler()
+        return not any(
+            scheduler.coroutine_at(state._pid) is not None or state.has_unsaved() or _core.has_messages(state._pid)
+            for state in self._awake
+            if kinds is None or state._key.kind in kinds
+        )
+
+    def instance_of(self, key: Key) -> KeptServer | None:
+        """Return the server with this key, if it runs on this node."""
+        return self._latest.get(key)
+
+    async def end_if_stale(self, key: Key) -> None:
+        """Check the revision of a server of this node now. If it is stale, return when it has ended."""
+        state, scheduler = self._latest.get(key), _core.current_scheduler()
+        if state is not None and not await state.is_current():
+            await wait_until(lambda: not scheduler.is_alive(state._pid), END_S_MAX)
+
     # --- called by the servers of the node
 
     def load(self, key: Key, loaded: StateReceiver) -> None:
@@ -164,12 +182,34 @@ class Keeper(ChangeQueue):
         if len(self._loads) == 1:
             self.wake()
 
-    def add(self, state: Durable) -> None:
-        """Ask now and then whether another copy has overtaken the server."""
+    def add(self, state: KeptServer) -> None:
+        """Ask now and then whether another instance has overtaken the server."""
         self._awake[state] = None
+        self._latest[state._key] = state
 
-    def remove(self, state: Durable) -> None:
+    def remove(self, state: KeptServer) -> None:
         self._awake.pop(state, None)
+        if self._latest.get(state._key) is state:
+            del self._latest[state._key]
+
+    def on_pause(self) -> None:
+        """The clock is past ``awake_until_s``: the node was paused, or its checks were."""
+        if self._staleness is not None:
+            self._staleness.doubt()
+            return
+        self.trusted_from_s = self._used_s = self.now_s()
+        self._check_later()
+
+    def on_duplicate_ended(self) -> None:
+        """A server here was one of two, and has saved its last change: the one that stays may not know it."""
+        if self._staleness is not None and not self._is_duplicate_told:
+            self._is_duplicate_told = True
+            _core.current_scheduler().loop.call_soon(self._tell_of_duplicates, self._staleness)
+
+    def _tell_of_duplicates(self, staleness: Staleness) -> None:
+        self._is_duplicate_told = False
+        staleness.doubt()
+        self._tell_listeners(DUPLICATE_ENDED)
 
     def wake(self) -> None:
         """Called when there is something to save or to load."""
@@ -182,9 +222,9 @@ class Keeper(ChangeQueue):
     async def run(self) -> None:
         """Serve until the node stops. Then the servers wait for their last changes, and this process for them."""
         register(NAME)
-        send_after(CHECK_S, _core.self(), CheckDue())
+        self._check_later()
         node().monitor_nodes(_core.self())
-        spawn(self._hear_problems)
+        spawn(self._listen)
         try:
             await self._identify()
             while True:
@@ -194,19 +234,26 @@ class Keeper(ChangeQueue):
                     await self._save_and_load()
                 elif isinstance(message, CheckDue):
                     await self._check()
-                    send_after(CHECK_S, _core.self(), CheckDue())
+                    self._check_later()
                 else:
                     self._on_other_store(message)
         finally:
-            try:
-                while self._awake or self._changed:
-                    await self._save_changes()
-                    await asyncio.sleep(END_PAUSE_S)
-            finally:
-                if self._changed:
-                    text = "%r: the node ends before it has saved the last changes of %d servers"
-                    log.error(text, self.store, len(self._changed))
+            await self._save_last_changes()
             await self.store.close()
+
+    async def _save_last_changes(self) -> None:
+        self._changed = [state for state in self._changed if not state.only_checks or state in self._awake]
+        try:
+            while self._awake or self._changed:
+                await self._save_changes()
+                await asyncio.sleep(END_PAUSE_S)
+        finally:
+            if self._staleness is not None:
+                self._staleness.close()
+            self.orphaned_casts.close()
+            if unsaved_count := sum(not state.only_checks for state in self._changed):
+                text = "%r: the node ends before it has saved the last changes of %d servers"
+                log.error(text, self.store, unsaved_count)
 
     async def _save_and_load(self) -> None:
         """Do what waits now. What comes meanwhile follows the other messages, because under load it never ends."""
@@ -262,17 +309,28 @@ class Keeper(ChangeQueue):
 
     def _tell_problem(self, problem: str) -> None:
         """Tell the other nodes, whose callers wait for servers of this one."""
+        self._tell_listeners((node().name, problem))
+
+    def _tell_listeners(self, news: object) -> None:
         for peer in node().nodes():
             with suppress(LinkBusy):
-                send((LISTENER, peer), (node().name, problem))
+                send((LISTENER, peer), news)
 
-    async def _hear_problems(self) -> None:
-        """Hear what is wrong on other nodes, also while the keeper waits for the store."""
+    async def _listen(self) -> None:
+        """Hear from other nodes, also while the keeper waits for the store."""
         register(LISTENER)
         while True:
             match await receive():
+                case Call((str(kind), str(name))) as forgetting:
+                    spawn(self._end_forgotten, Key(kind, name), forgetting)
                 case (str(peer), str(problem)):
                     self._requests.hear(peer, problem)
+                case news if news == DUPLICATE_ENDED and self._staleness is not None:
+                    self._staleness.doubt()
+
+    async def _end_forgotten(self, key: Key, forgetting: Call) -> None:
+        await self.end_if_stale(key)
+        forgetting.reply(None)
 
     def check_stores(self) -> None:
         """Raise ConfigError if a connected node has another store."""
@@ -286,11 +344,26 @@ class Keeper(ChangeQueue):
         """Save all that has changed until now, in one transaction unless it would be too large."""
         left_count = len(self._changed)
         while left_count > 0:
-            states, changes = self.take_changes(min(left_count, ROWS_MAX), SAVED_BYTES_MAX, Change)
-            left_count -= len(states)
-            await self._save(states, changes)
+            states, changes, unchanged, checks = self.take_changes(min(left_count, ROWS_MAX), SAVED_BYTES_MAX, Change)
+            left_count -= len(states) + len(unchanged)
+            self.asked_s = self.now_s()
+            try:
+                if states:
+                    await self._save(states, changes)
+                states = []
+                if unchanged:
+                    self._on_answers(unchanged, await self._ask_for_check(checks))
+            except BaseException:  # the node stops: the answer is lost, so they are saved again
+                for state in states:
+                    state.only_checks = False
+                self._changed = list(dict.fromkeys([*states, *unchanged, *self._changed]))
+                raise
 
-    async def _save(self, states: list[Durable], changes: list[Change]) -> None:
+    async def _ask_for_check(self, checks: list[Change]) -> list[bool | Exception | None]:
+        answers = await self._requests.ask(self.store.check, checks)
+        return [answer or False for answer in answers]  # a check saves nothing, so it is never unsure
+
+    async def _save(self, states: list[KeptServer], changes: list[Change]) -> None:
         is_unsure = False
 
         async def save(rows: list[Change]) -> Sequence[bool | None]:
@@ -301,11 +374,12 @@ class Keeper(ChangeQueue):
                 is_unsure = True  # only the answer may be lost
                 raise
 
-        try:
-            answers = await self._requests.ask(save, changes)
-        except BaseException:  # the node stops: the answer is lost, so they are saved again
-            self._changed = list(dict.fromkeys([*states, *self._changed]))
-            raise
+        answers = await self._requests.ask(save, changes)
+        self._on_answers(states, answers, is_unsure=is_unsure)
+
+    def _on_answers(
+        self, states: list[KeptServer], answers: list[bool | Exception | None], *, is_unsure: bool = False
+    ) -> None:
         if answers.count(True) == len(states):
             on_saved_all(states)
             return
@@ -316,7 +390,7 @@ class Keeper(ChangeQueue):
                 refused.add(state)
         self._drop_changes(refused)
 
-    def _drop_changes(self, refused: set[Durable]) -> None:
+    def _drop_changes(self, refused: set[KeptServer]) -> None:
         """What these servers have changed since was refused too, so it must not be saved."""
         if refused:
             self._changed = [state for state in self._changed if state not in refused]
@@ -338,9 +412,29 @@ class Keeper(ChangeQueue):
                     await asyncio.sleep(0)
                     left_bytes = STARTED_BYTES_MAX
 
+    def _check_later(self) -> None:
+        """Plan the next check. A node of a test that is alone has rarer ones while it is idle, for long virtual times.
+
+        Its next message then calls ``on_pause``.
+        """
+        now_s, delay_s = self.now_s(), CHECK_S
+        if self._is_virtual and self._staleness is None:
+            self._used_s = max([self._used_s, *(state._used_s for state in self._awake)])
+            is_quiet = now_s - self._used_s > QUIET_S
+            self.awake_until_s = -math.inf if is_quiet else math.inf
+            if is_quiet:
+                sleepers = [each for each in self._awake if each._fields.sleep_after_s is not None]
+                awake_s = [each._used_s + each._fields.sleep_after_s - now_s for each in sleepers]
+                delay_s = max(CHECK_S, min([now_s - self._used_s, *awake_s]))
+        if self._check_timer is not None:
+            cancel_timer(self._check_timer)
+        assert self.pid is not None
+        self._check_timer = send_after(delay_s, self.pid, CheckDue())
+
     async def _check(self) -> None:
-        """End idle servers, and those that another copy has overtaken: they would answer from an old state."""
+        """End idle servers, and those that another instance has overtaken: they would answer from an old state."""
         now_s, epoch_s = self.now_s(), self.epoch_s()
+        idle_round, self._checked_s = IdleRound(now_s, self._checked_s, self._warned), now_s
         has_jumped, self._epoch_s = abs(epoch_s - self._epoch_s) > JUMP_S_MIN, epoch_s
         awake = list(self._awake)
         for first in range(0, len(awake), ROWS_MAX):
@@ -348,7 +442,7 @@ class Keeper(ChangeQueue):
             for state in states:
                 if has_jumped:
                     state.restart_timers()
-                state.end_if_idle(now_s)
+                idle_round.visit(state)
             await asyncio.sleep(0)  # the next await may not wait: copies in memory answer at once
             changes = [state.last_change(Change) for state in states]
             answers = await self._requests.ask(self.store.check, changes) if changes else []

@@ -3,39 +3,43 @@
     start ──> load ──> init ──> [ handler ──> settle ──> the state differs: Keeper.save, hold the reply ]*
                                                  └─────> it does not: reply, after the changes before it
 
-Rules: to load takes nothing from anybody. A change is refused if a later copy of the server has saved one; then this
-copy ends, and its held calls fail with NotSaved. A handler that raises leaves the last state that was settled.
+Rules: to load takes nothing from anybody. A change is refused if another instance of the server has saved a later one;
+then this instance ends, and its held calls fail with NotSaved. A handler that raises leaves the last settled state.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
-from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 from zmqcluster import _core
-from zmqcluster._core import KEEPER, SettledState
+from zmqcluster._core import KEEPER, SettledState, UndroppableMessage
 from zmqcluster.core import decode, encode
-from zmqcluster.errors import EncodeError, NotSaved, ProcessExit, ServerExited, StateTooNew, UsageError
-from zmqcluster.exits import ExitReason, Superseded
+from zmqcluster.errors import NotSaved, ProcessExit, ServerExited, StateTooNew, UsageError
+from zmqcluster.exits import BadReturn, Crashed, ExitReason, Shutdown, Superseded
 from zmqcluster.native.ids import Pid
 from zmqcluster.otp.durable.alarm_tables import TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
-from zmqcluster.otp.durable.fields import IMMUTABLE, DurableFields
-from zmqcluster.otp.durable.keeper import ASLEEP, Keeper, current_keeper
-from zmqcluster.runtime.process import exit
+from zmqcluster.otp.durable.fields import DurableFields
+from zmqcluster.otp.durable.keeper import Keeper, current_keeper
+from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.stores.store import Key, Saved
 
-__all__ = ["MISSING", "LoadedState", "SavedState", "load_state", "restore_state"]
+__all__ = ["DUPLICATE", "Forgotten", "LoadedState", "SavedState", "load_state", "restore_state"]
 
-REPLIES = "zc.replies"  # a dict beside the fields of the class, whose names have no dot
-REPLIES_MAX = 1_000
-MISSING: Final = object()
+# With these a cluster supervisor ends an instance because there is another one, or may be: it must not drain.
+DUPLICATE, NO_QUORUM = Shutdown("duplicate"), Shutdown("no quorum")
 NEVER = 1 << 63  # in place of the number of a change: no later one is saved
 
 LoadedState = tuple[Keeper, Key, Saved]  # before its server has a process
+
+
+class Forgotten(UndroppableMessage):
+    """The server has forgotten itself in its last handler."""
 
 
 async def load_state(server: Any, name: Any) -> None:
@@ -60,14 +64,13 @@ def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], No
 class SavedState(SettledState):
     """What a running server has in the store. The core keeps its last state, and the replies that wait."""
 
-    __slots__ = ("_before_init", "_end_error", "alarms", "is_in_once")
+    __slots__ = ("_before_init", "_end_error", "alarms")
 
     def __init__(self, fields: DurableFields, key: Key, keeper: Keeper) -> None:
         SettledState.__init__(self, fields, key, keeper)
         self._end_error: ServerExited | None = None  # for calls after a refused change: replies may show that change
         self._before_init: dict[str, bytes] | None = None  # fields that were loaded
         self.alarms: Alarms | None = None  # until the server has one
-        self.is_in_once = False  # whether an async method runs for a call that counts once
 
     # --- the server
 
@@ -126,6 +129,8 @@ class SavedState(SettledState):
         self.hide(server)
         begin_alarms(self)
         self.settle(server, None, None)
+        self.has_begun = True
+        self._keeper.orphaned_casts.give(self._key)
 
     def check_init(self, server: Any) -> None:
         """Raise UsageError if ``init`` has erased a saved field. It does nothing once the server has begun."""
@@ -139,8 +144,26 @@ class SavedState(SettledState):
         self._keeper.remove(self)
         if self._end_error is not None:
             self.refuse(self._end_error, self._end_error)
+        if self.is_in_once:
+            self.fail_withheld(ServerExited(self._pid, Shutdown("in the middle of a call that counts once")))
         if self.alarms is not None:
             self.alarms.end()
+
+    def may_drain(self, reason: Shutdown, is_linked: bool) -> bool:
+        """Whether the server finishes its messages before it ends. Somebody has to limit the time for that."""
+        return reason not in (DUPLICATE, NO_QUORUM) and self._end_error is None and (not is_linked or is_stopping())
+
+    def on_casts_left(self, casts: list[Any], reason: Any) -> None:
+        """The process has ended with plain casts in its mailbox, which nobody repeats."""
+        if isinstance(reason, Crashed | BadReturn):
+            self._keeper.orphaned_casts.keep(self._key, casts)
+        else:
+            report_lost_casts(self._key.kind, self.key, len(casts), f"it has ended with {reason!r}")
+
+    def end_after_handler(self) -> None:
+        """The running handler has deleted the saved state. Its reply leaves, unless it changes the state again."""
+        self.confirmed_s = math.inf
+        _core.put_first([Forgotten()])
 
     def restart_timers(self) -> None:
         """The wall clock has jumped: start the timers of alarms and time-outs again."""
@@ -177,21 +200,7 @@ class SavedState(SettledState):
         """Return when a server that sleeps must be started again."""
         return next_wake_ms(self._others)
 
-    # --- replies of calls that count once: {key: reply}, the latest last
-
-    def reply_of(self, key: str) -> Any:
-        """Return the reply that a call with this key got; MISSING if there was none, or if it is long ago."""
-        return self._others.get(REPLIES, {}).get(key, MISSING)
-
-    def keep_reply(self, key: str, reply: Any) -> None:
-        """Keep a copy of the reply, which may be a part of the state."""
-        if type(reply) not in IMMUTABLE:
-            with suppress(EncodeError):  # it is named when the state is saved
-                reply = decode(encode(reply))
-        replies = {**self._others.get(REPLIES, {}), key: reply}
-        while len(replies) > REPLIES_MAX:
-            del replies[next(iter(replies))]
-        self._others[REPLIES] = replies
+    # --- waiting for the store
 
     async def save_now(self, server: Any) -> None:
         """Return when the present state is saved. If it is refused the server ends, also one that traps exits."""
@@ -204,6 +213,18 @@ class SavedState(SettledState):
         await self.wait()
         if self._end_error is not None:
             raise ProcessExit(self._end_error.reason)
+
+    async def is_current(self) -> bool:
+        """Ask the store whether another instance has saved a later state, or it was deleted. Then this one ends."""
+        if self._end_error is not None:
+            return False
+        confirmed = _core.current_scheduler().promise()
+        self.confirm(confirmed)
+        try:
+            await confirmed
+        except Exception:  # the error of ``on_answer``, with which the server ends
+            return False
+        return True
 
     def has_unsaved(self) -> bool:
         """Whether a change is neither saved nor refused yet."""
@@ -221,14 +242,6 @@ class SavedState(SettledState):
         """Whether ``pid`` is the process that ends this server when it is idle, or when its state is refused."""
         return bool(pid == self._keeper.pid)
 
-    def end_if_idle(self, now_s: float) -> None:
-        sleep_after_s = self._fields.sleep_after_s
-        if sleep_after_s is None or now_s - self._used_s < sleep_after_s or self._changed != self._saved:
-            return
-        scheduler = _core.current_scheduler()
-        if scheduler.is_idle(self._pid) and scheduler.server_of(self._pid)._may_sleep():
-            exit(self._pid, ASLEEP)
-
     def on_answer(self, answer: bool | Exception | None, *, is_unsure: bool = False) -> None:
         """The store has accepted the change, or refused it."""
         if isinstance(answer, Exception):
@@ -240,7 +253,7 @@ class SavedState(SettledState):
             self._end(ServerExited(self._pid, reason) if is_unsure or answer is None else NotSaved(*self._key), reason)
 
     def _end(self, problem: Exception, reason: ExitReason) -> None:
-        """End the server: another copy has saved a later state, or the store refuses this one."""
+        """End the server: another instance has saved a later state, or the store refuses this one."""
         self._end_error = ServerExited(self._pid, reason)
         self.refuse(problem, self._end_error if isinstance(problem, NotSaved) else problem)
         self._saved = self._changed
@@ -248,4 +261,4 @@ class SavedState(SettledState):
         self._changed += 1  # so that later replies are held
         self._sent = NEVER
         self._keeper.remove(self)
-        exit(self._pid, reason)
+        _core.current_scheduler().exit(self._keeper.pid, self._pid, reason)

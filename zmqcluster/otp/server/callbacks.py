@@ -25,7 +25,8 @@ from zmqcluster.errors import AlreadyReplied, ProcessExit
 from zmqcluster.exits import BadReturn, is_expected
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.durable.alarm_retries import retry_later
-from zmqcluster.otp.durable.handlers import call_once, handle_info, wait_until_saved
+from zmqcluster.otp.durable.handlers import handle_info, wait_until_saved
+from zmqcluster.otp.durable.once import call_again, call_once
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
@@ -39,7 +40,7 @@ CALLBACKS = ("init", "handle_call", "handle_cast", "handle_info", "handle_contin
 def behaviour_of(cls: type[Any]) -> Behaviour:
     """The table of handlers of a server class."""
     calls, casts = _typed_methods(cls)
-    once = {} if cls._durable is None else {"@once": partial(call_once, calls)}
+    once = {} if cls._durable is None else {"@once": partial(call_once, calls), "@again": partial(call_again, calls)}
     return Behaviour(
         cls.__qualname__,
         {**calls, **SYSTEM_CALLS, **once},
@@ -58,6 +59,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
         bound=cls.mailbox_bound,
         policy=cls.mailbox_policy,
         on_exit=None if cls._durable is None else wait_until_saved,
+        read_only=[name for name in calls if getattr(cls, name).read_only],
     )
 
 

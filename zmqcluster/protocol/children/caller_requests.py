@@ -83,13 +83,13 @@ class CallerRequests:
             run.refs += (ref,)
             return []
         record = self._table.children.get(child_id)
-        if self._reconciler.is_leaving or (run is not None and run.phase is RunPhase.STOPPING):
+        if run is not None and (self._reconciler.is_leaving or run.phase is RunPhase.STOPPING):
             return [Reply(ref, RetryLater())]
         if not self._members.exists(record):
             if run is not None:  # its end is known, and waits to be reconciled: a second process would outlive that
                 return [*self._reconciler.reconcile(child_id, now_ms), Reply(ref, RetryLater())]
             return self._place(child_id, plan, ref, hops, now_ms)
-        if record.owner == self._me and record.pid is not None:
+        if record.owner == self._me and record.pid is not None and not self._reconciler.is_leaving:
             return self._updates.reply_when_known(record, (ref,), ChildFound(record.pid))
         return [Reply(ref, self._location(record, hops))]
 

@@ -1,7 +1,8 @@
 """The first process of a node runs its program. When it has ended, what it had started is stopped in order.
 
 start_first_process ──> main(*arguments), or a supervision tree ──> the result
-stop_remaining ───────> the servers that it had started with ``start_link``, then those of ``end_last``
+stop_remaining ───────> the servers that it had started with ``start_link``, then those of ``end_last``; then it waits
+                        for the work of ``finish_before_stop``
 """
 
 from __future__ import annotations
@@ -16,15 +17,26 @@ from zmqcluster.errors import ProgramExited
 from zmqcluster.exits import Normal, Shutdown, is_expected
 from zmqcluster.native.ids import Pid
 from zmqcluster.native.plain_function import qualified_name
-from zmqcluster.runtime.lifecycle.phase import Phase, set_phase
+from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
 from zmqcluster.runtime.node import Node
 
-__all__ = ["Main", "end_last", "first_pid", "run_tree", "start_first_process", "stop_remaining"]
+__all__ = [
+    "Main",
+    "end_last",
+    "finish_before_stop",
+    "first_pid",
+    "is_stopping",
+    "run_tree",
+    "start_first_process",
+    "stop_remaining",
+]
 
 Main = Callable[..., Any]  # an async function, or a Supervisor or Application class
 IGNORED_CLOSE = "coroutine ignored GeneratorExit"  # Python's text for a function that catches everything and goes on
 FIRST, LAST = "runtime.first", "runtime.last"  # keys in ``node_local``: the first process, and those of ``end_last``
+FINISHED = "runtime.finished"  # key in ``node_local``: the functions of ``finish_before_stop``
+FINISH_S_MAX = 5.0  # as the shutdown time of a supervised child
 
 
 def start_first_process(
@@ -53,6 +65,17 @@ def first_pid() -> Pid | None:
 def end_last(pid: Pid) -> None:
     """Keep ``pid`` until the first process has ended, then shut it down before the other processes end."""
     _core.current_scheduler().node_local.setdefault(LAST, []).append(pid)
+
+
+def finish_before_stop(is_finished: Callable[[], bool]) -> None:
+    """Let the processes that no supervisor stops run on after the first one, until ``is_finished()``."""
+    _core.current_scheduler().node_local.setdefault(FINISHED, []).append(is_finished)
+
+
+def is_stopping() -> bool:
+    """Whether the program of this node ends: it was told to, or its first process has ended."""
+    scheduler, first = _core.current_scheduler(), first_pid()
+    return phase_of(scheduler) == "stopping" or (first is not None and not scheduler.is_alive(first))
 
 
 async def _run_main(main: Main, arguments: tuple[Any, ...], ended: asyncio.Future[Any]) -> None:
@@ -112,6 +135,9 @@ async def stop_remaining(node: Node, first: Pid, time: ShutdownTime) -> None:
     await _wait_for_children(node, first, time)
     for pid in reversed(node.scheduler.node_local.pop(LAST, [])):
         await _wait(node, time, _shut_down, pid)
+    checks = node.scheduler.node_local.get(FINISHED, ())
+    in_node = node.scheduler.context.copy().run
+    await time.wait_until(lambda: all(map(in_node, checks)), lambda: ["durable servers"], FINISH_S_MAX)
 
 
 async def _wait_for_children(node: Node, first: Pid, time: ShutdownTime) -> None:

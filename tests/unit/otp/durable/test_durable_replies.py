@@ -87,7 +87,7 @@ async def test_second_change_of_a_call_is_refused_then_only_calls_without_an_eff
     till = await Till.start(name="x")
     half_saved = till.add_and_wait()
     await till.add(0)
-    await zc.forget(KIND, "x")
+    await store.save([Change(Key(KIND, "x"), "another program", 1, 1, None)])
     till.add_and_answer()
     errors = await asyncio.gather(half_saved, till.add(1), return_exceptions=True)
     assert [type(error) for error in errors] == [zc.ServerExited, zc.NotSaved]

@@ -627,7 +627,7 @@ def test_leave_when_children_run_then_they_end_and_others_take_them_over() -> No
 
     assert sent(effects, Members) == [(B, Members(()))]
     assert stops(effects) == [StopProcess(run, Shutdown("leaving"))]
-    assert core.ensure("y", PLAN, "ref", 0, 2) == [Reply("ref", RetryLater())]
+    assert core.ensure("y", PLAN, "ref", 0, 2) == [Reply("ref", Redirect("b@host"))]
     core.on_ended(run, Shutdown("leaving"), 3)
     assert core.requests.which_children() == [("x", B, STARTING)]
     given, update, leaving = core.left()

@@ -1,0 +1,137 @@
+"""Call to a worker, with its retries.
+
+    it did not run: the worker has ended, or was stale ─────────────────> repeated
+    it may have run: its node is lost, or ended the worker ──┬─> repeated, if it counts once or is read-only
+                                                             └─> else the error is raised
+
+No try begins after the time-out of the call. Retries go through the route of the worker, which keeps their order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from zmqcluster import _core
+from zmqcluster._core import BoundCall
+from zmqcluster.cluster.registry import RegistryVia
+from zmqcluster.cluster.worker_outbox import current_outbox, gives_receipts
+from zmqcluster.cluster.worker_route import MAYBE_DONE, NOT_DONE, PAUSES_S, Letter
+from zmqcluster.cluster.worker_starter import WorkerStarter
+from zmqcluster.errors import CallTimeout, ClusterError, NoConnectionError, NoProcessError, NotSaved, ServerExited
+from zmqcluster.exits import Crashed
+from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.once import TOO_LATE
+from zmqcluster.runtime.fairness import let_others_run
+
+__all__ = ["WorkerCall"]
+
+NOT_REPEATED = "It was not repeated, because the worker no longer keeps the replies of that time: it could count twice."
+
+
+class WorkerCall:
+    """A call method of one worker. ``method`` is bound to its name."""
+
+    __slots__ = ("_method", "_starter")
+
+    def __init__(self, starter: WorkerStarter, method: BoundCall[..., Any]) -> None:
+        self._starter = starter
+        self._method = method
+
+    def within(self, timeout_s: float | None) -> WorkerCall:
+        """Return the same method with another time-out in seconds."""
+        return WorkerCall(self._starter, self._method.within(timeout_s))
+
+    def once(self, key: str) -> WorkerCall:
+        """Return the same method for a call that counts once, see ``BoundCall.once``."""
+        return WorkerCall(self._starter, self._method.once(key))
+
+    async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        """Call the method. If the worker has ended, start it and call again, unless that may count twice."""
+        method, outbox, scheduler = self._method, current_outbox(), _core.current_scheduler()
+        via, number, began_s = method.dest, next(outbox.numbers), scheduler.loop.time()
+        is_called, pid, tries_count = False, None, 0
+        ended: Pid | None = None
+        unsure: ClusterError | None = None  # the error of the first try that may have run
+        while True:
+            try:
+                pid = via.whereis()
+                if tries_count or (outbox.routes and via in outbox.routes and not outbox.routes[via].is_open(pid)):
+                    send = partial(self._send, arguments, keywords, None if unsure is None else began_s)
+                    pid, call = await self._send_in_turn(number, send, began_s, ended)
+                    is_called = True
+                    return await call
+                if pid is None:
+                    await self._starter.start(via.key, method.timeout_s)
+                    pid = via.whereis()
+                is_called = True
+                return await method(*arguments, **keywords)
+            except ClusterError as error:
+                is_ours = not is_called or _is_about(error, via, pid)
+                is_not_done = not is_called or isinstance(error, NOT_DONE)
+                is_late = method.timeout_s is not None and scheduler.loop.time() >= began_s + method.timeout_s
+                if is_late or not is_ours or not self._may_repeat(error, is_called):
+                    await let_others_run(scheduler)
+                    if unsure is not None and isinstance(error, CallTimeout) and error.server == TOO_LATE:
+                        unsure.add_note(NOT_REPEATED)
+                        raise unsure from None
+                    if unsure is not None and is_ours and is_not_done and not isinstance(error, CallTimeout):
+                        raise unsure from error  # the last error would say that nothing was done
+                    raise
+                unsure = unsure or (None if is_not_done else error)
+                ended = pid if is_called and is_not_done else None
+            if ended is None:
+                await asyncio.sleep(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)])
+            is_called, tries_count = False, tries_count + 1
+
+    def _may_repeat(self, error: ClusterError, is_called: bool) -> bool:
+        """Whether another try may succeed, and does no harm."""
+        is_harmless = self._method.once_key is not None or self._method.read_only or not is_called
+        if isinstance(error, ServerExited):
+            return is_harmless and not isinstance(error.reason, Crashed)
+        return isinstance(error, NOT_DONE) or (is_harmless and isinstance(error, MAYBE_DONE))
+
+    def _send(self, arguments: tuple[Any, ...], keywords: dict[str, Any], first_try_s: float | None, pid: Pid) -> Any:
+        """Send the call. A retry of one that counts once says when the first try began, see otp/durable/once.py."""
+        method, scheduler = self._method, _core.current_scheduler()
+        if first_try_s is None or method.once_key is None or not gives_receipts(pid):
+            return method(*arguments, **keywords)
+        began_s = first_try_s if scheduler.virtual else time.time() - (scheduler.loop.time() - first_try_s)
+        request = (method.name, method.once_key, int(began_s * 1000), *arguments)
+        return scheduler.call(method.dest, request, method.timeout_s, "@again", keywords or None)
+
+    async def _send_in_turn(
+        self, number: int, send: Callable[[Pid], Any], began_s: float, ended: Pid | None
+    ) -> tuple[Pid, Any]:
+        """Have the route send the call behind the earlier messages. Return the instance that got it, and the call."""
+        via, scheduler = self._method.dest, _core.current_scheduler()
+        limit_s = self._starter.limit_of_wait(self._method.timeout_s)
+        turn = scheduler.promise(via, None if limit_s is None else max(0.0, began_s + limit_s - scheduler.loop.time()))
+        sent: list[tuple[Pid, Any]] = []
+        as_caller = _core.with_this_sender(lambda pid: sent.append((pid, send(pid))))
+        route = current_outbox().route(via, self._starter.start)
+        try:
+            await route.wait_for_turn(Letter(number, as_caller, contextvars.copy_context(), turn), ended)
+        except BaseException as error:
+            for _, call in sent:
+                call.cancel()  # the caller was cancelled in this very turn
+            if isinstance(error, CallTimeout) and limit_s is not None:
+                error.timeout_s = limit_s
+            raise
+        return sent[0]
+
+
+def _is_about(error: ClusterError, via: RegistryVia, pid: Pid | None) -> bool:
+    """Whether ``error`` is about the worker that was called. If not, its method has run, and raised it as a Refusal."""
+    match error:
+        case NoProcessError(dest=server) | ServerExited(server=server) | CallTimeout(server=server):
+            return server in (via, pid)
+        case NoConnectionError():
+            return pid is not None and error.node == pid.node
+        case NotSaved():
+            return (error.kind, error.name) == (via.scope, via.key)
+    return False

@@ -1,0 +1,105 @@
+"""Outbox of a node: its routes to workers, for all kinds. It is in memory, so a node that is killed loses it."""
+
+from __future__ import annotations
+
+import contextvars
+import itertools
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from zmqcluster import _core
+from zmqcluster.cluster.registry import RegistryVia
+from zmqcluster.cluster.worker_route import Letter, WorkerRoute
+from zmqcluster.errors import MailboxFull, UsageError
+from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.forgetting import OUTBOX
+from zmqcluster.otp.durable.keeper import END_S_MAX
+from zmqcluster.protocol.session.handshake import RECEIPTS
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
+
+__all__ = ["CASTS_MAX", "Outbox", "current_outbox", "gives_receipts"]
+
+CASTS_MAX = 1_000_000  # of one kind that are not confirmed; each takes some 700 bytes beside its arguments
+
+Start = Callable[[str], Awaitable[None]]
+
+
+def current_outbox() -> Outbox:
+    node_local = _core.current_scheduler().node_local
+    outbox: Outbox | None = node_local.get(OUTBOX)
+    if outbox is None:
+        outbox = node_local[OUTBOX] = Outbox()
+    return outbox
+
+
+def gives_receipts(pid: Pid) -> bool:
+    """Whether the node of ``pid`` confirms casts, and takes marked retries; one of an earlier release does not."""
+    here = node()
+    terms = here.terms(pid.node) if pid.node != here.name else None
+    return terms is None or RECEIPTS in terms.capabilities
+
+
+class Outbox:
+    """Finds and removes the routes, and counts their casts.
+
+    Attributes:
+        numbers: of messages, in the order of their first tries.
+        closed: the kinds whose ``Workers`` have stopped on this node.
+    """
+
+    def __init__(self) -> None:
+        self.routes: dict[RegistryVia, WorkerRoute] = {}
+        self.numbers = itertools.count()
+        self.casts_counts: Counter[str] = Counter()  # by kind
+        self.closed: set[str] = set()
+        finish_before_stop(lambda: not any(self.casts_counts.values()))
+
+    def route(self, via: RegistryVia, start: Start) -> WorkerRoute:
+        """Return the route to a worker; the caller must give it a message at once."""
+        route = self.routes.get(via)
+        if route is None:
+            route = self.routes[via] = WorkerRoute(via, start, self._on_change)
+        return route
+
+    def cast(
+        self, via: RegistryVia, start: Start, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
+    ) -> None:
+        """Cast to a worker. The arguments are copied, because the cast may be sent later, or again.
+
+        Raises:
+            UsageError: the ``Workers`` do not run on this node. MailboxFull: CASTS_MAX casts are not confirmed.
+            LinkBusy, EncodeError, FrameTooLarge: as any cast.
+        """
+        if via.scope in self.closed:
+            raise UsageError(f"the Workers of {via.scope!r} have stopped on this node; this cast was not sent")
+        if self.casts_counts[via.scope] >= CASTS_MAX:
+            raise MailboxFull(via, CASTS_MAX)
+        pid = via.whereis()
+        send = partial(_send_cast, method, _core.copy_arguments(arguments), _core.copy_keywords(keywords))
+        letter = Letter(next(self.numbers), _core.with_this_sender(send), contextvars.copy_context())
+        self.route(via, start).cast(letter, pid)
+
+    async def wait_for_casts(self, kind: str, name: str) -> None:
+        """Return when a worker has confirmed the casts of this node, or after END_S_MAX."""
+        route = self.routes.get(RegistryVia(kind, name))
+        await wait_until(lambda: route is None or not route.casts_count, END_S_MAX)
+
+    def abandon(self, kind: str) -> None:
+        """Give up the messages to a kind."""
+        for route in [route for via, route in self.routes.items() if via.scope == kind]:
+            route.abandon(UsageError(f"the Workers of {kind!r} have stopped on this node"))
+
+    def _on_change(self, route: WorkerRoute, change: int) -> None:
+        self.casts_counts[route.via.scope] += change
+        if change <= 0 and route.is_empty and self.routes.get(route.via) is route:
+            del self.routes[route.via]
+
+
+def _send_cast(method: str, arguments: tuple[Any, ...], keywords: dict[str, Any] | None, pid: Pid) -> Any:
+    if gives_receipts(pid):
+        return _core.cast_with_receipt(pid, method, arguments, keywords)
+    return _core.current_scheduler().cast(pid, arguments, method, keywords)

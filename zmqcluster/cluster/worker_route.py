@@ -1,0 +1,289 @@
+"""Route to one worker: the messages of this node that wait for it, and the casts that it has not confirmed yet.
+
+    cast ──> the worker is known to run ──> sent, with a receipt ──> confirmed: its change is committed
+        └──> waits <──────────────────────────────┴──> it did not run: the worker has ended, or was stale
+               └──> start the worker ──> send what waits, in the order of the first tries, paced
+
+Invariant: nothing is sent to an instance while another one has an unconfirmed cast, or while an earlier message waits.
+So casts keep their order through crashes, sleep and moves, and a call does not overtake them. A cast that may have run
+is never repeated: it is counted and logged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import copy
+from collections import Counter, OrderedDict
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple
+
+from zmqcluster import _core
+from zmqcluster.cluster.registry import RegistryVia
+from zmqcluster.constants import BUSY_BYTES
+from zmqcluster.core import Call
+from zmqcluster.errors import (
+    CallTimeout,
+    LinkBusy,
+    NoConnectionError,
+    NoMember,
+    NoProcessError,
+    NoQuorum,
+    NotRegistered,
+    NotSaved,
+    ServerExited,
+)
+from zmqcluster.exits import Crashed
+from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.keeper import current_keeper
+from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import let_others_run
+
+__all__ = ["MAYBE_DONE", "NOT_DONE", "PAUSES_S", "Letter", "WorkerRoute"]
+
+NOT_DONE = (NoProcessError, NotRegistered, NotSaved, NoMember)  # errors of a call that had no effect
+MAYBE_DONE = (NoConnectionError, CallTimeout)
+PAUSES_S = (0.0, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)  # between two tries
+BUSY_PAUSE_S = 0.002  # while the connection is busy
+
+
+class Letter(NamedTuple):
+    """A cast or a call that may have to wait.
+
+    Attributes:
+        number: grows with each first try of this node.
+        send: sends it to a pid, as its sender. Returns the call, or the receipt; None if no receipt will come.
+        turn: for a call, the promise that it has been sent.
+    """
+
+    number: int
+    send: Callable[[Pid], Any]
+    context: contextvars.Context
+    turn: Call | None = None
+
+
+class WorkerRoute:
+    """It exists as long as it has messages.
+
+    Args:
+        start: starts the worker, given its key.
+        on_change: is called with the route and the change of ``casts_count``, also if that is 0.
+    """
+
+    def __init__(
+        self, via: RegistryVia, start: Callable[[str], Awaitable[None]], on_change: Callable[[WorkerRoute, int], None]
+    ) -> None:
+        self.via = via
+        self.casts_count = 0  # that wait, or are not confirmed
+        self._start = start
+        self._on_change = on_change
+        self._waiting: OrderedDict[int, Letter] = OrderedDict()  # by number
+        self._is_sorted = True
+        self._sent: dict[Call, Letter] = {}  # by receipt
+        self._pid: Pid | None = None  # to which they were sent
+        self._ended: Pid | None = None  # its name may still lead there
+        self._is_pumping = False
+        self._answered: asyncio.Future[None] | None = None  # done when nothing is unconfirmed
+        self._lost: Counter[tuple[str, bool]] | None = None  # by reason and whether it is certain; not reported yet
+        self._no_member: NoMember | None = None  # why the last start failed
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self._is_pumping or self._sent)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether messages wait."""
+        return self._is_pumping
+
+    def is_open(self, pid: Pid | None) -> bool:
+        """Whether a message may go to ``pid`` at once."""
+        return not self._is_pumping and pid is not None and (not self._sent or pid == self._pid)
+
+    # --- for senders
+
+    def cast(self, letter: Letter, pid: Pid | None) -> None:
+        """Send a cast to ``pid``, which has the name, or keep it. Raises if it cannot be sent at all."""
+        self._count(1)
+        if pid is not None and self.is_open(pid):
+            try:
+                return self._track(letter, pid, letter.send(pid))
+            except NoProcessError:
+                self._ended = pid
+            except NoConnectionError:
+                pass  # it was not sent
+            except BaseException:
+                self._count(-1)
+                raise
+        return self._keep(letter)
+
+    async def wait_for_turn(self, letter: Letter, ended: Pid | None) -> None:
+        """Return when the call ``letter`` has been sent. ``ended`` is an instance that did not handle it.
+
+        Raises:
+            CallTimeout, NoMember: the time of its ``turn`` is over.
+            ClusterError: as ``Workers.start``.
+        """
+        assert letter.turn is not None
+        self._ended = ended or self._ended
+        self._keep(letter)
+        try:
+            await letter.turn
+        except CallTimeout as error:
+            error.store_problem = "" if node().store is None else current_keeper().problem()
+            raise copy.copy(self._no_member) or error from None
+        finally:
+            self._waiting.pop(letter.number, None)
+
+    def abandon(self, problem: BaseException) -> None:
+        """Give up all casts, because nothing will start the worker or take its receipts any more."""
+        self._fail_waiting(problem)
+        sent, self._sent = self._sent, {}
+        for receipt in sent:
+            receipt.cancel()
+            self._lose("this node stops before the worker has confirmed them", is_certain=False)
+        self._on_answered()
+        self._report_lost()
+
+    # --- receipts
+
+    def _count(self, change: int) -> None:
+        self.casts_count += change
+        self._on_change(self, change)
+
+    def _track(self, letter: Letter, pid: Pid, receipt: Call | None) -> None:
+        if receipt is None:
+            self._count(-1)
+            return
+        self._pid, self._sent[receipt] = pid, letter
+        receipt.add_done_callback(self._on_receipt, context=_core.current_scheduler().context)
+
+    def _on_receipt(self, receipt: Call) -> None:
+        letter = self._sent.pop(receipt, None)
+        if letter is None:
+            return  # it was abandoned
+        error = receipt.exception()
+        if isinstance(error, NOT_DONE):
+            self._ended = self._pid
+            self._keep(letter)
+        elif error is None or _has_run(error):
+            self._count(-1)
+        else:
+            self._pump_soon()  # which reports all that were lost together
+            self._lose(str(error), is_certain=not isinstance(error, (*MAYBE_DONE, ServerExited)))
+        if not self._sent:
+            self._on_answered()
+
+    def _on_answered(self) -> None:
+        if self._answered is not None and not self._answered.done():
+            self._answered.set_result(None)
+
+    def _lose(self, why: str, *, is_certain: bool = True) -> None:
+        self._lost = self._lost or Counter()
+        self._lost[why, is_certain] += 1
+        self._count(-1)
+
+    def _report_lost(self) -> None:
+        lost, self._lost = self._lost or {}, None
+        for (why, is_certain), count in lost.items():
+            report_lost_casts(self.via.scope, self.via.key, count, why, is_certain=is_certain)
+
+    # --- what waits
+
+    def _keep(self, letter: Letter) -> None:
+        if self._waiting and letter.number < next(reversed(self._waiting)):
+            self._is_sorted = False
+        self._waiting[letter.number] = letter
+        self._pump_soon()
+
+    def _pump_soon(self) -> None:
+        if not self._is_pumping:
+            self._is_pumping = True
+            _core.current_scheduler().spawn(self._pump())
+
+    async def _pump(self) -> None:
+        """The process of the route: runs until nothing waits."""
+        scheduler, tries_count = _core.current_scheduler(), 0
+        try:
+            while self._waiting:
+                pid = self.via.whereis()
+                if self._sent and (pid != self._pid or pid == self._ended):
+                    self._answered = scheduler.loop.create_future()
+                    await self._answered
+                elif pid is None or pid == self._ended or not self._send_next(pid):
+                    self._report_lost()
+                    if tries_count:
+                        await asyncio.sleep(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)])
+                    tries_count += 1
+                    await self._start_worker()
+                elif self._waiting:
+                    tries_count = 0
+                    await self._pace(pid)
+        except Exception as problem:  # the registry does not run any more
+            self._fail_waiting(problem)
+        finally:
+            if not scheduler.has_left and _core.is_exiting():
+                self.abandon(NoMember("this node stops"))
+            self._is_pumping = False
+            self._report_lost()
+            self._count(0)
+
+    async def _start_worker(self) -> None:
+        if not self._waiting:
+            return
+        try:
+            self._no_member = None
+            await self._start(self.via.key)
+        except NoMember as error:
+            self._no_member = error
+        except (*NOT_DONE, *MAYBE_DONE):
+            pass  # it may still start, for example when its store is back
+        except NoQuorum as error:
+            self._fail_waiting(error, keeps_casts=True)
+        except Exception as error:
+            self._fail_waiting(error)
+
+    async def _pace(self, pid: Pid) -> None:
+        """Let a long queue fill neither the connection, which all senders share, nor a turn of the event loop."""
+        scheduler = _core.current_scheduler()
+        connection = scheduler.connection_to(pid.node)
+        if connection is not None and connection.buffered_bytes > BUSY_BYTES // 2:
+            await asyncio.sleep(BUSY_PAUSE_S)
+        else:
+            await let_others_run(scheduler)
+
+    def _send_next(self, pid: Pid) -> bool:
+        """Send the first message that waits. False: it was not sent, and waits for another try."""
+        if not self._is_sorted:
+            self._waiting, self._is_sorted = OrderedDict(sorted(self._waiting.items())), True
+        letter = next(iter(self._waiting.values()))
+        try:
+            if letter.turn is None:
+                self._track(letter, pid, letter.context.run(letter.send, pid))
+            elif not letter.turn.done():
+                letter.context.run(letter.send, pid)
+                letter.turn.reply(None)
+        except (NoProcessError, NoConnectionError, LinkBusy):
+            return False
+        except Exception as error:  # such as a value that cannot be sent to another node
+            self._fail(letter, error)
+        del self._waiting[letter.number]
+        return True
+
+    def _fail_waiting(self, error: BaseException, *, keeps_casts: bool = False) -> None:
+        for letter in list(self._waiting.values()):
+            if letter.turn is not None or not keeps_casts:
+                del self._waiting[letter.number]
+                self._fail(letter, error)
+
+    def _fail(self, letter: Letter, error: BaseException) -> None:
+        if letter.turn is None:
+            self._lose(str(error))
+        elif not letter.turn.done():
+            letter.turn.fail(error)
+
+
+def _has_run(error: BaseException) -> bool:
+    """Whether the handler of the cast has raised, which its node has logged, or only the receipt found no room."""
+    return isinstance(error, LinkBusy) or (isinstance(error, ServerExited) and isinstance(error.reason, Crashed))

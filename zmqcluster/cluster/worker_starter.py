@@ -1,0 +1,40 @@
+"""Start of the workers of one class, as children of a cluster supervisor with names in a registry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from zmqcluster.cluster.registry import ClusterRegistry
+from zmqcluster.cluster.supervisor import ClusterSupervisor, ManyOptions
+
+__all__ = ["WorkerStarter"]
+
+START_S_MAX = 5.0  # of one try to start a worker, unless ``timeout_s`` is an option
+SHUTDOWN_S = 5.0  # the default of ``ClusterSupervisor.ensure``
+
+
+class WorkerStarter:
+    """``options`` are those of ``ClusterSupervisor.ensure``."""
+
+    def __init__(
+        self, server: type[Any], names: ClusterRegistry, supervisor: ClusterSupervisor, options: ManyOptions
+    ) -> None:
+        self._server = server
+        self._names = names
+        self._supervisor = supervisor
+        self._options: ManyOptions = {"restart": "transient", **options}
+        self.shutdown_s = options.get("shutdown_s", SHUTDOWN_S)
+
+    async def start(self, key: str, limit_s: float | None = None) -> None:
+        """Start the worker, unless it runs. ``limit_s`` is the time-out of the call that needs it."""
+        timeout_s = START_S_MAX if limit_s is None else min(limit_s, START_S_MAX)
+        options: Any = {"timeout_s": timeout_s, **self._options, "name": self._names.via(key)}
+        await self._supervisor.ensure(key, self._server, **options)
+
+    async def start_many(self, keys: Iterable[str]) -> None:
+        await self._supervisor.start_many(self._server, dict.fromkeys(keys, ()), name=self._names.via, **self._options)
+
+    def limit_of_wait(self, timeout_s: float | None) -> float | None:
+        """Return how long a call with this time-out may wait for its worker to start."""
+        return None if timeout_s is None else max(timeout_s, self._options.get("timeout_s", 0.0))

@@ -1,0 +1,156 @@
+# Graceful shutdown of a durable server, and the messages that are left at its end.
+#
+#    Shutdown from its parent or node ──> handles what is in its mailbox ──> ends as any process: process_exit.pxi
+#
+# A call that is still in the mailbox then fails with NoProcessError, which says that it did not run: its sender can
+# repeat it. Nobody repeats a plain cast, so the server drains those that come later, too. If some are left after a
+# crash or a kill, the layer above gets them.
+
+cdef bint begin_drain(Process process, object reason, bint linked) except -1:
+    """Return whether a durable server that is told to end first handles what it has accepted."""
+    cdef SettledState state = getattr(process.server, "_saved", None)       # None: it is being loaded
+    if state is None or not state.has_begun or process.exiting or process.flags & CLEANING_UP:
+        return False
+    if state.drain_reason is not None:
+        return True
+    if is_waiting(process) and process.open_calls is None or not state.may_drain(reason, linked):
+        return False
+    state.drain_reason = reason
+    state.drain_count = process.mailbox.used
+    process.flags |= HAS_STOPPER
+    wake_draining(process)
+    return True
+
+
+cdef inline bint is_waiting(Process process) noexcept:
+    return process.phase == SERVING and not process.stepping and not process.mailbox.used
+
+
+cdef int wake_draining(Process process) except -1:
+    """Let a server that waits for messages see whether it is drained."""
+    if process.waiting and is_durable(process):
+        process.waiting = 0
+        enqueue(process)
+    return 0
+
+
+def hurry_drain(Pid pid not None):
+    """Let a draining server end after its running handler, unless plain casts wait: callers can repeat the rest."""
+    cdef Process process = require_scheduler("hurry_drain()").find_pid(pid)
+    if is_draining(process):
+        state_of(process.server).drain_count = 0
+        state_of(process.server).is_hurried = 1
+        wake_draining(process)
+
+
+def is_draining_at(Pid pid not None):
+    """Whether a process of this node is a durable server that was told to end, and finishes its messages first."""
+    return is_draining(require_scheduler("is_draining_at()").find_pid(pid))
+
+
+cdef inline bint is_draining(Process process) except -1:
+    if not is_durable(process) or not process.flags & HAS_STOPPER or process.flags & CLEANING_UP:
+        return False
+    return state_of(process.server).drain_reason is not None
+
+
+cdef bint end_if_drained(Process process) except -1:
+    """Called between two messages of a draining server. Returns whether it ends now."""
+    cdef SettledState state = state_of(process.server)
+    if not process.flags & SUSPENDED:
+        if state.drain_count <= 0 or not process.mailbox.used:
+            state.drain_count = count_until_last_cast(process)
+        if state.drain_count > 0:
+            state.drain_count -= 1                  # it takes the next message now
+            return False
+        if process.open_calls is not None and not state.is_hurried and (process.mailbox.used or has_task(process)):
+            return False                            # it has put off a reply until its task has a result
+    begin_exit(process, state.drain_reason)
+    return True
+
+
+cdef Py_ssize_t count_until_last_cast(Process process) except -1:
+    cdef Py_ssize_t count = process.mailbox.used
+    cdef PyObject* message
+    while count:
+        message = ring_at(&process.mailbox, count - 1)
+        if message != NULL and isinstance(<object>message, Cast):
+            break
+        count -= 1
+    return count
+
+
+cdef bint has_task(Process process) except -1:
+    """Whether the process is linked to one of its node that runs a function, and is not its parent."""
+    cdef Process other
+    cdef Pid pid
+    if process.extras is None or process.extras.links is None:
+        return False
+    for pid in process.extras.links:
+        other = process.scheduler.find_pid(pid) if process.scheduler.is_local(pid) else None
+        if other is not None and other.behaviour is None and pid != process.extras.parent:
+            return True
+    return False
+
+
+cdef int hand_over_casts(Process process, object reason) except -1:
+    """Give the plain casts in the mailbox of a durable server that has ended to the layer above."""
+    cdef Cast cast
+    state = getattr(process.server, "_saved", None)
+    casts = []
+    for message in ring_list(&process.mailbox):
+        if isinstance(message, Cast):
+            cast = message
+            casts.append(new_cast(cast.request, cast.method, cast.keywords))        # without the context of a trace
+    if state is None:
+        process.scheduler.dropped_messages += len(casts)
+    elif casts:
+        state.on_casts_left(casts, reason)
+    return 0
+
+
+def put_first(list messages not None):
+    """Put messages into the mailbox of the running process, before those that are there."""
+    cdef Process process = require_running("put_first()")
+    messages = messages + ring_list(&process.mailbox)
+    ring_clear(&process.mailbox)
+    for message in messages:
+        ring_push(&process.mailbox, message)
+
+
+def has_messages(Pid pid not None):
+    """Whether messages wait for a live process of this node that is not suspended."""
+    cdef Process process = require_scheduler("has_messages()").find_pid(pid)
+    return process is not None and process.mailbox.used > 0 and not process.flags & SUSPENDED
+
+
+def count_dropped(uint64_t count):
+    """Add to the messages that this node has dropped."""
+    cdef Scheduler scheduler = require_scheduler("count_dropped()")
+    scheduler.dropped_messages += count
+
+
+# --- what ends together with a server that falls asleep
+
+def runs_task(Pid pid not None):
+    """Whether a live process of this node is linked to a task, or another function that runs as a process."""
+    cdef Process process = require_scheduler("runs_task()").find_pid(pid)
+    return process is not None and has_task(process)
+
+
+def end_callback_keys(Pid pid not None):
+    """The keys of ``at_end`` of a live process of this node: who has entries for it."""
+    cdef Process process = require_scheduler("end_callback_keys()").find_pid(pid)
+    cdef EndCallback callback = None if process is None or process.extras is None else process.extras.end_callbacks
+    keys = []
+    while callback is not None:
+        if not callback.at_stop and callback.function is not None:
+            keys.append(callback.key)
+        callback = callback.next
+    return keys
+
+
+def pending_timers():
+    """Destination and message of each ``send_after`` of this node that has not fired."""
+    cdef SendAfter timer
+    return [(timer.dest, timer.message) for timer in require_scheduler("pending_timers()").timers.values()]

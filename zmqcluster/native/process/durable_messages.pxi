@@ -1,0 +1,75 @@
+# Messages to durable servers: copies of their arguments, and casts with a receipt.
+#
+# A durable server of this node gets a copy of a message, as one of another node does. Else two servers could have one
+# list in their states, and a change of one would be saved by the other.
+#
+# A cast with a receipt travels as a call of the method "@cast". Its handler sees a plain Cast. The reply is None, and
+# leaves when the change is committed; so the sender knows which casts to repeat when the server ends.
+
+cdef str RECEIPTED = "@cast"
+
+
+cpdef object copy_value(object value):
+    """Return a copy of ``value``; the value itself if it cannot change, or cannot be encoded, as a callback."""
+    if value is None or type(value) in (int, str, bool, float, bytes, Pid, Call, Exit, Down) \
+            or isinstance(value, LocalMessage):
+        return value
+    try:
+        return decode(encode(value))
+    except ClusterError:
+        return value
+
+
+cpdef tuple copy_arguments(tuple arguments):
+    return tuple([copy_value(each) for each in arguments])
+
+
+cpdef dict copy_keywords(dict keywords):
+    return {name: copy_value(each) for name, each in keywords.items()} if keywords else None
+
+
+cdef object copy_request(str method, object request):
+    return copy_value(request) if method is None or type(request) is not tuple else copy_arguments(request)
+
+
+cdef object copy_for_durable(object message):
+    cdef Cast cast
+    if type(message) is not Cast:
+        return copy_value(message)
+    cast = message
+    return new_cast(copy_request(cast.method, cast.request), cast.method, copy_keywords(cast.keywords))
+
+
+def cast_with_receipt(Pid pid not None, str method not None, tuple arguments, dict keywords):
+    """Cast to a durable server. Return a Call, whose reply comes when the cast is handled and its change committed.
+
+    It pauses its sender as a cast does. Raises as ``call``, and LinkBusy.
+    """
+    cdef Scheduler scheduler = require_scheduler("a cast")
+    cdef Call call = call_to(scheduler, pid, (method, *arguments), None, RECEIPTED, keywords, OTHER_CALL)
+    if call.connection is not None:
+        throttle(call.connection)
+    return call
+
+
+cdef inline bint is_receipted(Call call) except -1:
+    return call.method == RECEIPTED and type(call.request) is tuple and len(<tuple>call.request) > 0 \
+        and type((<tuple>call.request)[0]) is str
+
+
+cdef Cast open_receipted(Process process, Call call):
+    """Return the cast in ``call``. That stays open until the handler has returned, so it fails if the server ends."""
+    add_open_call(process, call)
+    state_of(process.server).receipt = call
+    return new_cast((<tuple>call.request)[1:], (<tuple>call.request)[0], call.keywords)
+
+
+cdef int send_receipt(SettledState state) except -1:
+    """The cast is handled, and its change is settled."""
+    cdef Call call = state.receipt
+    state.receipt = None
+    if call.state != OPEN:
+        return 0
+    remove_open_call(call.callee, call)
+    call.is_held = state.hold(call, None)
+    return 0 if call.is_held else call.reply_with(None)

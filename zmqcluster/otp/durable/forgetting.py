@@ -1,0 +1,76 @@
+"""Deletion of a saved state: ``forget`` writes a tombstone, then has each node check the instance that it runs."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable
+from typing import Protocol
+from uuid import uuid4
+
+from zmqcluster import _core
+from zmqcluster.errors import CallTimeout, ClusterError
+from zmqcluster.otp.durable.keeper import END_S_MAX, LISTENER, current_keeper
+from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.protocol.session.handshake import RECEIPTS
+from zmqcluster.runtime.current_node import node
+from zmqcluster.stores.store import Change, Key
+
+__all__ = ["OUTBOX", "forget"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+OUTBOX = "workers.outbox"  # key in ``node_local``
+
+
+class UnconfirmedCasts(Protocol):
+    """The outbox of ``Workers``, as far as it matters here."""
+
+    def wait_for_casts(self, kind: str, name: str) -> Awaitable[None]: ...
+
+
+async def forget(kind: str, name: str) -> bool:
+    """Delete the saved state of a server; return whether there was one.
+
+    When this returns, its instance has ended if its node can be reached, and the next message finds the defaults. A
+    server that forgets itself ends after the handler.
+
+    Raises:
+        ConfigError: this node has no store. OSError: it cannot be reached; the state may be deleted.
+    """
+    keeper, key = current_keeper(), Key(kind, name)
+    outbox: UnconfirmedCasts | None = _core.current_scheduler().node_local.get(OUTBOX)
+    here = keeper.instance_of(key)
+    own = here if isinstance(here, SavedState) and here.is_running_now() else None
+    if own is not None:
+        await own.wait()
+    elif outbox is not None:
+        await outbox.wait_for_casts(kind, name)  # else an earlier cast would be repeated in the next life
+    (found,) = await keeper.store.load([key])
+    if found.state is None:
+        return False
+    await keeper.store.save([Change(key, f"forget {uuid4()}", found.revision, found.version, None)])
+    if own is not None:
+        own.end_after_handler()
+    else:
+        await keeper.end_if_stale(key)
+    await _end_on_other_nodes(key)
+    return True
+
+
+async def _end_on_other_nodes(key: Key) -> None:
+    """Nodes that do not take part find the tombstone at their next change or periodic check."""
+    here, scheduler = node(), _core.current_scheduler()
+    calls = []
+    for peer in here.nodes():
+        if (terms := here.terms(peer)) is not None and RECEIPTS in terms.capabilities:
+            try:
+                calls.append(scheduler.call((LISTENER, peer), tuple(key), END_S_MAX))
+            except ClusterError as error:
+                log.warning("%s %r is forgotten, and %s could not be told: %s", *key, peer, error)
+    for call in calls:
+        try:
+            await call
+        except CallTimeout as error:
+            log.warning("%s %r is forgotten, and may still run: %s", *key, error)
+        except ClusterError:
+            continue  # that node has no durable servers, or is lost

@@ -1,0 +1,109 @@
+"""Periodic care of idle durable servers: saves what a task has changed, and ends those that fall asleep."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+from contextlib import suppress
+from functools import cached_property
+from types import CellType
+from typing import Any
+
+from zmqcluster import _core
+from zmqcluster._core import KEEPER, LocalMessage
+from zmqcluster.core import encode
+from zmqcluster.errors import ClusterError
+from zmqcluster.exits import Shutdown
+from zmqcluster.native.ids import Pid
+from zmqcluster.otp.durable.kept_server import KeptServer
+from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.runtime.process import exit
+
+__all__ = ["ASLEEP", "IdleRound"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+ASLEEP = Shutdown("asleep")  # the reason of a server that ends because nobody calls it
+OWN_ENTRIES = (KEEPER, "otp.via", "zmqcluster.registry:")  # keys of ``at_end``: of its state and of its name
+CHANGED_OUTSIDE = (
+    "%s.%s was changed outside of a handler, for example by a task. Such a change is saved seconds later, and lost if "
+    "the node is killed before: let the task send the server a message, and change the attribute in its handler"
+)
+FALLS_ASLEEP = (
+    "%s %r falls asleep, which ends its %s. Use zc.set_alarm for what must wake it, and no sleep_after_s for a server "
+    "that listens"
+)
+
+
+class IdleRound:
+    """One look at all servers of a node.
+
+    Args:
+        now_s, last_s: the time of this round, and of the one before.
+        warned: the problems that were logged, each with the kind of its server. It lasts from round to round.
+    """
+
+    def __init__(self, now_s: float, last_s: float, warned: set[tuple[str, str]]) -> None:
+        self._scheduler = _core.current_scheduler()
+        self._now_s = now_s
+        self._last_s = last_s
+        self._warned = warned
+
+    def visit(self, state: KeptServer) -> None:
+        used_s, sleep_after_s = state._used_s, state._fields.sleep_after_s
+        # The state is compared each time that the idle time has doubled: so an idle server costs next to nothing.
+        has_doubled = used_s >= self._last_s or _order(self._now_s - used_s) > _order(self._last_s - used_s)
+        if has_doubled or (self._warned and (state._key.kind, CHANGED_OUTSIDE) in self._warned):
+            self._save_outside_change(state)
+        if sleep_after_s is not None and self._now_s - used_s >= sleep_after_s and not state.has_unsaved():
+            self._end_if_idle(state)
+
+    def _is_first(self, state: KeptServer, problem: str) -> bool:
+        is_first = (state._key.kind, problem) not in self._warned
+        self._warned.add((state._key.kind, problem))
+        return is_first
+
+    def _save_outside_change(self, state: KeptServer) -> None:
+        server, before = self._scheduler.server_of(state._pid), state._encoded
+        if server is None or self._scheduler.coroutine_at(state._pid) is not None or state.has_crashed:
+            return
+        with suppress(ClusterError):  # it cannot be saved: the next message crashes the server with this error
+            state.take_state(server)
+        if state._encoded is not before and self._is_first(state, CHANGED_OUTSIDE):
+            old, new = decode_state(before), decode_state(state._encoded)
+            changed = [name for name in new if name not in old or encode(old[name]) != encode(new[name])]
+            log.warning(CHANGED_OUTSIDE, type(server).__qualname__, ", ".join(changed))
+
+    def _end_if_idle(self, state: KeptServer) -> None:
+        pid = state._pid
+        server = self._scheduler.server_of(pid)
+        if not self._scheduler.is_idle(pid) or not server._may_sleep():
+            return
+        if _core.runs_task(pid) or id(server) in self._used_by_tasks:
+            return
+        if (state._key.kind, FALLS_ASLEEP) not in self._warned and (ended := self._ended_by_sleep(pid)):
+            self._is_first(state, FALLS_ASLEEP)
+            log.warning(FALLS_ASLEEP, *state._key, " and its ".join(ended))
+        exit(pid, ASLEEP)
+
+    def _ended_by_sleep(self, pid: Pid) -> list[str]:
+        entries = [key for key in _core.end_callback_keys(pid) if not str(key).startswith(OWN_ENTRIES)]
+        return ["subscriptions and memberships"] * bool(entries) + ["send_after timers"] * (pid in self._with_timers)
+
+    @cached_property
+    def _used_by_tasks(self) -> set[int]:
+        """The ids of what the functions of asyncio's tasks refer to, such as the ``self`` of a method."""
+        variables: list[Any] = gc.get_referents(*(task.get_coro() for task in asyncio.all_tasks()))
+        enclosed = gc.get_referents(*(each for each in variables if type(each) is CellType))
+        return {id(each) for each in (*variables, *enclosed)}
+
+    @cached_property
+    def _with_timers(self) -> set[Pid]:
+        """The processes with a timer of the program. Ours, such as those of alarms, are saved."""
+        timers = _core.pending_timers()
+        return {dest for dest, message in timers if type(dest) is Pid and not isinstance(message, LocalMessage)}
+
+
+def _order(seconds: float) -> int:
+    return int(seconds).bit_length()

@@ -1,0 +1,39 @@
+"""Orphaned casts: plain casts that were in the mailbox of a durable server when it crashed. Its restart gets them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zmqcluster import _core
+from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.stores.store import Key
+
+__all__ = ["OrphanedCasts"]
+
+KEPT_S = 5.0  # a supervisor restarts a server at once; this is for its store, and for a back-off
+
+
+class OrphanedCasts:
+    """Those of one node."""
+
+    def __init__(self) -> None:
+        self._casts: dict[Key, list[Any]] = {}
+
+    def keep(self, key: Key, casts: list[Any]) -> None:
+        scheduler = _core.current_scheduler()
+        kept = self._casts[key] = [*self._casts.get(key, ()), *casts]
+        scheduler.loop.call_later(KEPT_S, self._drop, key, kept, context=scheduler.context)
+
+    def give(self, key: Key) -> None:
+        """Put the casts to ``key`` into the mailbox of the running server, which has just started."""
+        if self._casts and key in self._casts:
+            _core.put_first(self._casts.pop(key))
+
+    def close(self) -> None:
+        for key, casts in list(self._casts.items()):
+            self._drop(key, casts)
+
+    def _drop(self, key: Key, casts: list[Any]) -> None:
+        if self._casts.get(key) is casts:
+            del self._casts[key]
+            report_lost_casts(*key, len(casts), "it has crashed, and was not restarted on this node")
