@@ -35,6 +35,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         durable_messages.pxi    copies the messages to a durable server, and confirms its casts
         draining.pxi            lets it finish its messages before it ends
         server_flags.pxi        time-outs, hibernation, suspension and observers of servers
+        lease_guard.pxi         keeps the holder of a lease from running after its end
         notices.pxi             tells many others of the end of a process or a connection
         process_exit.pxi        unwinds a process, and tells its callers, links and monitors
         process_info.pxi        the state of a process as a dict
@@ -80,7 +81,7 @@ from cpython.object cimport PyObject
 from cpython.ref cimport Py_DECREF, Py_INCREF, Py_XDECREF
 from cpython.sequence cimport PySequence_GetItem
 from cpython.version cimport PY_VERSION_HEX
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc, realloc
 from libc.string cimport memcmp, memcpy, memset
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
@@ -188,6 +189,7 @@ include "native/process/durable_server.pxi"
 include "native/process/durable_messages.pxi"
 include "native/process/draining.pxi"
 include "native/process/server_flags.pxi"
+include "native/process/lease_guard.pxi"
 include "native/process/notices.pxi"
 include "native/process/process_exit.pxi"
 include "native/process/process_info.pxi"

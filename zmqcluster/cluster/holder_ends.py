@@ -1,6 +1,7 @@
 """Ends of the holders of strong names: each ends before its lease does.
 
     the lease is about to end ──> NameLost to the holder, which may clean up ──> Kill, if it still runs near the end
+    the node was paused past it ──> Kill, before the next step of any holder
 
 When a lease is about to end is decided by the protocol core, see ``Claims.end_leases``.
 """
@@ -12,17 +13,19 @@ from typing import Any
 
 from zmqcluster.exits import Kill, NameLost
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.strong_names.claims import Claim
+from zmqcluster.protocol.effects import Emit
+from zmqcluster.protocol.strong_names.claims import Claim, LeaseEnding
 from zmqcluster.protocol.strong_names.lease_limits import LeaseLimits
 from zmqcluster.protocol.strong_names.lock_names import user_key
 from zmqcluster.protocol.strong_names.strong_names import StrongNames
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import exit
 
-__all__ = ["HolderEnds"]
+__all__ = ["NOT_RENEWED", "HolderEnds"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
+NOT_RENEWED = "no majority renews the lease"
 KILLED_AT = 0.8  # of the time that a holder has to end: its end takes a moment, and the watchdog comes after it
 
 
@@ -52,6 +55,26 @@ class HolderEnds:
             self._kill(claim)
         else:
             self._node.scheduler.loop.call_later(KILLED_AT * left_ms / 1000, self._kill, claim)
+
+    def guard(self) -> None:
+        """Let no holder begin a step after its lease, whenever the timers of the loop run. Called for each new name."""
+        self._node.scheduler.guard_leases(self._strong, self._kill_overdue, self._strong.claims.next_end_ms)
+
+    def _kill_overdue(self, now_ms: int) -> int | None:
+        """Kill the holders whose lease is over. Return when the next lease ends, or None if there is none."""
+        strong = self._strong
+        for effect in strong.end_leases(now_ms):
+            match effect:
+                case Emit(LeaseEnding(claim, left_ms)):
+                    self.end(claim, left_ms, NOT_RENEWED)
+        first_ms = strong.claims.first_end_ms()
+        if first_ms is None or first_ms > now_ms:
+            return first_ms
+        ends = [(strong.links.ends_ms(claim.granted), claim) for claim in strong.claims.held.values()]
+        for end_ms, claim in ends:
+            if end_ms <= now_ms:  # also one that was told to end before the pause
+                self._kill(claim)
+        return min((end_ms for end_ms, _ in ends if end_ms > now_ms), default=None)
 
     def _log(self, problem: str) -> None:
         ending, self._ending = self._ending, []

@@ -20,13 +20,7 @@ from typing import Any, TypeVar, cast
 
 from zmqcluster import _core
 from zmqcluster.cluster.replica import replica_core, replica_name
-from zmqcluster.cluster.strong_registry_server import (
-    PREFIX,
-    ClaimWithdrawn,
-    StrongRegistryServer,
-    Ticket,
-    lease_clock,
-)
+from zmqcluster.cluster.strong_registry_server import PREFIX, ClaimWithdrawn, StrongRegistryServer, Ticket
 from zmqcluster.core import encode, message
 from zmqcluster.errors import ConfigError
 from zmqcluster.etcd.settings import Etcd
@@ -259,7 +253,7 @@ class StrongRegistry:
     def state(self) -> StrongRegistryState:
         """Return which voters this node hears, and which names it holds."""
         held = self._held()
-        strong, now_ms = held.strong, lease_clock(_core.current_scheduler())()
+        strong, now_ms = held.strong, _core.current_scheduler().lease_clock_ms()
         silent_ms = 0 if strong.voter is None else max(0, strong.voter.silent_until_ms - now_ms)
         names = {decode_key(name): claim.token for name, claim in strong.claims.held.items() if name in held.view}
         return StrongRegistryState(strong.links.voters, tuple(strong.links.heard(now_ms)), silent_ms / 1000, names)

@@ -20,7 +20,7 @@ from typing import Any, cast
 
 from zmqcluster import _core
 from zmqcluster.cluster.etcd_voter import ETCD, SILENCE_MS_MIN, EtcdVoter
-from zmqcluster.cluster.holder_ends import HolderEnds
+from zmqcluster.cluster.holder_ends import NOT_RENEWED, HolderEnds
 from zmqcluster.cluster.lessee_record import LesseeRecord
 from zmqcluster.cluster.map_replica import MapReplica
 from zmqcluster.cluster.peer_processes import PeerProcesses
@@ -44,7 +44,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node_events import BlockedHeartbeat, NodeDown, NodeUp
 from zmqcluster.runtime.process import is_alive, send
 
-__all__ = ["PREFIX", "ClaimWithdrawn", "StrongRegistryServer", "Ticket", "lease_clock"]
+__all__ = ["PREFIX", "ClaimWithdrawn", "StrongRegistryServer", "Ticket"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -75,14 +75,6 @@ class EtcdAnswer(_core.LocalMessage):
         self.message = message
 
 
-def lease_clock(scheduler: _core.Scheduler) -> Callable[[], int]:
-    """Return a clock in ms that never jumps and goes on while the host sleeps, which the clock of the loop does not."""
-    if scheduler.virtual:
-        return lambda: int(scheduler.loop.time() * 1000)
-    clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-    return lambda: time.clock_gettime_ns(clock) // 1_000_000
-
-
 class StrongRegistryServer(MapReplica):
     """The replica of one registry on one node."""
 
@@ -91,7 +83,7 @@ class StrongRegistryServer(MapReplica):
     def init(self, scope: str, voters: tuple[str, ...], watchdog: bool = True, backend: Etcd | None = None) -> None:
         here, scheduler, me = node(), _core.current_scheduler(), _core.self()
         self._scope = scope
-        self._clock_ms = lease_clock(scheduler)
+        self._clock_ms = scheduler.lease_clock_ms
         wall_ms = self._clock_ms if scheduler.virtual else lambda: int(time.time() * 1000)
         silence_ms = here.timing.silence_ms
         if backend is not None:
@@ -178,6 +170,7 @@ class StrongRegistryServer(MapReplica):
             if not is_alive(pid):
                 return [Reply(caller, Refusal(NoProcessError(pid)))]
             self._held.add_holder(pid)
+            self._node.scheduler.mark_leased(pid)
             return request(caller)
 
         self._request(run)
@@ -366,11 +359,12 @@ class StrongRegistryServer(MapReplica):
         match event:
             case NameHeld(claim):  # it is in the view already
                 self._lease.add_lenders(claim.granted)
+                self._ends.guard()
                 if not self._watches_leases:
                     self._watches_leases = True
                     self._loop.call_soon(self._watch_leases)
             case LeaseEnding(claim, left_ms):
-                self._ends.end(claim, left_ms, "no majority renews the lease")
+                self._ends.end(claim, left_ms, NOT_RENEWED)
             case OtherVoters(peer, voters):
                 log.error(
                     "%s: no name is registered, because voters= differs by more than one node. Here: %s. On %s: %s",
@@ -391,8 +385,7 @@ class StrongRegistryServer(MapReplica):
     def _watch_leases(self) -> None:
         """End the holders whose lease is about to end, now and whenever another one may be.
 
-        The loop calls its timers before it wakes a process. So a holder that was frozen until its lease was over does
-        nothing any more.
+        After a pause of the OS process a holder may be ready before this timer: see ``HolderEnds.guard``.
         """
         if running_replica(self._node.scheduler, self._name) is not self:
             return  # see _end_orphans

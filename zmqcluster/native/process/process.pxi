@@ -24,6 +24,7 @@ cdef enum ProcessFlag:              # see server_flags.pxi
     CLEANING_UP = 32                # told to end, and its coroutine still awaits something: see process_exit.pxi
     TRACED = 128                    # some of its messages have the context of a trace: see tracing.pxi
     HAS_STOPPER = 64                # its parent or its node told it to end, and kills it when the time is over
+    LEASED = 256                    # it has asked for a strong name: see lease_guard.pxi
 
 cdef enum MailboxRule:              # with one of them a message does not take the short way into the mailbox
     HAS_BOUND = 1                   # extras.bound
@@ -91,8 +92,8 @@ cdef class Process(Runnable):
     cdef Receive receive_awaitable  # reused by each receive() without arguments
     cdef object outcome             # result, exception or exit reason: see the flags
     cdef object __weakref__
-    cdef uint32_t receives_left     # awaits that may return at once, in this step
-    cdef uint8_t flags
+    cdef uint16_t receives_left     # awaits that may return at once, in this step
+    cdef uint16_t flags
     cdef uint8_t traps_exits
     cdef uint8_t failed             # outcome holds an exception
     cdef uint8_t was_cancelled

@@ -10,7 +10,7 @@ cdef inline bint count_await(Process process) except -1:
     cdef uint32_t taken = process.scheduler.receives_max - process.receives_left
     if process.receives_left and not (taken != 0 and taken & (taken - 1) == 0 and is_turn_over(process.scheduler)):
         process.receives_left -= 1
-        return True
+        return not has_lost_lease(process)
     enqueue(process)
     return False
 

@@ -15,6 +15,8 @@ cdef int step(Process process) except -1:
     cdef uint32_t spent
     if process.waiting_for is not None and process.pending_exception is None:
         return 1                                    # woken by a message while it waits for something else
+    if has_lost_lease(process):
+        return 1
     context = None if process.in_context else process.context
     outer_task = None if outer is None else scheduler.current.task
     if context is not None:

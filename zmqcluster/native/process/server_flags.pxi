@@ -31,7 +31,7 @@ cdef PyObject* take_allowed(Process process) except? NULL:
     """Take the first message that may be handled now; NULL when there is none. For servers with a flag."""
     cdef int64_t position = find_system_message(process) if process.flags & SUSPENDED else 0
     cdef PyObject* message
-    if position < 0:
+    if position < 0 or has_lost_lease(process):
         return NULL
     if process.flags & HAS_STOPPER and is_draining(process) and end_if_drained(process):
         return NULL
@@ -78,7 +78,7 @@ cdef bint start_timeout(Process process) except -1:
 cdef int on_server_timeout(Process process) except -1:
     """The timer fired: pass TIMEOUT to handle_info, or hibernate."""
     process.timed_out = 0
-    if process.mailbox.used:
+    if process.mailbox.used or has_lost_lease(process):
         return 0
     if process.flags & HAS_TIMEOUT:
         process.flags &= ~HAS_TIMEOUT

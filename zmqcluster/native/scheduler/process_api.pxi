@@ -30,7 +30,7 @@ cdef Scheduler scheduler_of_context(str what):
     if scheduler is None or (<Scheduler>scheduler).closed:
         scheduler = scheduler_without_context(what) or scheduler
     if scheduler is None:
-        raise NotInProcess(what)
+        raise without_node(what)
     if is_other_thread(<Scheduler>scheduler):
         subject = "this" if what == "current_scheduler()" else what
         raise UsageError(f"{subject} runs in another thread than the loop's: "

@@ -74,6 +74,10 @@ cdef class Scheduler(FrameReceiver):
     cdef dict names                     # str -> Process
     cdef dict aliases                   # Ref -> (Process, AliasEnd)
 
+    # lease_guard.pxi
+    cdef dict lease_guards
+    cdef int64_t leases_due_ms          # no lease ends before
+
     # call_counts.pxi
     cdef CallCounts** counts_by_method  # by number of the method; NULL for one that was not called here
     cdef uint32_t counts_capacity
@@ -114,6 +118,7 @@ cdef class Scheduler(FrameReceiver):
         self.started_ns = clock_ns(self)
         wheel_reset(&self.wheel, 0)
         self.timers = {}
+        self.lease_guards = {}
         self.names = {}
         self.aliases = {}
         self.connections = {}
@@ -273,6 +278,26 @@ cdef class Scheduler(FrameReceiver):
             return None
         cdef Pid pid = <Pid?>entry[1]
         return None if self.is_local(pid) and self.find_pid(pid) is None else entry
+
+    # --- leases, see lease_guard.pxi
+    def lease_clock_ms(self):
+        """The time in ms of a clock that never jumps. Unlike that of the loop, it counts while the host sleeps."""
+        return lease_clock_ms(self)
+
+    def mark_leased(self, Pid pid not None):
+        """Let a process of this node check the leases before each of its steps, for the rest of its life."""
+        cdef Process process = self.find_pid(pid) if self.is_local(pid) else None
+        if process is not None:
+            process.flags |= LEASED
+
+    def guard_leases(self, key, guard, int64_t due_ms):
+        """Call ``guard(now_ms)`` before the first step that a marked process takes from ``due_ms`` on.
+
+        It kills the holders whose lease is over, and returns when it is due next; None removes it. A guard with the
+        same ``key`` is replaced.
+        """
+        self.lease_guards[key] = guard
+        self.leases_due_ms = min(self.leases_due_ms, due_ms)
 
     # --- sending, also from outside of a process
     def deliver(self, dest, message):
