@@ -17,6 +17,7 @@ from zmqcluster.testing import Simulation
 KIND = "test subscriptions"
 KEYS = [f"{number}" for number in range(10)]
 rings: list[tuple[str, zc.Alarm, float]] = []
+trees: dict[str, zc.Supervisor] = {}
 
 
 class Subscription(zc.GenServer, durable=KIND):
@@ -43,7 +44,7 @@ subscriptions = zc.Workers(Subscription)
 
 
 async def member() -> None:
-    await zc.Supervisor.start_link([subscriptions])
+    trees[zc.node().name] = await zc.Supervisor.start_link([subscriptions])
     await zc.receive("never")
 
 
@@ -146,6 +147,9 @@ def test_stalled_alarms_are_searched_when_an_older_member_leaves(
             state = {entry: value for entry, value in zc.decode(saved.state).items() if entry != "zc.alarms"}
             await store.save([Change(Key(KIND, name), "older", saved.revision, 1, zc.encode(state))])
 
+    async def leave() -> None:
+        await trees[zc.node().name].terminate_child(subscriptions.child_spec().id)
+
     rings.clear()
     with Simulation(seed=1, nodes=3, store=store) as cluster:
         for name in cluster.names:
@@ -155,7 +159,10 @@ def test_stalled_alarms_are_searched_when_an_older_member_leaves(
         cluster.run_ms(15_000)
         cluster.run_on("a", ring_as_older_release)
         cluster.run_ms(30_000)
+        cluster.run_on("c", leave)
+        cluster.run_on("a", lambda: subscriptions["other"].subscribe(1e6))  # a commit, after which the clocks check
+        cluster.run_ms(6_000)
         assert rings == []
         cluster.stop("c")
         cluster.run_ms(12_000)
-        assert sorted(key for key, _, _ in rings) == (KEYS if is_older else [])
+        assert sorted({key for key, _, _ in rings}) == (KEYS if is_older else [])

@@ -36,6 +36,7 @@ class StalledAlarms:
         self._after: str | None = ""  # the last name that was read; None: no search is needed
         self._newer: set[str] = set()  # the peers that have answered
         self._members: set[str] = set()  # of the supervisor, at the last step
+        self._were_members: set[str] = set()  # in their present session: a member leaves before its node is down
         register(self._name)
         node().monitor_nodes(_core.self())
         for peer in node().nodes():
@@ -52,9 +53,10 @@ class StalledAlarms:
             case NodeUp(peer):
                 self._tell(peer, HELLO)
             case NodeDown(peer):
-                if peer in self._members and peer not in self._newer:
+                if peer in self._were_members and peer not in self._newer:
                     self._after = ""
                 self._newer.discard(peer)
+                self._were_members.discard(peer)
             case (str(greeting), str(peer)) if greeting in (HELLO, WELCOME):
                 self._newer.add(peer)
                 if greeting == HELLO:
@@ -66,6 +68,7 @@ class StalledAlarms:
     async def step(self, members: list[str]) -> list[str]:
         """Read the next states, if a search is needed; return the keys of the workers to start."""
         self._members = set(members)
+        self._were_members |= self._members
         if self._after is None or not self._is_my_turn():
             return []
         if (await read_note(Key(REPEATS_NOTE, self._kind)))[1] is None:
