@@ -30,6 +30,7 @@ class TableOwner(Protocol):
     _keeper: Any
     _others: dict[str, Any]  # the tables
     alarms: Any
+    has_begun: bool  # its ``init`` has returned
 
     def put(self, table: str, name: str, value: Any) -> None: ...
 

@@ -59,12 +59,11 @@ class AlarmDue(UndroppableMessage):
 class Alarms:
     """The alarms of one running server. Their timers start with ``begin``, after ``init``."""
 
-    __slots__ = ("_has_begun", "_loaded", "_restarted_ms", "_ringing", "_state", "_timers", "last_fired", "may_loop")
+    __slots__ = ("_loaded", "_restarted_ms", "_ringing", "_state", "_timers", "last_fired", "may_loop")
 
     def __init__(self, state: TableOwner) -> None:
         self._state = state
         self._timers: dict[str, Ref] = {}  # by alarm; one that has fired stays until its handler returns
-        self._has_begun = False
         self._loaded: set[str] | None = None  # while ``init`` runs: the saved alarms that it has not touched
         self._ringing: str | None = None  # the alarm whose handler runs, until that sets it again
         self._restarted_ms = 0  # when this process began, if that was after a failed attempt
@@ -96,7 +95,7 @@ class Alarms:
         self._loaded = set(self._saved)
 
     def begin(self) -> None:
-        self._has_begun, self._loaded = True, None
+        self._loaded = None
         for name, wake_ms in self._saved.items():
             self._ring_later(name, wake_ms)
         _core.hide_from_collector(self)
@@ -105,8 +104,7 @@ class Alarms:
         """The server has ended."""
         for timer in self._timers.values():
             cancel_timer(timer)
-        if self is not NO_ALARMS:
-            self._state.alarms = None  # the garbage collector does not see this cycle
+        self._state.alarms = None  # the garbage collector does not see this cycle
 
     def restart_timers(self) -> None:
         """The wall clock has jumped."""
@@ -160,7 +158,7 @@ class Alarms:
         self._state.put(ALARMS, name, wake_ms)
         self._state.put(REPEATS, name, schedule and [wake_ms, *schedule])
         self._state.put(RETRIES[ALARMS], name, None)
-        if wake_ms is not None and self._has_begun:
+        if wake_ms is not None and self._state.has_begun:
             self._ring_later(name, wake_ms)
 
     # --- rings
@@ -209,17 +207,14 @@ class Alarms:
         self._put(name, self._following_ms(name), self._schedule(name))
 
 
-NO_ALARMS = Alarms(cast(TableOwner, None))  # shared by the servers that have begun without any, as most do
-
-
 def alarms_of(state: TableOwner) -> Alarms:
-    """Return the alarms of a server. The object is made at its first use."""
+    """Return the alarms of a server. The object is made at its first use, because most servers have none."""
     if state.alarms is None:
         state.alarms = Alarms(state)
-        state.alarms.adopt()
-    elif state.alarms is NO_ALARMS:
-        state.alarms = Alarms(state)
-        state.alarms.begin()
+        if state.has_begun:
+            state.alarms.begin()
+        else:
+            state.alarms.adopt()
     return cast(Alarms, state.alarms)
 
 
@@ -228,8 +223,6 @@ def begin_alarms(state: TableOwner) -> None:
     others = state._others
     if state.alarms is not None or (others and (ALARMS in others or REPEATS in others or RETRIES[ALARMS] in others)):
         alarms_of(state).begin()
-    else:
-        state.alarms = NO_ALARMS
 
 
 def ring(server: Any, due: AlarmDue) -> Any:
