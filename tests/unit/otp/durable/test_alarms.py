@@ -214,6 +214,27 @@ async def test_the_attempt_is_no_part_of_the_value_of_an_alarm() -> None:
     assert zc.Alarm.__match_args__[:2] == ("name", "at_ms")
 
 
+@pytest.mark.parametrize("workers", [accounts, awake_accounts], ids=["asleep", "awake"])
+async def test_a_year_of_a_daily_alarm_takes_few_timers(
+    workers: zc.Workers[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop, count = asyncio.get_running_loop(), 0
+
+    def counted(*arguments: Any, call_later: Any = loop.call_later, **keywords: Any) -> Any:
+        nonlocal count
+        count += 1
+        assert count < 365 * 100
+        return call_later(*arguments, **keywords)
+
+    monkeypatch.setattr(loop, "call_later", counted)
+    await sleep_until(datetime(2027, 1, 1, tzinfo=BERLIN))
+    await workers["ada"].set_daily()
+    await sleep_until(datetime(2028, 1, 1, tzinfo=BERLIN))
+    assert len({time.date() for time in script.times}) == len(script.times) == 365
+    assert {(time.hour, time.minute) for time in script.times} == {(9, 0)}
+    assert count > 365
+
+
 # --- init
 
 
@@ -271,6 +292,19 @@ async def test_many_failing_alarms_do_not_lock_their_worker(caplog: pytest.LogCa
     assert len(errors(caplog)) == 1
     await accounts["ada"].cancel()
     assert await accounts["ada"].read() == (0, None)
+
+
+async def test_calls_that_wait_behind_a_failing_handler_are_served() -> None:
+    async def fail_slowly() -> None:
+        await asyncio.sleep(1)
+        fail()
+
+    script.on_ring = fail_slowly
+    await accounts["ada"].set("fee", {"after_s": 0})
+    for _ in range(30):
+        await asyncio.sleep(0.3)
+        assert (await accounts["ada"].read())[0] == 0
+    assert len(script.alarms) >= 4
 
 
 async def test_a_supervisor_neither_counts_nor_logs_failed_alarms(caplog: pytest.LogCaptureFixture) -> None:
