@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import pkgutil
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import zmqcluster
 from tests.support.scheduler_network import DATA_HEADER_BYTES, Echo, Recorder, SchedulerNetwork, start_echo
@@ -137,6 +139,7 @@ VALUES: dict[str, Any] = {
         core.Exit(Pid(A, INCARNATION, 2**33), exits.Killed()),
         core.Down(Ref(A, INCARNATION, 9), ("till", B), exits.NoProcess()),
     ],
+    "noted": [datetime(2024, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")), deque([Point(1, 2.0)], 5)],
 }
 
 

@@ -12,10 +12,9 @@ from __future__ import annotations
 import json
 from urllib.parse import quote
 
-from zmqcluster.core import encode
 from zmqcluster.etcd.transactions import EtcdRefusal, Record
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.protocol.replication.keys import Key, key_bytes
 from zmqcluster.protocol.strong_names.lease_messages import ClaimId, NameRequest
 from zmqcluster.protocol.strong_names.lock_names import is_lock, user_key
 
@@ -32,7 +31,7 @@ def scope_prefix(prefix: str, scope: str) -> str:
 def etcd_key(prefix: str, name: Key) -> str:
     """Return the key of a name or a lock."""
     kind, key = "lock" if is_lock(name) else "name", user_key(name)
-    return f"{prefix}{kind}/{key}" if isinstance(key, str) else f"{prefix}{kind}-hex/{encode(key).hex()}"
+    return f"{prefix}{kind}/{key}" if isinstance(key, str) else f"{prefix}{kind}-hex/{key_bytes(key).hex()}"
 
 
 def holder_value(request: NameRequest, lease: int) -> bytes:

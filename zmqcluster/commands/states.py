@@ -17,16 +17,17 @@ import sys
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 from uuid import uuid4
 
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, add_security, security_of, to_json
-from zmqcluster.core import decode, encode
+from zmqcluster.commands.readable_state import readable_state
+from zmqcluster.core import encode
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.cluster_nodes import list_members
 from zmqcluster.monitoring.hidden_node import full_name_of, run_hidden_node
-from zmqcluster.otp.durable.alarms import ALARMS, TIMEOUTS, next_wake_ms
+from zmqcluster.otp.durable.alarm_tables import ALARMS, TIMEOUTS, next_wake_ms
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.open_store import COPIES, open_store
@@ -112,11 +113,10 @@ def _line(kind: str, name: str, saved: Saved) -> str:
     assert saved.state is not None
     row: dict[str, Any] = {"kind": kind, "name": name, "version": saved.version}
     try:
-        state = decode(saved.state)
-        row["state"] = _shown(state)
+        row["state"] = _shown(readable_state(saved.state))
         if encode(row["state"]) != saved.state:
             row["encoded"] = b64encode(saved.state).decode()
-    except (DecodeError, TypeError, ValueError):  # a class that this program has not imported
+    except (DecodeError, TypeError, ValueError):  # it is damaged
         row["encoded"] = b64encode(saved.state).decode()
     return to_json(row)
 
@@ -151,11 +151,8 @@ async def _import(store: Store, file: Path) -> int:
 
 
 def _wake_ms(state: bytes) -> int | None:
-    """Return when a worker must be started for its next alarm: at once if only a program with its classes can tell."""
-    try:
-        return next_wake_ms(cast(dict[str, Any], decode(state)))
-    except DecodeError:
-        return 0 if ALARMS.encode() in state or TIMEOUTS.encode() in state else None
+    """Return when a worker must be started for its next alarm."""
+    return next_wake_ms(readable_state(state))
 
 
 def _parse(lines: Iterable[str]) -> Iterable[tuple[Key, int, bytes]]:
@@ -189,14 +186,7 @@ def _version_of(row: dict[str, Any]) -> int:
 def _state_of(row: dict[str, Any]) -> bytes:
     """Return the state of a line. Raises ValueError if no server could load it, or if the line has two of them."""
     encoded = b64decode(row["encoded"]) if "encoded" in row else encode(row["state"])
-    try:
-        state = decode(encoded)
-    except DecodeError as error:
-        if error.problem.startswith("unknown tag"):  # a class that this program has not imported
-            return encoded
-        raise
-    if not isinstance(state, dict) or not all(isinstance(name, str) for name in state):
-        raise ValueError(f"its state has no attributes by name: {state!r:.100}")
+    state = readable_state(encoded)
     try:
         int(next_wake_ms(state) or 0)
     except (AttributeError, TypeError, ValueError):

@@ -8,7 +8,8 @@
 
 Encoder: a decoded value has exactly the type that was encoded. Classes must be registered (see message_types.py),
 others raise EncodeError. A value has one encoding: the shortest header, an extension length of 8 bits if it fits and
-else of 32, sets sorted by the bytes of their elements. So equal values have equal bytes on every node.
+else of 32, sets sorted by the bytes of their elements. So equal values have equal bytes on every node, once their
+notes are removed: those have the names of fields and time zones (see notes.py).
 
 Decoder: it accepts any well-formed msgpack. It compares each length with the bytes that are left before it allocates,
 so memory stays within a constant times the input. Malformed input raises DecodeError with the offset of the innermost
@@ -20,23 +21,28 @@ from cpython.dict cimport PyDict_Copy, PyDict_Next, PyDict_SetItem
 from cpython.float cimport PyFloat_AS_DOUBLE
 from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE, PyList_New, PyList_SET_ITEM
 from cpython.long cimport PyLong_AsLongLongAndOverflow
-from cpython.object cimport PyObject, PyTypeObject
+from cpython.object cimport PyObject, PyObject_GenericSetAttr, PyTypeObject
 from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE, PyTuple_New, PyTuple_SET_ITEM
 from libc.stdint cimport INT32_MIN, UINT32_MAX, int8_t, int16_t, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free, realloc
-from libc.string cimport memcpy, memmove
+from libc.string cimport memchr, memcpy, memmove
 
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref
 
-from zmqcluster.native import message_types
+from zmqcluster.native import message_types, notes
+from zmqcluster.native.declarations import find_by_class, find_by_tag, unknown_tag
 from zmqcluster.native.encode_errors import describe_problem, path_to_problem
 from zmqcluster.native.extension_types import FROM_PAYLOAD, TO_PAYLOAD
 from zmqcluster.native.message_types import message, register_message, register_str
+from zmqcluster.native.notes import with_zone, zone_note
 from zmqcluster.constants import BUFFER_BYTES_MAX, DEPTH_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 
-__all__ = ["decode", "decode_varint", "encode", "encode_varint", "message", "register_message", "register_str"]
+__all__ = [
+    "decode", "decode_varint", "encode", "encode_noted", "encode_varint", "join_notes", "message", "register_message",
+    "register_str", "split_notes", "split_parts", "without_notes",
+]
 
 
 cdef extern from *:
@@ -124,6 +130,7 @@ cdef size_t room_bytes_max = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX
 cdef dict scalar_writers = TO_PAYLOAD
 cdef dict scalar_readers = FROM_PAYLOAD
 cdef set str_types = message_types.STR_TYPES
+cdef object Undecoded = notes.Undecoded
 
 
 cdef class OwnFields:
@@ -167,9 +174,18 @@ cdef class CompiledType:
     cdef dict members  # of an enum, by name; None for other classes
     cdef bint by_keyword
     cdef bint has_own_fields
+    cdef object shape  # None for the package's own classes, and for an enum
+    cdef bytes names  # of the fields, each as a str: the start of every note
+    cdef bytes plain_note  # the note that has only them
+    cdef uint8_t rank  # of that note
+    cdef bint is_plain  # its fields are read and set here, not by its shape
+    cdef bint is_tuple
+    cdef bint has_hooks
+    cdef Py_ssize_t plain_size  # see Shape
+    cdef dict kept
 
 
-cdef dict compiled_types = {}
+cdef dict compiled_types = message_types.COMPILED_TYPES
 cdef dict compiled_types_by_tag = message_types.COMPILED_TYPES_BY_TAG
 
 
@@ -182,15 +198,34 @@ cdef CompiledType compile_type(object message_type):
     compiled.has_own_fields = issubclass(message_type.cls, OwnFields)
     if compiled.field_names is None:
         compiled.members = message_type.cls._member_map_
+        compiled.rank = ESSENTIAL if message_type.is_declared else LAYOUT
     compiled.header = message_header(
         message_type.tag, 1 if compiled.field_names is None else len(compiled.field_names)
     )
-    compiled_types[message_type.cls] = compiled
+    if message_type.shape is not None:
+        compile_shape(compiled, message_type.shape)
+    if message_types.MESSAGE_TYPES.get(message_type.cls) is message_type:  # else it was declared, then got a tag
+        compiled_types[message_type.cls] = compiled
     if message_types.MESSAGE_TYPES_BY_TAG.get(message_type.tag) is message_type:  # else a newer class has this tag
         compiled_types_by_tag[message_type.tag] = compiled
     return compiled
 
 
+cdef int compile_shape(CompiledType compiled, object shape) except -1:
+    compiled.shape = shape
+    compiled.names = b"".join([encode(name) for name in shape.names])
+    compiled.plain_note = encode(list(shape.names))
+    compiled.rank = shape.rank
+    compiled.is_plain = shape.plain_size is not None
+    compiled.is_tuple = issubclass(shape.cls, tuple)
+    compiled.has_hooks = shape.has_hooks
+    compiled.plain_size = shape.plain_size or 0
+    compiled.kept = shape.kept
+    return 0
+
+
 include "encoding/encode.pxi"
 include "encoding/dict_templates.pxi"
 include "encoding/decode.pxi"
+include "encoding/notes.pxi"
+include "encoding/strip_notes.pxi"

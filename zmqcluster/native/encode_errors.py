@@ -7,13 +7,13 @@ the top: the first element that cannot be encoded by itself is the next step of 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
-from dataclasses import is_dataclass
-from enum import Enum
+from contextlib import suppress
 from pathlib import PurePath
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
-from zmqcluster.native.message_types import MESSAGE_TYPES, field_names
+from zmqcluster.errors import EncodeError
+from zmqcluster.native.message_types import MESSAGE_TYPES, can_register
 
 __all__ = ["describe_problem", "path_to_problem"]
 
@@ -61,10 +61,11 @@ def describe_problem(value: object) -> str:
     """Return the reason why a value of this type cannot be sent, and what to do."""
     cls: Any = type(value)
     name = cls.__qualname__ if cls.__module__ == "builtins" else f"{cls.__module__}.{cls.__qualname__}"
-    if isinstance(value, Enum) or field_names(cls) is not None:
-        return f"{name} is not registered: decorate the class with @message"
-    if is_dataclass(cls) or hasattr(cls, "model_fields"):
-        return f"{name} is not registered: make the class frozen, and decorate it with @message"
+    if can_register(cls) and not isinstance(value, PurePath | bytearray):
+        return (
+            f"{name} is not registered: name it in the annotation of a typed method or a durable attribute, "
+            "or decorate the class with @message"
+        )
     return f"a value of type {name} cannot be encoded{_advice(value, cls)}"
 
 
@@ -88,7 +89,11 @@ def _parts(value: object) -> Iterator[tuple[str, object, bool]]:
     """
     cls = type(value)
     message_type = MESSAGE_TYPES.get(cls)
-    if message_type is not None:
+    if message_type is not None and message_type.shape is not None:
+        with suppress(EncodeError):  # the problem is one of ``value`` itself
+            for name, part in message_type.shape.parts(value).items():
+                yield f".{name}", part, False
+    elif message_type is not None:
         for name in message_type.field_names or ():
             if hasattr(value, name):
                 yield f".{name}", getattr(value, name), False

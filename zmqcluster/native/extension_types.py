@@ -7,10 +7,10 @@
         5 Pid        node, incarnation, id    12 date        i32 ordinal
         6 Ref        node, incarnation, id    13 time        like datetime
         7 datetime   local time (see below)   14 timedelta   i32 days, i32 seconds, i32 microseconds
+                                              15 noted       rank, value, note: see notes.py
 
 A local time is an i64 of microseconds. After it come the byte 1 for a naive time with ``fold=1``, or the offset from
-UTC for an aware one, as an i64 of microseconds. An aware time is decoded with that fixed offset; the name of its zone
-is not sent.
+UTC for an aware one, as an i64 of microseconds. The name of its zone is in a note.
 
 Rules: a number keeps its meaning for ever. The functions of this file raise only ValueError.
 """
@@ -40,6 +40,7 @@ EXT_MESSAGE = 11
 EXT_DATE = 12
 EXT_TIME = 13
 EXT_TIMEDELTA = 14
+EXT_NOTED = 15
 
 _EPOCH = datetime(1970, 1, 1)
 _MIDNIGHT = datetime.min

@@ -1,8 +1,8 @@
 """Message types: the classes whose values can be sent to other nodes, each with its tag on the wire.
 
 A class has one tag and a tag one class, the same on every node and until the OS process ends. The default tag is
-``module:qualname``, so a class that moves to another module keeps its tag only if it was given explicitly. If a module
-is reloaded, or a notebook cell runs again, the tag belongs to the new class; values of the old one can still be sent.
+``module:qualname``. If a module is reloaded, or a notebook cell runs again, the tag belongs to the new class; values of
+the old one can still be sent. A class is registered by ``@message``, or by an annotation: see declarations.py.
 """
 
 from __future__ import annotations
@@ -10,18 +10,24 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields, is_dataclass
-from enum import Enum
-from importlib import import_module
+from enum import Enum, Flag
 from typing import Any, TypeVar, overload
 
 from zmqcluster import exits
 from zmqcluster.errors import ConfigError
+from zmqcluster.native.notes import DETAIL, LAYOUT
+from zmqcluster.native.shapes.dataclass_shape import DataclassShape
+from zmqcluster.native.shapes.library_shape import COLLECTIONS, FACTORIES, library_shape
+from zmqcluster.native.shapes.model_shape import ModelShape, is_model
+from zmqcluster.native.shapes.shape import FieldError, Shape
+from zmqcluster.native.shapes.tuple_shape import TupleShape
 from zmqcluster.native.wire_names import wire_name
 
 __all__ = [
     "MessageType",
-    "find_by_tag",
+    "can_register",
     "message",
+    "register_declared",
     "register_message",
     "register_signal",
     "register_stand_in",
@@ -40,61 +46,126 @@ class MessageType:
     tag: str
     cls: type
     field_names: tuple[str, ...] | None  # None for an enum
-    by_keyword: bool  # the fields are not the first positional parameters of the class
+    by_keyword: bool = False  # the fields are not the first positional parameters of the class
+    shape: Shape | None = None  # of a program's class. The fields of the package's own are frozen, and have no notes
+    is_declared: bool = False  # by an annotation alone
 
     def build(self, values: Sequence[object]) -> object:
-        """Return ``cls`` called with the field values, so its ``__init__`` checks them."""
+        """Return the value with these fields, by position. The ``__init__`` of a class without a shape checks them."""
+        if self.shape is not None:
+            return self.shape.by_position(values)
         if self.by_keyword and self.field_names is not None:
             return self.cls(**dict(zip(self.field_names, values, strict=True)))
         return self.cls(*values)
 
     def build_problem(self, error: Exception) -> str:
-        """Return the text of the DecodeError after ``build`` has raised ``error``."""
+        """Return the text of the DecodeError after ``build`` has raised ``error``, which may show no value."""
+        if isinstance(error, FieldError):
+            return str(error)
         return f"{self.tag} refuses its fields: {type(error).__name__}"
+
+    def takes_count(self, count: int) -> bool:
+        """Whether a value without names may have this many fields: it may lack new ones."""
+        expected = 1 if self.field_names is None else len(self.field_names)
+        return count == expected or (count < expected and self.shape is not None)
+
+    def flags_name(self, value: Any) -> str | None:
+        """Return the name of a combination of flags, such as ``READ|WRITE``; None if ``value`` is none."""
+        if not isinstance(value, Flag):
+            return None
+        names, rest = [], value._value_
+        for member in sorted(value, key=lambda member: member._value_):
+            if member is not None and member._name_ in type(value).__members__:
+                names.append(str(member._name_))
+                rest &= ~member._value_
+        return "|".join([*names, str(rest)] if rest or not names else names)
+
+    def flags_of(self, name: str) -> object | None:
+        """Return the combination of flags with this name; None if there is none."""
+        if not issubclass(self.cls, Flag):
+            return None
+        members, number = self.cls.__members__, 0
+        try:
+            for part in name.split("|"):
+                number |= members[part]._value_ if part in members else int(part)
+            return self.cls(number)
+        except (ValueError, TypeError):
+            return None
+
+    def member_problem(self, name: str) -> str:
+        """Return the text of the DecodeError for a member that the enum lacks."""
+        is_named = self.cls.__name__ in self.tag
+        return f"{self.tag!r}{'' if is_named else f' ({self.cls.__qualname__})'} has no member {name!r}"
 
 
 MESSAGE_TYPES: dict[type, MessageType] = {}
 MESSAGE_TYPES_BY_TAG: dict[str, MessageType] = {}
-COMPILED_TYPES_BY_TAG: dict[str, object] = {}  # the cache of the compiled codec
+COMPILED_TYPES: dict[type, object] = {}  # the caches of the compiled codec
+COMPILED_TYPES_BY_TAG: dict[str, object] = {}
 STR_TYPES: set[type] = set()
 
 
 def register_message(cls: type[T], tag: str | None = None) -> type[T]:
-    """Register ``cls``, so that its values can be sent: a frozen dataclass or pydantic model, a NamedTuple or an enum.
+    """Register ``cls``, so that its values can be sent: a dataclass, a pydantic model, a NamedTuple or an enum.
 
-    Fields declared with ``compare=False`` are not sent; the receiver gets their defaults. Returns ``cls``.
+    A class that the annotation of a durable attribute or a typed method names needs no registration. Returns ``cls``.
 
     Args:
         cls: this class only; subclasses need a registration of their own.
         tag: its name on the wire, by default ``module:qualname``.
     Raises:
-        ConfigError: the class cannot be rebuilt from its fields, or the class or the tag is registered already.
+        ConfigError: it is no such class, or the class or the tag is registered already.
     """
     if not isinstance(cls, type):
         raise ConfigError(f"{cls!r} is not a class")
     chosen = wire_name(cls) if tag is None else tag
     if not isinstance(chosen, str) or not 0 < len(chosen.encode(errors="replace")) <= TAG_BYTES_MAX:
         raise ConfigError(f"a tag has 1 to {TAG_BYTES_MAX} bytes, not {chosen!r}")
-    message_type = _message_type(cls, chosen)
-    if MESSAGE_TYPES.get(cls, message_type) != message_type:
-        raise ConfigError(f"{cls!r} is registered already, as {MESSAGE_TYPES[cls].tag!r}")
+    message_type = _message_type(cls, chosen, False)
+    if message_type is None:
+        raise ConfigError(f"values of {cls!r} cannot be sent: make it a @dataclass")
+    known = MESSAGE_TYPES.get(cls)
+    if known is not None and not known.is_declared and known.tag != chosen:
+        raise ConfigError(f"{cls!r} is registered already, as {known.tag!r}")
     _check_free(chosen, cls)
-    MESSAGE_TYPES[cls] = MESSAGE_TYPES_BY_TAG[chosen] = message_type
-    COMPILED_TYPES_BY_TAG.pop(chosen, None)
+    _enter(message_type)
     return cls
 
 
-def find_by_tag(tag: str) -> MessageType | None:
-    """Return the type with ``tag``. If there is none, import what the program has not used of this package first."""
-    if tag not in MESSAGE_TYPES_BY_TAG:
-        import_module("zmqcluster").load_all()
-    return MESSAGE_TYPES_BY_TAG.get(tag)
+def register_declared(cls: type) -> bool:
+    """Register a class that an annotation names, unless it is registered. Return whether its values can be sent."""
+    if cls not in MESSAGE_TYPES and cls not in STR_TYPES:
+        message_type = _message_type(cls, wire_name(cls), True)
+        if message_type is None:
+            return False
+        holder = MESSAGE_TYPES_BY_TAG.get(message_type.tag)
+        if holder is None or holder.is_declared or _is_same_definition(holder.cls, cls):
+            _enter(message_type)
+    return cls in MESSAGE_TYPES
+
+
+def can_register(cls: type) -> bool:
+    """Whether values of ``cls`` can be sent once it is registered or declared."""
+    return _message_type(cls, "", True) is not None
+
+
+def _enter(message_type: MessageType) -> None:
+    cls, tag = message_type.cls, message_type.tag
+    MESSAGE_TYPES[cls] = MESSAGE_TYPES_BY_TAG[tag] = message_type
+    COMPILED_TYPES.pop(cls, None)
+    COMPILED_TYPES_BY_TAG.pop(tag, None)
+    if message_type.shape is not None:
+        FACTORIES[tag] = cls
+
+
+def _is_same_definition(one: type, other: type) -> bool:
+    return (one.__module__, one.__qualname__) == (other.__module__, other.__qualname__)
 
 
 def _check_free(tag: str, cls: type) -> None:
     """Raise ConfigError if another class has the tag, except an older definition of ``cls``."""
-    holder = MESSAGE_TYPES_BY_TAG[tag].cls if tag in MESSAGE_TYPES_BY_TAG else cls
-    if (holder.__module__, holder.__qualname__) == (cls.__module__, cls.__qualname__):
+    known = MESSAGE_TYPES_BY_TAG.get(tag)
+    if known is None or known.is_declared or _is_same_definition(holder := known.cls, cls):
         return
     hint = ""
     if wire_name(holder) == wire_name(cls):
@@ -105,7 +176,7 @@ def _check_free(tag: str, cls: type) -> None:
 def register_signal(cls: type, tag: str) -> None:
     """Register a compiled class. Its fields are ``__match_args__``, the positional parameters of ``__init__``."""
     names: tuple[str, ...] = cls.__match_args__  # type: ignore[attr-defined]
-    MESSAGE_TYPES[cls] = MESSAGE_TYPES_BY_TAG[tag] = MessageType(tag, cls, names, False)
+    MESSAGE_TYPES[cls] = MESSAGE_TYPES_BY_TAG[tag] = MessageType(tag, cls, names)
 
 
 @overload
@@ -113,7 +184,7 @@ def message(cls: type[T], *, tag: str | None = None) -> type[T]: ...
 @overload
 def message(*, tag: str | None = None) -> Callable[[type[T]], type[T]]: ...
 def message(cls: type[T] | None = None, *, tag: str | None = None) -> type[T] | Callable[[type[T]], type[T]]:
-    """Decorator: the values of a frozen dataclass or pydantic model, a NamedTuple or an enum can be sent.
+    """Decorator: the values of a dataclass, a pydantic model, a NamedTuple or an enum can be sent.
 
     See ``register_message``.
     """
@@ -136,28 +207,51 @@ def register_str(cls: type[str]) -> None:
     if not (isinstance(cls, type) and issubclass(cls, str)):
         raise ConfigError(f"{cls!r} is not a subclass of str")
     STR_TYPES.add(cls)
+    if cls in MESSAGE_TYPES and MESSAGE_TYPES[cls].is_declared:
+        del MESSAGE_TYPES[cls]
+        COMPILED_TYPES.pop(cls, None)
 
 
-def _message_type(cls: type, tag: str) -> MessageType:
+def _message_type(cls: type, tag: str, is_declared: bool) -> MessageType | None:
     if issubclass(cls, Enum):
-        return MessageType(tag, cls, None, False)
-    names = field_names(cls)
+        return MessageType(tag, cls, None, is_declared=is_declared)
+    is_own = cls.__module__.startswith("zmqcluster.") and not cls.__module__.startswith("zmqcluster.demo")
+    if is_own and is_declared:
+        return None
+    shape = None if is_own else _shape_of(cls)
+    positional = None if is_declared else _positional_type(cls, tag)
+    if shape is None:
+        return positional
+    if positional is not None:  # nodes without the capability ``notes`` know this class
+        shape.rank = DETAIL if shape.has_hooks else LAYOUT
+    return MessageType(tag, cls, shape.names, shape=shape, is_declared=is_declared)
+
+
+def _shape_of(cls: type) -> Shape | None:
+    if is_dataclass(cls):
+        return DataclassShape(cls)
+    if is_model(cls):
+        return ModelShape(cls)
+    if issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        return TupleShape(cls)
+    return library_shape(cls)
+
+
+def _positional_type(cls: type, tag: str) -> MessageType | None:
+    """Return the type that nodes without notes have: of an immutable class whose constructor takes its fields."""
+    names = _immutable_fields(cls)
     if names is None:
-        raise ConfigError(f"values of {cls!r} cannot be sent: make it a @dataclass(frozen=True)")
+        return None
     parameters = inspect.signature(cls).parameters
-    for name in names:
-        if name not in parameters:
-            raise ConfigError(f"{cls!r} cannot be rebuilt: its __init__ does not take the field {name!r}")
-    for name, parameter in parameters.items():
-        if name not in names and parameter.default is parameter.empty:
-            raise ConfigError(f"{cls!r} cannot be rebuilt: {name!r} is not sent and has no default")
+    required = {name for name, parameter in parameters.items() if parameter.default is parameter.empty}
+    if not required <= set(names) <= parameters.keys():
+        return None
     leading = list(parameters.values())[: len(names)]
     by_keyword = any(p.name != name or p.kind is p.KEYWORD_ONLY for p, name in zip(leading, names, strict=True))
     return MessageType(tag, cls, names, by_keyword)
 
 
-def field_names(cls: Any) -> tuple[str, ...] | None:
-    """The fields from which a value of ``cls`` can be rebuilt; None if its instances are mutable."""
+def _immutable_fields(cls: Any) -> tuple[str, ...] | None:
     if is_dataclass(cls):
         parameters: Any = getattr(cls, "__dataclass_params__", None)  # a base class may have them
         return tuple(field.name for field in fields(cls) if field.compare) if parameters.frozen else None
@@ -168,6 +262,9 @@ def field_names(cls: Any) -> tuple[str, ...] | None:
         return tuple(cls.model_fields)
     return None
 
+
+for _collection in COLLECTIONS:
+    register_message(_collection, f"python.{_collection.__name__}")
 
 for _reason in (
     exits.Normal,

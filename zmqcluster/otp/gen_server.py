@@ -28,11 +28,20 @@ from zmqcluster.core import Behaviour, Call
 from zmqcluster.errors import ConfigError, NotRegistered, ServerExited, UsageError
 from zmqcluster.exits import Normal
 from zmqcluster.native.ids import Pid, Ref
+from zmqcluster.otp.durable.annotations_in_init import warn_of_annotations_in_init
+from zmqcluster.otp.durable.field_defaults import OF_HANDLES
 from zmqcluster.otp.durable.fields import DurableFields, durable_fields
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
 from zmqcluster.otp.server.maybe_await import maybe_await
-from zmqcluster.otp.server.server_classes import check_methods, check_settings, misspelt, register_server_class
+from zmqcluster.otp.server.server_classes import (
+    check_methods,
+    check_settings,
+    declare_methods,
+    local_names,
+    misspelt,
+    register_server_class,
+)
 from zmqcluster.otp.server.start import start_server, start_server_on
 from zmqcluster.runtime.process import Destination, Via
 from zmqcluster.runtime.remote.callers import Caller
@@ -73,7 +82,9 @@ def handle_class(cls: type[Any]) -> Any:
     """The class of handles to servers of ``cls``. It has the name and the module of ``cls``."""
     if issubclass(cls, Handle):
         return cls
-    return type(cls.__name__, (cls, Handle), {"__module__": cls.__module__, "__qualname__": cls.__qualname__})
+    fields = () if cls._durable is None else cls._durable.names
+    own = {name: vars(GenServer)[name] for name in OF_HANDLES if name in fields}
+    return type(cls.__name__, (cls, Handle), {"__module__": cls.__module__, "__qualname__": cls.__qualname__, **own})
 
 
 class GenServer(Starter):
@@ -108,8 +119,9 @@ class GenServer(Starter):
         super().__init_subclass__(**keywords)
         cls._behaviour = cls._handle_class = None
         if not issubclass(cls, Handle):
-            cls._durable = durable_fields(cls, durable, GenServer)
-        if not issubclass(cls, Handle):
+            local = local_names(cls)
+            cls._durable = durable_fields(cls, durable, GenServer, local)
+            declare_methods(cls, local)
             check_methods(cls, GenServer)
             register_server_class(cls)
 
@@ -119,6 +131,8 @@ class GenServer(Starter):
         if cls._behaviour is None:
             check_settings(cls, GenServer)
             cls._behaviour = behaviour_of(cls)
+            if cls._durable is not None:
+                warn_of_annotations_in_init(cls, cls._durable.names_set)
         return cls._behaviour
 
     # --- callbacks

@@ -8,7 +8,7 @@ Formats, limits and errors are documented in native/codec.pyx and native/hash_ri
 from zmqcluster.native.message_types import message, register_message, register_str
 from zmqcluster.reference.child_record import ChildRecord, Plan
 from zmqcluster.reference.decoder import decode, decode_varint
-from zmqcluster.reference.encoder import encode, encode_varint
+from zmqcluster.reference.encoder import encode, encode_noted, encode_varint
 from zmqcluster.reference.hash_ring import HashRing, hash64
 from zmqcluster.reference.mailbox import Mailbox
 
@@ -20,6 +20,7 @@ __all__ = [
     "decode",
     "decode_varint",
     "encode",
+    "encode_noted",
     "encode_varint",
     "hash64",
     "message",

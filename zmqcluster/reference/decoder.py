@@ -9,19 +9,24 @@ from typing import Any
 
 from zmqcluster.constants import DEPTH_MAX
 from zmqcluster.errors import DecodeError
+from zmqcluster.native.declarations import find_by_tag, unknown_tag
 from zmqcluster.native.extension_types import (
+    EXT_DATETIME,
     EXT_ENUM,
     EXT_FROZENSET,
     EXT_INT,
     EXT_MESSAGE,
+    EXT_NOTED,
     EXT_PID,
     EXT_REF,
     EXT_SET,
+    EXT_TIME,
     EXT_TUPLE,
     FROM_PAYLOAD,
 )
 from zmqcluster.native.ids import Pid, Ref
-from zmqcluster.native.message_types import MessageType, find_by_tag
+from zmqcluster.native.message_types import MessageType
+from zmqcluster.native.notes import ESSENTIAL, Undecoded, with_zone
 
 __all__ = ["decode", "decode_varint"]
 
@@ -149,16 +154,50 @@ class _Reader:
         return value
 
     def get_extension(self, start: int, size_bytes: int, depth: int) -> object:
+        payload = self.payload(start, size_bytes)
+        return payload.last(payload.value(depth))
+
+    def payload(self, start: int, size_bytes: int) -> _Payload:
         self.need(start, size_bytes + 1)
         (code,) = struct.unpack(">b", self.take(start, 1))
-        payload = _Reader(self.data, self.at, self.at + size_bytes)
         self.at += size_bytes
-        value = _Payload(payload, start, code).value(depth)
-        if payload.left:
-            raise DecodeError(start, f"{payload.left} bytes too many in extension {code}")
-        return value
+        return _Payload(_Reader(self.data, self.at - size_bytes, self.at), start, code)
+
+    def extension(self) -> _Payload:
+        """Pass over a value that must be an extension."""
+        if not self.left or self.data[self.at] not in _EXTENSIONS:
+            raise DecodeError(self.at, "not an extension")
+        start, tag = self.tag()
+        return self.payload(start, self.fixed(start, tag) if tag <= 0xC9 else 1 << (tag - 0xD4))
+
+    def value_or_bytes(self, depth: int) -> object:
+        start = self.at
+        try:
+            return self.value(depth)
+        except DecodeError as error:
+            self.at = start
+            self.skip(depth)
+            return Undecoded(self.data[start : self.at], error)
+
+    def skip(self, depth: int) -> None:
+        start, tag = self.tag()
+        number = self.fixed(start, tag) if 0xC0 <= tag < 0xE0 else tag & (31 if tag >= 0xA0 else 15)
+        size_bytes = count = 0
+        if tag in _EXTENSIONS:
+            size_bytes = 1 + (number if tag <= 0xC9 else 1 << (tag - 0xD4))
+        elif 0xA0 <= tag < 0xC0 or tag in (0xC4, 0xC5, 0xC6, 0xD9, 0xDA, 0xDB):
+            size_bytes = number
+        elif 0x80 <= tag < 0xA0 or 0xDC <= tag <= 0xDF:
+            count = 2 * number if tag < 0x90 or tag >= 0xDE else number
+        self.need(start, size_bytes + count)
+        self.at += size_bytes
+        if count:
+            self.nesting(start, depth)
+        for _ in range(count):
+            self.skip(depth + 1)
 
 
+_EXTENSIONS = (0xC7, 0xC8, 0xC9, 0xD4, 0xD5, 0xD6, 0xD7, 0xD8)
 _CONSTANTS = {0xC0: None, 0xC2: False, 0xC3: True}
 _LENGTHS: dict[int, Callable[[_Reader, int, int, int], object]] = {
     **dict.fromkeys((0xC4, 0xC5, 0xC6), _Reader.get_bytes),
@@ -187,7 +226,15 @@ class _Payload:
     def __init__(self, reader: _Reader, start: int, code: int) -> None:
         self.reader, self.start, self.code = reader, start, code
 
+    def last(self, value: object) -> object:
+        """Return ``value``, after which the payload must end."""
+        if self.reader.left:
+            raise DecodeError(self.start, f"{self.reader.left} bytes too many in extension {self.code}")
+        return value
+
     def value(self, depth: int) -> object:
+        if self.code == EXT_NOTED:
+            return self.noted(depth)
         if self.code in (EXT_PID, EXT_REF):
             kind = Pid if self.code == EXT_PID else Ref
             return kind(self.text(), self.unsigned(), self.unsigned())
@@ -241,28 +288,81 @@ class _Payload:
             _check(elements.add, self.reader.value(depth), start, "be in a set")
         return elements
 
-    def message(self, count: int, depth: int) -> object:
-        tag_start = self.reader.at
+    def message_type(self) -> MessageType:
+        start = self.reader.at
         tag = self.text()
         message_type = find_by_tag(tag)
         if message_type is None:
-            raise DecodeError(tag_start, f"unknown tag {tag!r}")
+            raise DecodeError(start, unknown_tag(tag))
         if (message_type.field_names is None) != (self.code == EXT_ENUM):
-            raise DecodeError(tag_start, f"{tag!r} is another kind of tag")
-        if count != 1 + (1 if message_type.field_names is None else len(message_type.field_names)):
-            raise DecodeError(self.start, f"wrong number of fields for {tag!r}: {count - 1}")
+            raise DecodeError(start, f"{tag!r} is another kind of tag")
+        return message_type
+
+    def message(self, count: int, depth: int) -> object:
+        message_type = self.message_type()
+        if count == 0 or not message_type.takes_count(count - 1):
+            raise DecodeError(self.start, f"wrong number of fields for {message_type.tag!r}: {count - 1}")
         if message_type.field_names is None:
             return self.member(message_type)
-        values = [self.reader.value(depth) for _ in message_type.field_names]
+        return self.built(message_type, message_type.build, self.fields(message_type, count - 1, depth))
+
+    def fields(self, message_type: MessageType, count: int, depth: int) -> list[object]:
+        values = []
+        for name in (message_type.field_names or ())[:count]:
+            try:
+                values.append(self.reader.value(depth))
+            except DecodeError as error:
+                place = "" if message_type.shape is None else f", in {message_type.cls.__qualname__}.{name}"
+                raise DecodeError(error.offset, error.problem + place) from None
+        return values
+
+    def built(self, message_type: MessageType, build: Callable[[Any], object], parts: object) -> object:
         try:
-            return message_type.build(values)
+            return build(parts)
         except Exception as error:
+            if isinstance(error, DecodeError) and isinstance(parts, dict):  # of a field
+                raise
             raise DecodeError(self.start, message_type.build_problem(error)) from None
 
     def member(self, message_type: MessageType) -> object:
         start = self.reader.at
         name = self.text()
         members: dict[str, object] = message_type.cls._member_map_  # type: ignore[attr-defined]
-        if name not in members:
-            raise DecodeError(start, f"{message_type.tag!r} has no member {name!r}")
-        return members[name]
+        member = members[name] if name in members else message_type.flags_of(name)
+        if member is None:
+            raise DecodeError(start, message_type.member_problem(name))
+        return member
+
+    def check_note(self, is_right: bool) -> None:
+        if not is_right:
+            raise DecodeError(self.start, "malformed note")
+
+    def noted(self, depth: int) -> object:
+        self.check_note(self.unsigned() <= ESSENTIAL)
+        inner = self.reader.extension()
+        if inner.code == EXT_MESSAGE:
+            return inner.last(inner.named(self, depth))
+        if inner.code not in (EXT_ENUM, EXT_DATETIME, EXT_TIME):
+            raise DecodeError(self.start, f"extension {inner.code} has no notes")
+        value: Any = inner.value(depth)
+        self.check_note(self.count() == (0 if inner.code == EXT_ENUM else 2))
+        if inner.code == EXT_ENUM:
+            return inner.last(value)
+        key, fold = self.text(), self.unsigned()
+        self.check_note(fold <= 1)
+        return with_zone(value, key, fold)
+
+    def named(self, note: _Payload, depth: int) -> object:
+        self.reader.nesting(self.start, depth)
+        count = self.count() - 1
+        message_type = self.message_type()
+        shape = message_type.shape
+        self.check_note(count >= 0 and shape is not None)
+        assert shape is not None
+        note_count = note.count()
+        self.check_note(note_count >= count and (note_count - count) % 2 == 0)
+        found = {}
+        for index in range(count + (note_count - count) // 2):
+            name = note.text()
+            found[name] = (self if index < count else note).reader.value_or_bytes(depth + 1)
+        return self.built(message_type, shape.by_name, found)

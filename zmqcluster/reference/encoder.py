@@ -8,33 +8,47 @@ from typing import Any
 
 from zmqcluster.constants import DEPTH_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.errors import EncodeError, FrameTooLarge
+from zmqcluster.native.declarations import find_by_class
 from zmqcluster.native.encode_errors import describe_problem, path_to_problem
 from zmqcluster.native.extension_types import (
+    EXT_DATETIME,
     EXT_ENUM,
     EXT_FROZENSET,
     EXT_INT,
     EXT_MESSAGE,
+    EXT_NOTED,
     EXT_PID,
     EXT_REF,
     EXT_SET,
+    EXT_TIME,
     EXT_TUPLE,
     TO_PAYLOAD,
 )
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.native.message_types import MESSAGE_TYPES, STR_TYPES, MessageType
+from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, zone_note
 
-__all__ = ["encode", "encode_varint"]
+__all__ = ["encode", "encode_noted", "encode_varint"]
 
 
 def encode(value: object) -> bytes:
-    """Return the bytes of ``value``.
+    """Return the bytes of ``value``, with only the notes that ``decode`` needs to make an equal one.
 
     Raises:
         EncodeError: a part of it cannot be sent; the error names the path to that part.
         FrameTooLarge: it takes more than MESSAGE_BYTES_MAX bytes.
     """
+    return _checked(value, _Writer(keeps_layout=False))
+
+
+def encode_noted(value: object) -> bytes:
+    """Return the bytes of ``value`` with all notes, as a connection sends them."""
+    return _checked(value, _NOTED)
+
+
+def _checked(value: object, writer: _Writer) -> bytes:
     try:
-        encoded = _encoded(value, 0)
+        encoded = writer.value(value, 0)
     except EncodeError as error:
         raise EncodeError(path_to_problem(value, 0, _is_unencodable), error.problem) from None
     if len(encoded) > MESSAGE_BYTES_MAX:
@@ -52,34 +66,93 @@ def encode_varint(value: int) -> bytes:
 
 def _is_unencodable(value: object, depth: int) -> bool:
     try:
-        _encoded(value, depth)
+        _NOTED.value(value, depth)
     except EncodeError:
         return True
     return False
 
 
-def _encoded(value: Any, depth: int) -> bytes:
-    cls = type(value)
-    if cls in _BASIC_TYPES:
-        return _BASIC_TYPES[cls](value)
-    if cls in MESSAGE_TYPES or cls in _CONTAINERS:
-        if depth >= DEPTH_MAX:
-            raise EncodeError("message", f"nested deeper than {DEPTH_MAX}, or it contains itself")
-        if cls in MESSAGE_TYPES:
-            return _message(value, MESSAGE_TYPES[cls], depth + 1)
-        return _CONTAINERS[cls](value, depth + 1)
-    if cls in TO_PAYLOAD:
-        return _scalar(value, *TO_PAYLOAD[cls])
-    if cls in STR_TYPES:
-        return _str(value)
-    raise EncodeError("message", describe_problem(value))
+class _Writer:
+    """Encodes values. Without ``keeps_layout`` it leaves out notes that have only names, except within other notes."""
+
+    def __init__(self, keeps_layout: bool) -> None:
+        self.keeps_layout = keeps_layout
+
+    def value(self, value: Any, depth: int) -> bytes:
+        cls = type(value)
+        if cls in _BASIC_TYPES:
+            return _BASIC_TYPES[cls](value)
+        if cls in MESSAGE_TYPES or cls in (dict, list, tuple, set, frozenset):
+            if depth >= DEPTH_MAX:
+                raise EncodeError("message", f"nested deeper than {DEPTH_MAX}, or it contains itself")
+            if cls in MESSAGE_TYPES:
+                return self.message(value, MESSAGE_TYPES[cls], depth + 1)
+            return self.container(value, depth + 1)
+        if cls in TO_PAYLOAD:
+            return _scalar(value, *TO_PAYLOAD[cls])
+        if cls in STR_TYPES:
+            return _str(value)
+        if find_by_class(cls) is not None or cls in TO_PAYLOAD:
+            return self.value(value, depth)
+        raise EncodeError("message", describe_problem(value))
+
+    def container(self, value: Any, depth: int) -> bytes:
+        if type(value) is dict:
+            pairs = [self.value(key, depth) + self.value(part, depth) for key, part in value.items()]
+            return _header(len(pairs), 0x80, 15, None, 0xDE) + b"".join(pairs)
+        parts = [self.value(part, depth) for part in value]
+        if type(value) is list:
+            return _array(parts)
+        if type(value) is tuple:
+            return _extension(EXT_TUPLE, _array(parts))
+        return _extension(EXT_SET if type(value) is set else EXT_FROZENSET, _array(sorted(parts)))
+
+    def message(self, value: Any, message_type: MessageType, depth: int) -> bytes:
+        if message_type.field_names is None:
+            return _member(value, message_type)
+        shape = message_type.shape
+        if shape is None:
+            return self.positional(message_type, (_field(value, name) for name in message_type.field_names), depth)
+        values = shape.values(value)
+        rank, pairs = shape.pairs(value, _NOTED.value, depth)
+        if rank == LAYOUT and not self.keeps_layout:
+            return self.positional(message_type, values, depth)
+        content = _NOTED.positional(message_type, values, depth)
+        return _noted(rank, content, _NOTED.container([*shape.names, *pairs], depth))
+
+    def positional(self, message_type: MessageType, values: Iterable[object], depth: int) -> bytes:
+        return _extension(EXT_MESSAGE, _array([_str(message_type.tag), *(self.value(part, depth) for part in values)]))
 
 
-def _scalar(value: object, code: int, write: Callable[[Any], bytes]) -> bytes:
+_NOTED = _Writer(keeps_layout=True)
+
+
+def _field(value: object, name: str) -> object:
+    if not hasattr(value, name):
+        raise EncodeError("message", f"its field {name!r} is not set")
+    return getattr(value, name)
+
+
+def _member(value: Any, message_type: MessageType) -> bytes:
+    is_single = message_type.cls._member_map_.get(value._name_) is value  # type: ignore[attr-defined]
+    name = value._name_ if is_single else message_type.flags_name(value)
+    if name is None:
+        raise EncodeError("message", f"{value!r} is no member of its enum")
+    content = _extension(EXT_ENUM, _array([_str(message_type.tag), _str(name)]))
+    return content if is_single and not message_type.is_declared else _noted(ESSENTIAL, content, _array([]))
+
+
+def _noted(rank: int, content: bytes, note: bytes) -> bytes:
+    return _extension(EXT_NOTED, _int(rank) + content + note)
+
+
+def _scalar(value: Any, code: int, write: Callable[[Any], bytes]) -> bytes:
     try:
-        return _extension(code, write(value))
+        content = _extension(code, write(value))
     except ValueError as error:
         raise EncodeError("message", str(error)) from None
+    note = zone_note(value) if code in (EXT_DATETIME, EXT_TIME) else None
+    return content if note is None else _noted(DETAIL, content, _NOTED.container(note, 0))
 
 
 def _header(length: int, short_tag: int, short_max: int, tag: int | None, tag16: int) -> bytes:
@@ -131,40 +204,9 @@ def _array(parts: Iterable[bytes]) -> bytes:
     return _header(len(parts), 0x90, 15, None, 0xDC) + b"".join(parts)
 
 
-def _dict(value: dict[object, object], depth: int) -> bytes:
-    pairs = [_encoded(key, depth) + _encoded(part, depth) for key, part in value.items()]
-    return _header(len(pairs), 0x80, 15, None, 0xDE) + b"".join(pairs)
-
-
-def _list(value: Iterable[object], depth: int) -> bytes:
-    return _array(_encoded(part, depth) for part in value)
-
-
-def _tuple(value: tuple[object, ...], depth: int) -> bytes:
-    return _extension(EXT_TUPLE, _list(value, depth))
-
-
-def _set(value: set[object] | frozenset[object], depth: int) -> bytes:
-    code = EXT_SET if type(value) is set else EXT_FROZENSET
-    return _extension(code, _array(sorted(_encoded(element, depth) for element in value)))
-
-
 def _identifier(value: Pid | Ref) -> bytes:
     code = EXT_PID if type(value) is Pid else EXT_REF
     return _extension(code, _str(value.node) + _int(value.incarnation) + _int(value.id))
-
-
-def _message(value: Any, message_type: MessageType, depth: int) -> bytes:
-    parts = [_str(message_type.tag)]
-    if message_type.field_names is None:
-        if message_type.cls._member_map_.get(value._name_) is not value:  # type: ignore[attr-defined]
-            raise EncodeError("message", f"{value!r} is no single member of its enum")
-        return _extension(EXT_ENUM, _array([*parts, _str(value._name_)]))
-    for name in message_type.field_names:
-        if not hasattr(value, name):
-            raise EncodeError("message", f"its field {name!r} is not set")
-        parts.append(_encoded(getattr(value, name), depth))
-    return _extension(EXT_MESSAGE, _array(parts))
 
 
 _BASIC_TYPES: dict[type, Callable[[Any], bytes]] = {
@@ -176,11 +218,5 @@ _BASIC_TYPES: dict[type, Callable[[Any], bytes]] = {
     bytes: _bytes,
     Pid: _identifier,
     Ref: _identifier,
-}
-_CONTAINERS: dict[type, Callable[[Any, int], bytes]] = {
-    dict: _dict,
-    list: _list,
-    tuple: _tuple,
-    set: _set,
-    frozenset: _set,
+    Undecoded: lambda value: value.content,
 }

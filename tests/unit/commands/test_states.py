@@ -96,8 +96,9 @@ def test_alarms_of_imported_states_ring(tmp_path: Path) -> None:
         await store.close()
         return found
 
-    assert asyncio.run(due(499)) == ["of a class that is not imported"]
-    assert asyncio.run(due(700)) == ["of a class that is not imported", "alarm", "time-out"]
+    assert asyncio.run(due(499)) == []
+    assert asyncio.run(due(700)) == ["alarm", "time-out"]
+    assert asyncio.run(due(900)) == ["alarm", "time-out", "of a class that is not imported"]
 
 
 def test_what_cannot_be_read_is_named_and_nothing_is_saved(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

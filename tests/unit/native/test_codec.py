@@ -151,11 +151,11 @@ def test_decode_does_not_share_mutable_values_between_dicts(codec: Any) -> None:
         received["owner"]["name"] = "Bob"
 
 
-def test_aware_datetime_arrives_with_the_same_time_and_offset(codec: Any) -> None:
+def test_aware_datetime_arrives_with_the_same_time_and_zone(codec: Any) -> None:
     summer = datetime(2024, 7, 1, 12, tzinfo=ZoneInfo("Europe/Berlin"))
     arrived = codec.decode(codec.encode(summer))
     assert arrived == summer
-    assert arrived.tzinfo == timezone(timedelta(hours=2))
+    assert arrived.tzinfo is summer.tzinfo
 
 
 def test_encode_of_a_decimal_ignores_the_context_of_the_caller(codec: Any) -> None:
@@ -179,10 +179,10 @@ def message_bytes(codec: Any, code: int, *parts: object) -> bytes:
     [
         (11, ["test.Nobody", 1], 4, "unknown tag 'test.Nobody'"),
         (10, ["test.Nobody", 1], 4, "unknown tag 'test.Nobody'"),
-        (11, ["test.Deposit", "a"], 0, "wrong number of fields for 'test.Deposit': 1"),
+        (11, ["test.Deposit"], 0, "Deposit.account is missing, and has no default: give the field one"),
         (11, ["test.Deposit", "a", 1, 2], 0, "wrong number of fields for 'test.Deposit': 3"),
-        (11, ["test.Limit", -1], 0, "test.Limit refuses its fields: ValueError"),
-        (11, ["test.Limit", "x"], 0, "test.Limit refuses its fields: TypeError"),
+        (11, ["exit.Crashed", "a"], 0, "wrong number of fields for 'exit.Crashed': 1"),
+        (10, ["test.Right", "READ|RUN"], 15, "'test.Right' has no member 'READ|RUN'"),
         (11, ["test.Colour", "RED"], 4, "'test.Colour' is another kind of tag"),
         (10, ["test.Limit", 1], 4, "'test.Limit' is another kind of tag"),
         (10, ["test.Colour"], 0, "wrong number of fields for 'test.Colour': 0"),
@@ -309,6 +309,11 @@ MALFORMED = [
     ("c7040cffffffff", 0, "malformed date"),
     ("c7080d" + "ff" * 8, 0, "malformed time"),
     ("c70c0e" + "00" * 8 + "7fffffff", 0, "malformed timedelta"),
+    ("c7010f03", 0, "malformed note"),
+    ("c7020f01c0", 4, "not an extension"),
+    ("c7060f01c701019090", 0, "extension 1 has no notes"),
+    ("c70d0f01c70807" + "00" * 8 + "90", 0, "malformed note"),
+    ("c7120f00c70d0b91ab" + b"exit.Normal".hex() + "90", 4, "malformed note"),
     ("91" * DEPTH_MAX + "c0", None, ""),
     ("91" * (DEPTH_MAX + 1) + "c0", DEPTH_MAX, "nested deeper than 128"),
 ]

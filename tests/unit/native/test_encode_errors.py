@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from array import array
-from collections import OrderedDict, deque, namedtuple
+from collections import ChainMap, defaultdict, namedtuple
 from dataclasses import dataclass
 from datetime import datetime, timedelta, tzinfo
 from enum import Enum
@@ -14,7 +14,6 @@ import pytest
 from tests.support.values import (
     Deposit,
     Limit,
-    Right,
 )
 from zmqcluster import exits
 from zmqcluster.errors import EncodeError
@@ -50,6 +49,10 @@ class Account(GenServer):
 
 
 Pair = namedtuple("Pair", "left right")
+UNDECLARED = (
+    "is not registered: name it in the annotation of a typed method or a durable attribute, "
+    "or decorate the class with @message"
+)
 UNSENDABLE = Unprintable()
 UNSENDABLE_PROBLEM = f"a value of type {__name__}.Unprintable cannot be encoded"
 
@@ -84,16 +87,20 @@ def test_encode_error_has_the_path_to_the_value(codec: Any, value: object, path:
             "code does not travel; @remote lets other nodes call a function by its name",
         ),
         (bytearray(b"x"), "a value of type bytearray cannot be encoded: take bytes(...) of it"),
-        (OrderedDict(a=1), "a value of type collections.OrderedDict cannot be encoded: take dict(...) of it"),
-        (deque([1]), "a value of type collections.deque cannot be encoded: take list(...) of it"),
+        (ChainMap({"a": 1}), "a value of type collections.ChainMap cannot be encoded: take dict(...) of it"),
+        (range(1), "a value of type range cannot be encoded: take list(...) of it"),
         (Account.at("a"), f"a value of type {__name__}.Account cannot be encoded: send the pid behind it"),
         (int, "a value of type type cannot be encoded: take its name"),
         (array("d"), "a value of type array.array cannot be encoded: take its tolist()"),
-        (Pair(1, 2), f"{__name__}.Pair is not registered: decorate the class with @message"),
-        (Mutable(), f"{__name__}.Mutable is not registered: make the class frozen, and decorate it with @message"),
-        (Larger("a"), f"{__name__}.Larger is not registered: decorate the class with @message"),
-        (Unregistered.ONE, f"{__name__}.Unregistered is not registered: decorate the class with @message"),
-        (Right.READ | Right.WRITE, f"{Right.READ | Right.WRITE!r} is no single member of its enum"),
+        (Pair(1, 2), f"{__name__}.Pair {UNDECLARED}"),
+        (Mutable(), f"{__name__}.Mutable {UNDECLARED}"),
+        (Larger("a"), f"{__name__}.Larger {UNDECLARED}"),
+        (Unregistered.ONE, f"{__name__}.Unregistered {UNDECLARED}"),
+        (
+            defaultdict(len),  # type: ignore[arg-type]
+            "the default_factory of a defaultdict is a class such as list, or a declared one, "
+            "not <built-in function len>: take a dict, and its setdefault()",
+        ),
         (object.__new__(Limit), "its field 'amount' is not set"),
         ("a\ud800", "a str with a lone surrogate has no UTF-8 form"),
         (datetime(2024, 1, 1, tzinfo=Broken()), "its tzinfo raised RuntimeError('no idea')"),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -19,8 +19,9 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.native import codec as compiled
 
 
-def test_fields_with_compare_false_are_not_sent(codec: Any) -> None:
-    assert codec.decode(codec.encode(Deposit("a", 1, note="mine"))).note == "local"
+def test_fields_with_compare_false_are_sent_if_they_can_be_encoded(codec: Any) -> None:
+    assert codec.decode(codec.encode(Deposit("a", 1, note="mine"))).note == "mine"
+    assert codec.decode(codec.encode(Deposit("a", 1, note=open))).note == "local"  # type: ignore[arg-type]
     crashed = codec.decode(codec.encode(exits.Crashed("E", "text", exception=ValueError("here"))))
     assert (crashed.kind, crashed.exception) == ("E", None)
 
@@ -72,26 +73,14 @@ def test_class_that_is_defined_again_gets_the_tag_and_old_values_can_still_be_se
 
 
 def test_register_message_of_an_unsuitable_class_or_tag_raises() -> None:
-    @dataclass
-    class Mutable:
+    class Plain:
         part: int
-
-    @dataclass(frozen=True)
-    class Hidden:
-        part: int = field(compare=False)
-
-    @dataclass(frozen=True)
-    class Computed:
-        part: int = field(init=False, default=1)
 
     @dataclass(frozen=True)
     class Other:
         part: int
 
-    class Inheriting(Mutable):
-        pass
-
-    for cls in (Mutable, Inheriting, Hidden, Computed, int, dict, tuple, Mutable(1)):
+    for cls in (Plain, int, dict, tuple, Other(1)):
         with pytest.raises(ConfigError):
             compiled.register_message(cls)  # type: ignore[arg-type]
     for tag in ("test.Deposit", "", "x" * 256, 7):

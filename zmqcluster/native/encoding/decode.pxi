@@ -359,6 +359,8 @@ cdef object get_payload(Cursor* payload, const char* start, int code, int depth)
         return get_identifier(payload, code)
     if code == 10 or code == 11:
         return get_message(payload, start, code, depth)
+    if code == 15:
+        return get_noted(payload, start, depth)
     if code == 2:
         return get_set(payload, start, depth)
     if code == 3:
@@ -406,36 +408,64 @@ cdef set get_set(Cursor* payload, const char* start, int depth):
 
 cdef object get_message(Cursor* payload, const char* start, int code, int depth):
     cdef size_t count
-    cdef const char* tag_start
     cdef CompiledType compiled
     check_nesting(payload, start, depth)
     count = get_count(payload)
-    tag_start = payload.at
-    tag = get_text(payload)
-    found = compiled_types_by_tag.get(tag)
-    if found is None:
-        message_type = message_types.find_by_tag(tag)
-        if message_type is None:
-            raise_decode_error(payload, tag_start, f"unknown tag {tag!r}")
-        found = compile_type(message_type)
-    compiled = <CompiledType>found
-    if (compiled.field_names is None) != (code == 10):
-        raise_decode_error(payload, tag_start, f"{tag!r} is another kind of tag")
-    if count != 1 + (1 if compiled.field_names is None else <size_t>len(compiled.field_names)):
-        raise_decode_error(payload, start, f"wrong number of fields for {tag!r}: {<Py_ssize_t>count - 1}")
+    compiled = get_type(payload, code)
+    if count != 1 + (1 if compiled.field_names is None else <size_t>len(compiled.field_names)) \
+            and (count == 0 or not compiled.message_type.takes_count(count - 1)):
+        raise_wrong_count(payload, start, compiled, count)
     if compiled.field_names is None:
         return get_enum_member(payload, compiled)
     if compiled.has_own_fields:
         return get_own_fields(payload, start, compiled, depth + 1)
+    if compiled.shape is not None:
+        return build_message(payload, start, compiled, get_fields(payload, compiled, count - 1, depth + 1))
     return build_message(payload, start, compiled, get_parts(payload, count - 1, depth + 1))
+
+
+cdef int raise_wrong_count(Cursor* payload, const char* start, CompiledType compiled, Py_ssize_t count) except -1:
+    return raise_decode_error(payload, start, f"wrong number of fields for {compiled.message_type.tag!r}: {count - 1}")
+
+
+cdef inline CompiledType get_type(Cursor* payload, int code):
+    """Read a tag."""
+    cdef const char* start = payload.at
+    tag = get_text(payload)
+    found = compiled_types_by_tag.get(tag)
+    if found is None:
+        message_type = find_by_tag(tag)
+        if message_type is None:
+            raise_decode_error(payload, start, unknown_tag(tag))
+        found = compiled_types_by_tag.get(message_type.tag)
+        if found is None or (<CompiledType>found).message_type is not message_type:
+            found = compile_type(message_type)
+    if ((<CompiledType>found).field_names is None) != (code == 10):
+        raise_decode_error(payload, start, f"{tag!r} is another kind of tag")
+    return <CompiledType>found
+
+
+cdef tuple get_fields(Cursor* payload, CompiledType compiled, size_t count, int depth):
+    """``get_parts`` for the fields of a program's class: an error names the field."""
+    cdef size_t i = 0
+    cdef tuple parts = PyTuple_New(count)
+    try:
+        for i in range(count):
+            part = decode_value(payload, depth)
+            Py_INCREF(part)
+            PyTuple_SET_ITEM(parts, i, part)
+    except DecodeError as error:
+        place = f"{compiled.cls.__qualname__}.{compiled.field_names[i]}"
+        raise DecodeError(error.offset, f"{error.problem}, in {place}") from None
+    return parts
 
 
 cdef object get_enum_member(Cursor* payload, CompiledType compiled):
     cdef const char* start = payload.at
     name = get_text(payload)
     member = compiled.members.get(name)
-    if member is None:
-        raise_decode_error(payload, start, f"{compiled.message_type.tag!r} has no member {name!r}")
+    if member is None and (member := compiled.message_type.flags_of(name)) is None:
+        raise_decode_error(payload, start, compiled.message_type.member_problem(name))
     return member
 
 
@@ -455,7 +485,11 @@ cdef object get_own_fields(Cursor* payload, const char* start, CompiledType comp
 
 cdef object build_message(Cursor* payload, const char* start, CompiledType compiled, tuple values):
     try:
-        return compiled.message_type.build(values) if compiled.by_keyword else compiled.cls(*values)
+        if compiled.shape is None and not compiled.by_keyword:
+            return compiled.cls(*values)
+        if compiled.is_plain and not compiled.has_hooks and len(values) == len(compiled.field_names):
+            return new_plain(compiled, values)
+        return compiled.message_type.build(values)
     except Exception as error:
         raise_decode_error(payload, start, compiled.message_type.build_problem(error))
 

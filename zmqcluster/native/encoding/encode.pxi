@@ -5,21 +5,37 @@ cdef uint8_t wide_guesses[WIDE_GUESSES]
 cdef object NOT_SET = object()
 # The buffer of the last encode(), for the next one. An encode() within an encode() finds it empty.
 cdef Buffer kept_buffer
+cdef uint64_t notes_count = 0  # grows with whatever may write a note; bytes without one need not be searched
 
 
 def encode(value):
-    """Return the bytes of ``value``.
+    """Return the bytes of ``value``, from which ``decode`` makes an equal one.
+
+    They have only the notes that this needs: the fields of a plain ``@message`` class are there by position.
 
     Raises:
         EncodeError: a part of it cannot be sent; the error names the path to that part.
         FrameTooLarge: it takes more than MESSAGE_BYTES_MAX bytes.
     """
+    return encoded(value, False)
+
+
+def encode_noted(value):
+    """Return the bytes of ``value`` with all notes, as a connection sends them, and whether there may be any."""
+    cdef uint64_t before = notes_count
+    return encoded(value, True), notes_count != before
+
+
+cdef bytes encoded(object value, bint keeps_layout):
     global kept_buffer
     cdef Buffer buffer = kept_buffer
+    cdef uint64_t before = notes_count
     kept_buffer.bytes = NULL
     kept_buffer.used = kept_buffer.room = 0
     try:
         encode_value(&buffer, value, 0)
+        if notes_count != before and not keeps_layout:
+            strip_notes(&buffer, 0, LAYOUT)
         return PyBytes_FromStringAndSize(buffer.bytes, buffer.used)
     finally:
         buffer.used = 0
@@ -56,15 +72,10 @@ cdef int raise_current_error() except -1:
 
 def is_unencodable(value, int depth):
     """Whether ``value``, at nesting ``depth``, raises EncodeError."""
-    cdef Buffer buffer
-    buffer.bytes = NULL
-    buffer.used = buffer.room = 0
     try:
-        put(&buffer, value, depth)
+        encode_part(value, depth)
     except EncodeError:
         return True
-    finally:
-        free(buffer.bytes)
     return False
 
 
@@ -141,6 +152,10 @@ cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -
         return put_scalar(buffer, value, scalar_writers[cls])
     if cls in str_types:
         return put_str(buffer, <str>value)
+    if cls is Undecoded:
+        return put_undecoded(buffer, value.content)
+    if find_by_class(cls) is not None or cls in scalar_writers:
+        return put_other(buffer, value, cls, depth)
     return raise_encode_error(describe_problem(value))
 
 
@@ -278,6 +293,8 @@ cdef int put_scalar(Buffer* buffer, object value, tuple writer) except -1:
         payload = write(value)
     except ValueError as error:
         return raise_encode_error(str(error))
+    if (code == 7 or code == 13) and value.tzinfo is not None and (note := zone_note(value)) is not None:
+        return put_zoned(buffer, code, payload, note)
     return put_payload(buffer, code, payload)
 
 
@@ -416,21 +433,34 @@ cdef bytes message_header(str tag, int parts):
 
 
 cdef int put_message(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
-    cdef size_t header_bytes = PyBytes_GET_SIZE(compiled.header)
+    check_depth(depth)
+    if compiled.shape is not None:
+        return put_shaped(buffer, value, compiled, depth)
+    if compiled.field_names is None:
+        return put_enum_member(buffer, value, compiled)
+    return put_positional(buffer, value, compiled, None, depth)
+
+
+cdef inline int put_encoded(Buffer* buffer, bytes content) except -1:
+    memcpy(reserve(buffer, PyBytes_GET_SIZE(content)), PyBytes_AS_STRING(content), PyBytes_GET_SIZE(content))
+    buffer.used += PyBytes_GET_SIZE(content)
+    return 0
+
+
+cdef int put_positional(Buffer* buffer, object value, CompiledType compiled, object parts, int depth) except -1:
+    """Write the tag and the fields, which are ``parts`` unless that is None."""
     cdef uint8_t* guess = guess_of(depth, PyBytes_GET_SIZE(compiled.header))
     cdef bint wide = guess[0]
-    cdef size_t start
-    check_depth(depth)
-    start = open_extension(buffer, wide)
-    memcpy(reserve(buffer, header_bytes), PyBytes_AS_STRING(compiled.header), header_bytes)
-    buffer.used += header_bytes
-    if compiled.field_names is None:
-        put_enum_member(buffer, value, compiled)
+    cdef size_t start = open_extension(buffer, wide)
+    put_encoded(buffer, compiled.header)
+    if parts is not None:
+        for part in parts:
+            put_part(buffer, <PyObject*>part, depth + 1)
     elif compiled.has_own_fields and isinstance(value, OwnFields):  # else the class is a stand-in
         (<OwnFields>value).write_fields(buffer, depth + 1)
     else:
         put_fields(buffer, value, compiled, depth)
-    guess[0] = close_extension(buffer, 10 if compiled.field_names is None else 11, start, wide)
+    guess[0] = close_extension(buffer, 11, start, wide)
     return 0
 
 
@@ -444,7 +474,20 @@ cdef int put_fields(Buffer* buffer, object value, CompiledType compiled, int dep
 
 
 cdef int put_enum_member(Buffer* buffer, object value, CompiledType compiled) except -1:
+    cdef size_t noted = 0, start
     name = value._name_
-    if compiled.members.get(name) is not value:  # a combination of flags
-        return raise_encode_error(f"{value!r} is no single member of its enum")
-    return put_str(buffer, name)
+    if compiled.members.get(name) is not value:
+        name = compiled.message_type.flags_name(value)
+        if name is None:
+            return raise_encode_error(f"{value!r} is no member of its enum")
+        noted = open_noted(buffer, ESSENTIAL, False)
+    elif compiled.rank == ESSENTIAL:
+        noted = open_noted(buffer, ESSENTIAL, False)
+    start = open_extension(buffer, False)
+    put_encoded(buffer, compiled.header)
+    put_str(buffer, name)
+    close_extension(buffer, 10, start, False)
+    if noted:
+        put_byte(buffer, 0x90)
+        close_extension(buffer, 15, noted, False)
+    return 0

@@ -4,8 +4,8 @@
         total: int = 0                       # a field
         currency: ClassVar[str] = "AED"      # none
 
-The state of a server is a dict of them in the format of messages. Fields that the class does not know, because a newer
-one has written them, are kept and written back: so two releases of a program can run side by side.
+The state of a server is a dict of them, see state_format.py. Fields that the class does not know, because another
+release has written them, are kept and written back: so two releases of a program can run side by side.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from __future__ import annotations
 import copy
 import logging
 import re
-import sys
 from typing import Any, ClassVar, get_origin
 
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import decode, encode
-from zmqcluster.errors import ConfigError, EncodeError, StateNotEncodable, StateTooLarge, UsageError
+from zmqcluster.errors import ConfigError, DecodeError, EncodeError, StateNotEncodable, StateTooLarge, UsageError
+from zmqcluster.native.annotations import Scope, annotations_of
+from zmqcluster.native.declarations import declare
+from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.otp.durable.state_format import decode_state, encode_state
+from zmqcluster.otp.durable.field_defaults import take_defaults
+from zmqcluster.otp.durable.state_format import decode_entries, encode_state
 from zmqcluster.runtime.process import is_duration
-
-if sys.version_info >= (3, 14):
-    from annotationlib import Format, get_annotations
 
 __all__ = ["IMMUTABLE", "DurableFields", "durable_fields"]
 
@@ -32,11 +32,14 @@ log = logging.getLogger("zmqcluster.durable")
 
 IMMUTABLE = (type(None), bool, int, float, str, bytes)
 CLASS_VARIABLE = re.compile(r"(\w+\.)?ClassVar\b")  # an annotation that is text
+NOT_SAVED = ". If it is no state, such as a client, remove `{}: ...` from the body of the class, and set it in init"
 _classes: dict[str, str] = {}  # by their name in the store, the wire name
 
 
-def durable_fields(cls: type[Any], kind: str | None, base: type[Any]) -> DurableFields | None:
+def durable_fields(cls: type[Any], kind: str | None, base: type[Any], local: Scope) -> DurableFields | None:
     """Return the fields of a server class that was defined with ``durable=kind``; None: its state is not saved.
+
+    The classes that their annotations name are declared. ``local`` are the names around the definition of the class.
 
     Raises:
         ConfigError: the class has no fields, or no name of its own in the store.
@@ -56,22 +59,18 @@ def durable_fields(cls: type[Any], kind: str | None, base: type[Any]) -> Durable
             f"durable={kind!r} is the name of {_classes[kind]} in the store: {cls.__qualname__} needs another"
         )
     has_init = hasattr(cls, "initial") or cls.init is not base.init
-    return DurableFields(cls, kind, _field_names(cls, base), has_init)
+    names = _field_names(cls, base)
+    for each in cls.__mro__:
+        if each not in base.__mro__:
+            declare(each, local, names)
+    return DurableFields(cls, kind, names, has_init)
 
 
 def _field_names(cls: type[Any], base: type[Any]) -> tuple[str, ...]:
     """Return the names of the annotated attributes of ``cls`` and its parents, except ``base`` and its parents."""
     classes = [each for each in reversed(cls.__mro__) if each not in base.__mro__]
-    found = {name: hint for each in classes for name, hint in _annotations(each).items()}
+    found = {name: hint for each in classes for name, hint in annotations_of(each).items()}
     return tuple(name for name, hint in found.items() if not _is_class_variable(hint))
-
-
-def _annotations(cls: type[Any]) -> dict[str, Any]:
-    """Return the annotations of the class itself. Their names need not exist, as those of ``if TYPE_CHECKING``."""
-    if sys.version_info >= (3, 14):
-        return get_annotations(cls, format=Format.FORWARDREF)
-    found: dict[str, Any] = vars(cls).get("__annotations__", {})
-    return found
 
 
 def _is_class_variable(hint: Any) -> bool:
@@ -79,6 +78,11 @@ def _is_class_variable(hint: Any) -> bool:
     if isinstance(text, str):
         return CLASS_VARIABLE.match(text) is not None
     return hint is ClassVar or get_origin(hint) is ClassVar
+
+
+def _has_extensions(state: bytes) -> bool:
+    """Whether the state may have more than numbers, texts, lists and dicts."""
+    return b"\xc7" in state or b"\xc9" in state
 
 
 class DurableFields:
@@ -90,19 +94,8 @@ class DurableFields:
     """
 
     __slots__ = (
-        *(
-            "cls",
-            "defaults",
-            "encode",
-            "first_state",
-            "has_init",
-            "has_mutable_defaults",
-            "has_warned",
-            "kind",
-            "names",
-            "names_set",
-        ),
-        *("sleep_after_s", "version"),
+        *("cls", "defaults", "encode", "factories", "first_state", "has_init", "has_mutable_defaults", "has_warned"),
+        *("kind", "names", "names_set", "reported_names", "sleep_after_s", "version"),
     )
 
     def __init__(self, cls: type[Any], kind: str, names: tuple[str, ...], has_init: bool) -> None:
@@ -114,16 +107,20 @@ class DurableFields:
         self.has_init = has_init
         self.version: int = getattr(cls, "version", 1)
         self.sleep_after_s: float | None = getattr(cls, "sleep_after_s", None)
-        self.defaults = {name: getattr(cls, name) for name in names if hasattr(cls, name)}
+        self.defaults, self.factories = take_defaults(cls, names)
         self.has_mutable_defaults = any(type(value) not in IMMUTABLE for value in self.defaults.values())
         self.first_state = self._encoded_defaults() if len(self.defaults) == len(names) else b""
         self.has_warned = False
+        self.reported_names: set[str] = set()  # see unknown_attributes.py
         if not names:
             raise ConfigError(
                 f"{cls.__qualname__} is durable and has nothing to save: annotate its state, as in `total: int = 0`"
             )
         if type(self.version) is not int or self.version < 1:
-            raise ConfigError(f"{cls.__qualname__}.version is an int of at least 1, not {self.version!r}")
+            raise ConfigError(
+                f"{cls.__qualname__}.version is an int of at least 1, not {self.version!r}: it is the version of the "
+                "class, so an attribute of its state needs another name"
+            )
         if self.sleep_after_s is not None and not is_duration(self.sleep_after_s):
             raise ConfigError(
                 f"{cls.__qualname__}.sleep_after_s is None or a number of seconds, not {self.sleep_after_s!r}"
@@ -139,16 +136,46 @@ class DurableFields:
         """Give a server the defaults of fields that it does not have. A mutable one is copied."""
         defaults = copy.deepcopy(self.defaults) if self.has_mutable_defaults else self.defaults
         vars(server).update({**defaults, **vars(server)})
+        for name, factory in self.factories.items():
+            if name not in vars(server):
+                vars(server)[name] = factory()
 
-    def load(self, server: Any, state: bytes) -> dict[str, Any]:
-        """Set the fields to what was saved, new ones to their defaults; return those that the class does not know."""
-        saved = decode_state(state)
+    def load(self, server: Any, state: bytes, key: str = "") -> dict[str, Any]:
+        """Set the fields to what was saved, new ones to their defaults; return the other entries.
+
+        Raises:
+            DecodeError: the saved value of a field does not fit the classes of this program.
+        """
+        saved = decode_entries(state)
+        if _has_extensions(state):
+            self._check_decoded(saved, key)
         if saved.keys() == self.names_set:  # as nearly always
             vars(server).update(saved)
             return {}
-        self.set_defaults(server)
         vars(server).update((name, value) for name, value in saved.items() if name in self.names)
+        self.set_defaults(server)
         return {name: value for name, value in saved.items() if name not in self.names}
+
+    def _check_decoded(self, saved: dict[str, Any], key: str) -> None:
+        for name, value in saved.items():
+            if type(value) is Undecoded and value.error is not None and (name in self.names_set or "." in name):
+                place = f"{self.cls.__qualname__}.{name} of {self.kind} {key!r}"
+                raise DecodeError(value.error.offset, f"{value.error.problem}, in {place}, whose state stays as it is")
+
+    def unchanged(self, server: Any, others: dict[str, Any], state: bytes) -> bytes:
+        """Return the bytes that a server has as long as it is as ``load`` has left it, so that a read is no write.
+
+        They differ from ``state`` if another release of a class, or of this package, has saved that. If a new field
+        has got a random default they are ``state``, so the default is saved.
+        """
+        if not _has_extensions(state):
+            return state
+        encoded = self.encode({**others, **{name: vars(server)[name] for name in self.names if name in vars(server)}})
+        if encoded == state:
+            return state
+        again = decode_entries(state)
+        own = {name: again.pop(name) for name in self.names if name in again}
+        return encoded if self.encode({**again, **own}) == encoded else state
 
     def problem(self, attributes: dict[str, Any], error: Exception) -> Exception:
         """Return the error for a state that cannot be saved; it names the field."""
@@ -157,10 +184,11 @@ class DurableFields:
             return UsageError(f"{self.cls.__qualname__}.{missing} has no value: give it one, or a default")
         for name in self.names:
             try:
-                encode(attributes[name])
+                encode(attributes.get(name))
             except EncodeError as of_field:
                 path = of_field.path.replace("message", f"{self.cls.__qualname__}.{name}", 1)
-                return StateNotEncodable(path, of_field.problem)
+                advice = NOT_SAVED if of_field.path == "message" and "cannot be encoded" in of_field.problem else ""
+                return StateNotEncodable(path, of_field.problem + advice.format(name))
         # A reply that ``once`` keeps, or what a time-out of a state machine brings.
         return StateNotEncodable(error.path, error.problem)
 

@@ -1,19 +1,92 @@
-"""State format: the bytes that a store has of one durable server."""
+"""State format: the bytes that a store has of one durable server. They are a dict in the format of messages.
+
+    {"zc.notes": {"last": [checksum, [note, ...], indexes]}, "zc.replies": {...}, "total": 5, "last": ["entry", 5]}
+
+Releases that know no notes (see native/notes.py) must read a state too. So the notes that they can do without are moved
+from each entry to ``zc.notes``, which such a release writes back unchanged. If it has changed an entry, the checksum
+no longer fits, and that entry is read as it was written: by position.
+"""
 
 from __future__ import annotations
 
 from typing import Any
+from zlib import crc32
 
-from zmqcluster.core import decode, encode
+from zmqcluster.core import decode
+from zmqcluster.errors import DecodeError
+from zmqcluster.native.codec import encode_noted, join_notes, split_notes, split_parts
+from zmqcluster.native.notes import Undecoded
 
-__all__ = ["decode_state", "encode_state"]
+__all__ = ["decode_entries", "decode_state", "encode_state", "noted_entries"]
+
+NOTES = "zc.notes"
+REPLIES = "zc.replies"
+_NOTES_TEXT = NOTES.encode()
 
 
 def encode_state(state: dict[str, Any]) -> bytes:
     """Return the bytes to save for the attributes of a server and the entries beside them."""
-    return encode(state)
+    encoded, has_notes = encode_noted(state)
+    if not has_notes:
+        return encoded
+    notes: dict[str, object] = {}
+    entries: dict[str, object] = {NOTES: notes}
+    for name, content in zip(state, split_parts(encoded)[1::2], strict=True):
+        plain, table, indexes = split_notes(content)
+        entries[name] = Undecoded(plain)
+        if table:
+            notes[name] = [crc32(plain), table, indexes]
+    return encode_noted(entries)[0] if notes else encoded
 
 
 def decode_state(encoded: bytes) -> dict[str, Any]:
-    """Return what ``encode_state`` was given."""
-    return decode(encoded)  # type: ignore[return-value]
+    """Return what ``encode_state`` was given. Raises DecodeError for an attribute that cannot be decoded."""
+    state = decode_entries(encoded)
+    for name, value in state.items():
+        if type(value) is Undecoded and value.error is not None:
+            raise DecodeError(value.error.offset, f"{value.error.problem}, in the attribute {name!r}")
+    return state
+
+
+def decode_entries(encoded: bytes) -> dict[str, Any]:
+    """As ``decode_state``, with an Undecoded for an entry or a kept reply whose class this program lacks or refuses."""
+    if _NOTES_TEXT not in encoded:
+        try:
+            return decode(encoded)  # type: ignore[return-value]
+        except DecodeError:
+            pass  # it is raised again below, or belongs to one entry
+    state = {name: _decoded(content) for name, content in noted_entries(encoded).items()}
+    if type(replies := state.get(REPLIES)) is Undecoded:
+        state[REPLIES] = {key: _decoded(content) for key, content in _items(replies.content).items()}
+    return state
+
+
+def noted_entries(encoded: bytes) -> dict[str, bytes]:
+    """Return the bytes of each entry, with its notes put back. Raises DecodeError."""
+    entries = _items(encoded)
+    if NOTES not in entries:
+        return entries
+    notes: Any = decode(entries.pop(NOTES))
+    try:
+        for name, (checksum, table, indexes, *_) in notes.items():
+            if name in entries and crc32(entries[name]) == checksum:
+                entries[name] = join_notes(entries[name], table, indexes)
+    except (AttributeError, TypeError, ValueError):
+        raise DecodeError(0, f"{NOTES} is malformed") from None
+    return entries
+
+
+def _items(encoded: bytes) -> dict[str, bytes]:
+    is_dict = encoded[:1] in (b"\xde", b"\xdf") or b"\x80" <= encoded[:1] < b"\x90"
+    parts = split_parts(encoded) if is_dict else []
+    names: list[Any] = [decode(name) for name in parts[::2]]
+    if not is_dict or not all(type(name) is str for name in names):
+        raise DecodeError(0, "it has no attributes by name")
+    return dict(zip(names, parts[1::2], strict=True))
+
+
+def _decoded(content: bytes) -> object:
+    try:
+        return decode(content)
+    except DecodeError as error:
+        return Undecoded(content, error.with_traceback(None))

@@ -6,6 +6,8 @@ or first used, so that no server fails of it later.
 
 from __future__ import annotations
 
+import inspect
+import sys
 from collections.abc import Iterable
 from difflib import get_close_matches
 from functools import lru_cache
@@ -13,10 +15,21 @@ from typing import Any, get_args
 
 from zmqcluster._core import CallMethod, CastMethod
 from zmqcluster.errors import ConfigError
+from zmqcluster.native.annotations import Scope, inner_classes
+from zmqcluster.native.declarations import declare
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.runtime.process import Policy, is_duration
 
-__all__ = ["alike", "check_methods", "check_settings", "misspelt", "register_server_class", "resolve_server"]
+__all__ = [
+    "alike",
+    "check_methods",
+    "check_settings",
+    "declare_methods",
+    "local_names",
+    "misspelt",
+    "register_server_class",
+    "resolve_server",
+]
 
 ALIKE_MIN = 0.71  # as difflib counts: "childs" is like "children"
 
@@ -34,6 +47,26 @@ def resolve_server(name: str) -> type[Any]:
         return _servers[name]
     except KeyError:
         raise ConfigError(f"no server class {name!r}: every program that runs it must import its module") from None
+
+
+def local_names(cls: type[Any]) -> Scope:
+    """Return the types among the local names of the function that defines ``cls``, while it does."""
+    function = cls.__qualname__.rpartition(".<locals>.")[0]
+    frame = sys._getframe() if function else None
+    while frame is not None and frame.f_code.co_qualname != function:
+        frame = frame.f_back
+    found = {} if frame is None else frame.f_locals
+    return {name: each for name, each in found.items() if isinstance(each, type) or get_args(each)}
+
+
+def declare_methods(cls: type[Any], local: Scope) -> None:
+    """Declare the classes that the annotations of typed methods name, also of those of a mixin."""
+    for each in cls.__mro__:
+        is_declared = each is not cls and hasattr(each, "_behaviour_table")
+        is_ours = each.__module__.startswith("zmqcluster.") and not each.__module__.startswith("zmqcluster.demo")
+        for method in () if is_declared or is_ours else vars(each).values():
+            if isinstance(method, CallMethod | CastMethod):
+                declare(inspect.unwrap(method.function), {**local, **inner_classes(each)})
 
 
 def check_methods(cls: type[Any], base: type[Any]) -> None:

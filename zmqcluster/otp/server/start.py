@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
 from typing import Any, NoReturn, cast
+from uuid import UUID
 
 from zmqcluster import _core
 from zmqcluster.core import Call, Continue, Ignore, NoReply, Scheduler, Stop
@@ -74,7 +75,8 @@ async def start_server(
 ) -> Pid:
     """Start a server of ``cls``, wait for its init, return its pid. Raises as ``GenServer.start`` does."""
     if name is not None and not is_name(name):
-        raise ConfigError(f"name= takes a non-empty string or a Via such as registry.via(key), not {name!r}")
+        advice = ": write name=str(key)" if isinstance(name, int | UUID) else ""
+        raise ConfigError(f"name= takes a non-empty string or a Via such as registry.via(key), not {name!r}{advice}")
     scheduler = _core.current_scheduler()
     parent = _parent() if link else None
     promise = scheduler.promise(cls.__name__, timeout_s)

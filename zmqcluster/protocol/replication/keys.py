@@ -9,8 +9,10 @@ from typing import Any
 
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import EncodeError
+from zmqcluster.native.codec import without_notes
+from zmqcluster.native.notes import ESSENTIAL
 
-__all__ = ["Key", "decode_key", "encode_key"]
+__all__ = ["Key", "decode_key", "encode_key", "key_bytes"]
 
 Key = str | bytes
 
@@ -24,10 +26,15 @@ def encode_key(key: Any) -> Key:
     if type(key) is str and key.isascii():
         return key
     try:
-        encoded = encode(key)
+        encoded = key_bytes(key)
     except EncodeError as error:
         raise EncodeError(error.path.replace("message", "the key", 1), error.problem) from None
     return key if type(key) is str else encoded
+
+
+def key_bytes(key: Any) -> bytes:
+    """Return the bytes of a key, without notes: equal keys may differ in them, and older nodes write none."""
+    return without_notes(encode(key), ESSENTIAL)
 
 
 def decode_key(key: Key) -> Any:

@@ -1,0 +1,84 @@
+"""A saved state for people to read, without the classes of the program: a value of one is a dict of its fields."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zmqcluster.constants import DEPTH_MAX
+from zmqcluster.core import decode
+from zmqcluster.errors import DecodeError
+from zmqcluster.native import extension_types as types
+from zmqcluster.native.codec import split_parts
+from zmqcluster.native.declarations import find_by_tag
+from zmqcluster.native.shapes.library_shape import SECRET
+from zmqcluster.otp.durable.state_format import noted_entries
+
+__all__ = ["readable_state"]
+
+CLASS = "$class"
+HIDDEN = "**********"
+HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
+
+
+def readable_state(encoded: bytes) -> dict[str, Any]:
+    """Return the entries of a state. Secrets of pydantic are hidden. Raises DecodeError."""
+    return {name: _readable(content, 0) for name, content in noted_entries(encoded).items()}
+
+
+def _readable(content: bytes, depth: int) -> Any:
+    if depth > DEPTH_MAX:
+        raise DecodeError(0, f"nested deeper than {DEPTH_MAX}")
+    tag = content[0]
+    if tag >> 4 == 0x9 or tag in (0xDC, 0xDD):
+        return _parts(content, depth)
+    if tag >> 4 == 0x8 or tag in (0xDE, 0xDF):
+        parts = _parts(content, depth)
+        keys = [key if key is None or isinstance(key, str | int | float) else str(key) for key in parts[::2]]
+        return dict(zip(keys, parts[1::2], strict=True))
+    return _extension(content, depth) if tag in HEADER_BYTES else decode(content)
+
+
+def _parts(content: bytes, depth: int) -> list[Any]:
+    return [_readable(part, depth + 1) for part in split_parts(content)]
+
+
+def _open(content: bytes) -> tuple[int, bytes]:
+    """Return type and payload of an extension."""
+    if content[0] not in HEADER_BYTES:
+        raise DecodeError(0, "not an extension")
+    return content[HEADER_BYTES[content[0]] - 1], content[HEADER_BYTES[content[0]] :]
+
+
+def _extension(content: bytes, depth: int) -> Any:
+    code, payload = _open(content)
+    if code == types.EXT_NOTED:
+        _, inner, note = split_parts(b"\x93" + payload)
+        return _noted(inner, _parts(note, depth), depth)
+    if code in (types.EXT_ENUM, types.EXT_MESSAGE):
+        tag, *values = _parts(payload, depth)
+        known = find_by_tag(str(tag))
+        if known is not None and known.cls.__module__.startswith("zmqcluster."):
+            return decode(content)
+        return values[0] if code == types.EXT_ENUM and values else {CLASS: tag, "$fields": values}
+    if code == types.EXT_TUPLE:
+        return tuple(_parts(payload, depth))
+    if code in (types.EXT_SET, types.EXT_FROZENSET):
+        elements = _parts(payload, depth)
+        try:
+            return set(elements) if code == types.EXT_SET else frozenset(elements)
+        except TypeError:  # a value of a class has become a dict
+            return elements
+    return decode(content)
+
+
+def _noted(content: bytes, note: list[Any], depth: int) -> Any:
+    code, payload = _open(content)
+    if code != types.EXT_MESSAGE:
+        return _readable(content, depth + 1) if not note else f"{decode(content)}[{note[0]}]"
+    tag, *values = _parts(payload, depth)
+    pairs = note[len(values) :]
+    found = dict(zip([*note[: len(values)], *pairs[::2]], [*values, *pairs[1::2]], strict=True))
+    if SECRET in found:
+        return HIDDEN
+    # Private attributes and facts about the value are in ``encoded`` alone.
+    return {CLASS: tag, **{name: part for name, part in found.items() if not str(name).startswith((".", "#"))}}

@@ -1,0 +1,125 @@
+"""The classes that annotations name: ``list[Order] | None`` names ``list`` and ``Order``.
+
+Nothing is evaluated. An annotation that is text is parsed, and its names are looked up.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import sys
+from collections import ChainMap
+from collections.abc import Iterator, Mapping
+from dataclasses import InitVar
+from typing import Annotated, Any, ClassVar, Literal, TypeVar, get_args, get_origin
+
+if sys.version_info >= (3, 14):
+    from annotationlib import Format, get_annotations
+
+__all__ = ["Scope", "annotations_of", "inner_classes", "named_by", "scope_of"]
+
+Scope = Mapping[str, Any]
+
+
+def annotations_of(defined: Any) -> dict[str, Any]:
+    """Return the annotations of a function, or of a class itself. Their names need not exist."""
+    if sys.version_info >= (3, 14):
+        return get_annotations(defined, format=Format.FORWARDREF)
+    is_class = isinstance(defined, type)
+    found = vars(defined).get("__annotations__") if is_class else getattr(defined, "__annotations__", None)
+    return found if isinstance(found, dict) else {}
+
+
+def scope_of(defined: Any, local: Scope) -> Scope:
+    """Return where the names in the annotations of a class or function are looked up; ``local`` are those around it."""
+    module = sys.modules.get(getattr(defined, "__module__", ""))
+    of_module = getattr(defined, "__globals__", None) or getattr(module, "__dict__", {})
+    scopes: list[Any] = [local, of_module, vars(builtins)]
+    return ChainMap(inner_classes(defined) if isinstance(defined, type) else {}, *scopes)
+
+
+def inner_classes(cls: type[Any]) -> dict[str, Any]:
+    return {name: each for name, each in vars(cls).items() if isinstance(each, type)}
+
+
+def named_by(hint: Any, scope: Scope, seen: dict[int, object] | None = None) -> Iterator[type[Any] | str]:
+    """Yield each class in ``hint``, or its bare name if that is not defined, as after ``if TYPE_CHECKING``."""
+    seen = {} if seen is None else seen
+    if id(hint) in seen:  # an alias may contain itself
+        return
+    seen[id(hint)] = hint
+    text = getattr(hint, "__forward_arg__", hint)
+    if isinstance(text, str):
+        parts = list(_in_text(text, scope))
+    elif isinstance(hint, type) and get_origin(hint) is None:
+        yield hint
+        return
+    else:
+        parts = _parts(hint)
+        if hasattr(type(hint), "__value__"):  # a type statement has the names of its own module
+            scope = scope_of(hint, {})
+    for part in parts:
+        if isinstance(part, _Undefined):
+            yield part.name
+        else:
+            yield from named_by(part, scope, seen)
+
+
+class _Undefined:
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+
+def _parts(hint: Any) -> list[Any]:
+    origin, arguments = get_origin(hint), get_args(hint)
+    if origin is Literal:
+        return [type(each) for each in arguments]
+    if origin is Annotated:
+        return [arguments[0]]
+    if origin is ClassVar or origin is type:
+        return []
+    if origin is not None:
+        return [origin, *arguments]
+    if isinstance(hint, TypeVar):
+        return [hint.__bound__, *hint.__constraints__]
+    if isinstance(hint, InitVar):
+        return [hint.type]
+    try:
+        return [getattr(hint, name) for name in ("__supertype__", "__value__") if hasattr(hint, name)]  # NewType, type
+    except NameError as error:
+        return [_Undefined(error.name or "")]
+
+
+def _in_text(text: str, scope: Scope) -> Iterator[Any]:
+    try:
+        waiting: list[ast.AST] = [ast.parse(text.strip(), mode="eval").body]
+    except (SyntaxError, ValueError):  # an annotation may be any text
+        return
+    while waiting:
+        node = waiting.pop()
+        if isinstance(node, ast.Name | ast.Attribute):
+            found = _look_up(node, scope)
+            yield type(found) if hasattr(found, "_value_") else found  # a member of an enum, in a Literal
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            yield node.value
+        elif isinstance(node, ast.Subscript):
+            waiting += _subscripted(node, _look_up(node.value, scope))
+        else:
+            waiting += ast.iter_child_nodes(node)
+
+
+def _subscripted(node: ast.Subscript, origin: object) -> list[ast.AST]:
+    arguments = node.slice.elts if isinstance(node.slice, ast.Tuple) else [node.slice]
+    if origin is Literal:
+        return [each for each in arguments if not isinstance(each, ast.Constant)]
+    if origin is Annotated:
+        return [*arguments[:1]]
+    return [] if origin is ClassVar or origin is type else [node.value, *arguments]
+
+
+def _look_up(node: ast.AST, scope: Scope) -> object:
+    if isinstance(node, ast.Name):
+        return scope.get(node.id, _Undefined(node.id))
+    if isinstance(node, ast.Attribute):
+        return getattr(_look_up(node.value, scope), node.attr, _Undefined(node.attr))
+    return None

@@ -1,0 +1,108 @@
+"""Shapes of classes of the standard library and of pydantic that have no fields: a deque, a path, a URL, a secret."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from typing import Any
+
+from zmqcluster.errors import EncodeError
+from zmqcluster.native.shapes.shape import Shape
+
+__all__ = ["COLLECTIONS", "EMPTY_WHEN_CALLED", "FACTORIES", "SECRET", "LibraryShape", "library_shape"]
+
+COLLECTIONS = (Counter, OrderedDict, defaultdict, deque)  # need no declaration
+EMPTY_WHEN_CALLED = (bool, int, float, str, bytes, list, tuple, dict, set, frozenset, *COLLECTIONS)
+SECRET = "secret_value"  # the name of the part that tools do not show
+# What a defaultdict may call, by name. Declared classes are added with their tags.
+FACTORIES: dict[str, Any] = {cls.__name__: cls for cls in (*EMPTY_WHEN_CALLED, Decimal)}
+
+Take = Callable[[Any], Sequence[object]]
+Make = Callable[..., object]
+Recipe = tuple[tuple[str, ...], Take, Make]  # the names of the parts come first
+
+
+class LibraryShape(Shape):
+    """``take(value)`` returns the parts, and ``make(cls, *parts)`` the value."""
+
+    def __init__(self, cls: type[Any], names: tuple[str, ...], take: Take, make: Make) -> None:
+        super().__init__(cls, names)
+        self.take = take
+        self.make = make
+
+    def values(self, value: Any) -> Sequence[object]:
+        return self.take(value)
+
+    def assemble(self, fields: dict[str, Any], others: dict[str, Any], must_derive: bool) -> Any:
+        return self.make(self.cls, *[fields[name] for name in self.names])
+
+
+def library_shape(cls: type[Any]) -> LibraryShape | None:
+    """Return the shape of ``cls``, if it is one of the known classes. Only pydantic's and paths may be subclassed."""
+    for base in cls.__mro__:
+        name = f"{base.__module__.partition('.')[0]}.{base.__name__}"
+        if name in _KNOWN and (base is cls or name.startswith(("pydantic", "pathlib"))):
+            return LibraryShape(cls, *_KNOWN[name])
+    return None
+
+
+def _factory_name(value: defaultdict[Any, Any]) -> str | None:
+    factory = value.default_factory
+    name = next((name for name, each in FACTORIES.items() if each is factory), None)
+    if name is None and factory is not None:
+        raise EncodeError(
+            "message",
+            f"the default_factory of a defaultdict is a class such as list, or a declared one, not {factory!r}: "
+            "take a dict, and its setdefault()",
+        )
+    return name
+
+
+def _call(cls: type[Any], *parts: object) -> object:
+    return cls(*parts)
+
+
+def _secret(cls: type[Any], secret: object) -> object:
+    value = object.__new__(cls)
+    value._secret_value = secret
+    return value
+
+
+def _url(cls: type[Any], text: str) -> object:
+    """The constraints of its class are not checked again, and an empty path stays empty."""
+    core = sys.modules["pydantic_core"]
+    kind = core.MultiHostUrl if hasattr(cls, "hosts") else core.Url
+    url = kind(text)
+    value = object.__new__(cls)
+    value._url = url if str(url) == text else kind(text, preserve_empty_path=True)
+    return value
+
+
+_TEXT: Recipe = (("text",), lambda value: (str(value),), _call)
+_ITEMS: Recipe = (("items",), lambda value: (dict(value),), lambda cls, items: cls({**items}))
+_SECRET: Recipe = ((SECRET,), lambda value: (value.get_secret_value(),), _secret)
+_KNOWN: dict[str, Recipe] = {
+    "collections.Counter": _ITEMS,
+    "collections.OrderedDict": _ITEMS,
+    "collections.defaultdict": (
+        ("items", "factory"),
+        lambda value: (dict(value), _factory_name(value)),
+        lambda cls, items, factory: cls(None if factory is None else FACTORIES[factory], items),
+    ),
+    "collections.deque": (("items", "maxlen"), lambda value: (list(value), value.maxlen), _call),
+    "builtins.bytearray": (("bytes",), lambda value: (bytes(value),), lambda cls, content: cls(b"" + content)),
+    "builtins.complex": (("real", "imag"), lambda value: (value.real, value.imag), _call),
+    "fractions.Fraction": (("numerator", "denominator"), lambda value: value.as_integer_ratio(), _call),
+    "zoneinfo.ZoneInfo": (("key",), lambda value: (value.key,), _call),
+    "pathlib.PurePath": _TEXT,
+    **{f"ipaddress.IPv{version}{kind}": _TEXT for version in (4, 6) for kind in ("Address", "Network", "Interface")},
+    "pydantic._BaseUrl": (("text",), _TEXT[1], _url),
+    "pydantic._BaseMultiHostUrl": (("text",), _TEXT[1], _url),
+    "pydantic_core.Url": _TEXT,
+    "pydantic_core.MultiHostUrl": _TEXT,
+    "pydantic._SecretBase": _SECRET,
+    "pydantic.NameEmail": (("name", "email"), lambda value: (value.name, value.email), _call),
+    "pydantic.ByteSize": (("bytes",), lambda value: (int(value),), _call),
+}

@@ -1,0 +1,118 @@
+"""Shape of a model of pydantic 2: its fields by their names in Python, extra and private ones, and which were set."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+from zmqcluster.native.reachable_code import assigned_names
+from zmqcluster.native.shapes.shape import Shape, not_set
+
+__all__ = ["ModelShape", "is_model"]
+
+UNSET = "#unset"  # the fields that are not in model_fields_set
+set_attribute = object.__setattr__
+
+
+def is_model(cls: type[Any]) -> bool:
+    main = sys.modules.get("pydantic.main")
+    return main is not None and issubclass(cls, main.BaseModel) and cls is not main.BaseModel
+
+
+class ModelShape(Shape):
+    """Private attributes are sent if they can be encoded."""
+
+    def __init__(self, cls: type[Any]) -> None:
+        super().__init__(cls, tuple(cls.model_fields))
+        self.private: dict[str, Any] = cls.__private_attributes__
+        self.allows_extra = cls.model_config.get("extra") == "allow"
+        self.is_root = cls.__pydantic_root_model__
+        validators = cls.__pydantic_decorators__.model_validators.values()
+        self.after_validators = [each.func for each in validators if each.info.mode == "after"]
+        # Hooks derive private attributes, or a field that is new. What else they do is validation.
+        self.has_hooks = bool(self.private or self.after_validators or cls.__pydantic_post_init__)
+        hooks = [*self.after_validators, cls.model_post_init, cls.__init__ if cls.__pydantic_custom_init__ else None]
+        self.derived_names = assigned_names(cls, hooks) & self.private.keys()
+
+    def values(self, value: Any) -> Sequence[object]:
+        fields = value.__dict__
+        try:
+            return [fields[name] for name in self.names]
+        except KeyError as missing:
+            raise not_set(missing.args[0]) from None
+
+    def further(self, value: Any) -> tuple[dict[str, object], dict[str, object]]:
+        required = dict(value.__pydantic_extra__ or ()) if self.allows_extra else {}
+        if self.allows_extra and any(name[:1] in (".", "#") for name in required):
+            required = {"#extra": required}
+        if unset := self.all_names - value.__pydantic_fields_set__:
+            required[UNSET] = sorted(unset)
+        private = value.__pydantic_private__ if self.private else None
+        return required, {f".{name}": private[name] for name in sorted(private)} if private else {}
+
+    def has_default(self, name: str) -> bool:
+        return not self.cls.model_fields[name].is_required()
+
+    def annotation(self, name: str) -> object:
+        return self.cls.model_fields[name].annotation
+
+    def takes_unknown(self) -> bool:
+        return bool(self.allows_extra)
+
+    def by_position(self, values: Sequence[Any]) -> Any:
+        if len(values) == len(self.names) and not self.private:  # nothing to derive
+            return self.assemble(dict(zip(self.names, values, strict=True)), {}, False)
+        return super().by_position(values)
+
+    def assemble(self, fields: dict[str, Any], others: dict[str, Any], must_derive: bool) -> Any:
+        value = object.__new__(self.cls)
+        if "#extra" in others and self.allows_extra:
+            fields = {**others["#extra"], **fields}
+        fields_set = fields.keys() - others[UNSET] if UNSET in others else set(fields)
+        private = self._private_defaults() if self.private else None
+        if must_derive:
+            self.derive(lambda copies: self._run_hooks(value, copies, private), fields)
+            private = getattr(value, "__pydantic_private__", private)
+            fields = {**{name: part for name, part in vars(value).items() if name in self.all_names}, **fields}
+        if private is not None:
+            private.update((name, others[f".{name}"]) for name in self.private if f".{name}" in others)
+        self._fill(value, fields, fields_set, private)
+        return value
+
+    def _fill(self, value: Any, fields: dict[str, Any], fields_set: set[str], private: dict[str, Any] | None) -> None:
+        own: dict[str, Any] = {}
+        for name in self.names:
+            own[name] = fields[name] if name in fields else self._default(name, own)
+        set_attribute(value, "__dict__", own)
+        set_attribute(value, "__pydantic_fields_set__", fields_set)
+        if not self.is_root:
+            extra = {name: part for name, part in fields.items() if name not in own} if self.allows_extra else None
+            set_attribute(value, "__pydantic_extra__", extra)
+        if not self.is_root or private is not None:
+            set_attribute(value, "__pydantic_private__", private)
+
+    def _default(self, name: str, before: dict[str, Any]) -> object:
+        field = self.cls.model_fields[name]
+        if getattr(field, "default_factory_takes_validated_data", False):
+            return field.default_factory(before)
+        return field.get_default(call_default_factory=True)
+
+    def _private_defaults(self) -> dict[str, Any]:
+        undefined = sys.modules["pydantic_core"].PydanticUndefined
+        found = {
+            name: each.get_default() if each.default_factory is None else each.default_factory()
+            for name, each in self.private.items()
+            if not getattr(each, "default_factory_takes_validated_data", False)
+        }
+        return {name: default for name, default in found.items() if default is not undefined}
+
+    def _run_hooks(self, value: Any, copies: dict[str, Any], private: dict[str, Any] | None) -> None:
+        self._fill(value, copies, set(copies), private)
+        if self.cls.__pydantic_custom_init__:
+            self.cls.__init__(value, **copies)
+            return
+        if self.cls.__pydantic_post_init__:
+            value.model_post_init(None)
+        for validator in self.after_validators:
+            validator(value, *[None] * (validator.__code__.co_argcount - 1))

@@ -1,0 +1,233 @@
+"""Shape: how the values of one class of a program are taken apart and put together again, by the names of their fields.
+
+A value is put together without its constructor, so validation that changes or refuses it does not run a second time.
+Only if the value lacks something that the class's own code derives, that code runs, on copies; then the fields that
+were sent replace what it has made of them.
+
+Names in a note: ``x`` is a field, ``.x`` another attribute, and ``#x`` a fact about the value.
+"""
+
+from __future__ import annotations
+
+import copy
+import threading
+import weakref
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
+
+from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
+from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, warn_once
+
+__all__ = ["MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "not_set"]
+
+MISSING: Final[Any] = object()
+PARTIAL = "#partial"  # an attribute was left out, because it cannot be encoded
+OPTIONAL_DEPTH_MAX = 4  # of attributes that may be left out, within each other: more are a cycle, as of parent links
+IMMUTABLE = frozenset((type(None), bool, int, float, str, bytes))
+SIMPLE_TYPES = {"str": (str,), "bytes": (bytes,), "bool": (bool, int), "int": (int, float), "float": (int, float)}
+
+EncodePart = Callable[[object, int], bytes]  # a part and its depth
+
+_nesting = threading.local()
+
+
+class FieldError(ValueError):
+    """The fields of a value do not fit its class. The text names both, and shows no value."""
+
+
+class _Cycle(Exception):
+    """Attributes that may be left out lead to ever more of them: the outermost one is left out."""
+
+
+def not_set(name: str) -> EncodeError:
+    return EncodeError("message", f"its field {name!r} is not set")
+
+
+class Shape:
+    """Base of shapes.
+
+    Args:
+        names: of the fields that are sent by position.
+    """
+
+    has_hooks = False  # whether the class has code that runs when a value is made
+    derived_names: frozenset[str] = frozenset()  # attributes which that code may set
+    # Not None: the codec reads and sets the fields itself, of a value whose __dict__ has this many entries (-1: none).
+    plain_size: int | None = None
+
+    def __init__(self, cls: type[Any], names: tuple[str, ...], all_names: Iterable[str] = ()) -> None:
+        self.cls: Any = cls
+        self.names = names
+        self.all_names = frozenset((*names, *all_names))
+        self.rank = ESSENTIAL  # the lowest of its notes
+        self.kept: dict[int, dict[str, object]] = {}  # by the id of a value: its fields that this class does not have
+
+    # --- what a subclass knows of its kind of classes
+
+    def values(self, value: Any) -> Sequence[object]:
+        """Return the fields of ``names``. Raises EncodeError."""
+        values = [getattr(value, name, MISSING) for name in self.names]
+        for name, part in zip(self.names, values, strict=True):
+            if part is MISSING:
+                raise not_set(name)
+        return values
+
+    def further(self, value: Any) -> tuple[dict[str, object], dict[str, object]]:
+        """Return what else ``value`` has: the parts that must be sent, and those that are if they can be encoded."""
+        return {}, {}
+
+    def is_default(self, name: str, part: object) -> bool:
+        """Whether a receiver that lacks this further part makes an equal one."""
+        return False
+
+    def has_default(self, name: str) -> bool:
+        """Whether a value can be made without this field."""
+        return False
+
+    def annotation(self, name: str) -> object:
+        return None
+
+    def takes_unknown(self) -> bool:
+        """Whether values may have fields that the class does not name."""
+        return False
+
+    def assemble(self, fields: dict[str, Any], others: dict[str, Any], must_derive: bool) -> Any:
+        """Return a value with these fields. ``others`` are the attributes and facts, with their prefixes."""
+        raise NotImplementedError
+
+    # --- encoding
+
+    def parts(self, value: Any) -> dict[str, object]:
+        """Return the parts without which ``value`` cannot be sent, by name."""
+        return {**dict(zip(self.names, self.values(value), strict=True)), **self.further(value)[0]}
+
+    def pairs(self, value: Any, encode_part: EncodePart, depth: int) -> tuple[int, list[object]]:
+        """Return the rank of the note of ``value``, and what follows the names in it."""
+        required, optional = self.further(value)
+        kept = self.kept.get(id(value))
+        if not (required or optional or kept):
+            return self.rank, []
+        is_layout = not (required or kept) and all(self.is_default(name, part) for name, part in optional.items())
+        found = {**required, **(kept or {})}
+        for name, part in optional.items():
+            if (encodable := _encodable(part, encode_part, depth)) is MISSING:
+                found[PARTIAL] = True
+            else:
+                found[name] = encodable
+        return max(self.rank, LAYOUT if is_layout else DETAIL), [each for pair in found.items() for each in pair]
+
+    # --- decoding
+
+    def by_name(self, found: dict[str, Any]) -> Any:
+        """Return the value with these parts.
+
+        Raises:
+            DecodeError: a field could not be decoded. FieldError: one is missing.
+        """
+        fields: dict[str, Any] = {}
+        others: dict[str, Any] = {}
+        unknown: dict[str, Any] = {}
+        for name, part in found.items():
+            if name in self.all_names:
+                if type(part) is Undecoded:
+                    self._check_optional(name, part)
+                    others[PARTIAL] = True
+                else:
+                    fields[name] = part
+            elif name[:1] in (".", "#"):
+                others[PARTIAL if type(part) is Undecoded else name] = part
+            else:
+                (fields if self.takes_unknown() and type(part) is not Undecoded else unknown)[name] = part
+        is_complete = self._check_missing(fields)
+        must_derive = self.has_hooks and (
+            not is_complete
+            or PARTIAL in others
+            or any(name not in fields and f".{name}" not in others for name in self.derived_names)
+        )
+        value = self.assemble(fields, others, must_derive)
+        if unknown:
+            self._keep(value, unknown)
+        return value
+
+    def by_position(self, values: Sequence[Any]) -> Any:
+        """Return the value with these fields, which may lack the last ones. Raises FieldError if they do not fit."""
+        fields = dict(zip(self.names, values, strict=False))
+        self._check_missing(fields)
+        if len(values) < len(self.names):
+            self._check_types(fields)
+            warn_once(
+                f"a {self.cls.__qualname__} without the names of its fields has only {len(values)} of them, which are "
+                f"read as the first ones: {', '.join(self.names[len(values) :])} must be the new fields"
+            )
+        return self.assemble(fields, {}, self.has_hooks)
+
+    def derive(self, run: Callable[[dict[str, Any]], object], fields: dict[str, Any]) -> None:
+        """Let ``run`` call the class's code with copies of the fields. If it refuses them, they still count."""
+        try:
+            run({name: part if type(part) in IMMUTABLE else copy.deepcopy(part) for name, part in fields.items()})
+        except Exception as error:
+            if lacking := ", ".join(sorted(self.derived_names - fields.keys())):
+                warn_once(
+                    f"{self.cls.__qualname__} raised {type(error).__name__} while it derived {lacking} for a value "
+                    "that was sent or saved: the value has its fields, and may lack these attributes"
+                )
+
+    def missing(self, name: str) -> FieldError:
+        return FieldError(f"{self.cls.__qualname__}.{name} is missing, and has no default: give the field one")
+
+    def _check_missing(self, fields: dict[str, Any]) -> bool:
+        """Return whether no field is missing. Raises FieldError for one without a default."""
+        if self.all_names <= fields.keys():
+            return True
+        for name in sorted(self.all_names - fields.keys()):
+            if not self.has_default(name):
+                raise self.missing(name)
+        return False
+
+    def _check_optional(self, name: str, part: Undecoded) -> None:
+        assert part.error is not None
+        if name in self.names or not self.has_default(name):
+            raise DecodeError(part.error.offset, f"{part.error.problem}, in {self.cls.__qualname__}.{name}")
+
+    def _check_types(self, fields: dict[str, Any]) -> None:
+        """Raise FieldError if the types show that a new field is not the last one."""
+        for name, part in fields.items():
+            hint = self.annotation(name)
+            expected = SIMPLE_TYPES.get(hint if isinstance(hint, str) else getattr(hint, "__name__", ""))
+            if expected is not None and part is not None and not isinstance(part, expected):
+                raise FieldError(
+                    f"{self.cls.__qualname__}.{name} would be a {type(part).__name__}: this value has no names of "
+                    "fields, so new fields must be the last ones of the class"
+                )
+
+    def _keep(self, value: Any, unknown: dict[str, object]) -> None:
+        """Remember fields that another release of the class has, and encode them with ``value`` again."""
+        try:
+            weakref.finalize(value, self.kept.pop, id(value), None).atexit = False
+        except TypeError:  # a tuple, or a class with slots
+            fate = "it is dropped"
+        else:
+            self.kept[id(value)] = unknown
+            fate = "it stays with that object, but not with a copy of it"
+        for name in unknown:
+            warn_once(f"{self.cls.__qualname__} has no field {name!r:.80}, which a sent or saved value has: {fate}")
+
+
+def _encodable(part: object, encode_part: EncodePart, depth: int) -> object:
+    """Return ``part``, or its bytes; MISSING if it cannot be encoded."""
+    if type(part) in IMMUTABLE and type(part) is not str:
+        return part
+    level: int = getattr(_nesting, "level", 0)
+    if level >= OPTIONAL_DEPTH_MAX:
+        raise _Cycle
+    _nesting.level = level + 1
+    try:
+        return Undecoded(encode_part(part, depth))
+    except (EncodeError, FrameTooLarge):
+        return MISSING
+    except _Cycle:
+        if level:
+            raise
+        return MISSING
+    finally:
+        _nesting.level = level

@@ -1,0 +1,52 @@
+"""Unknown attributes: those of a saved state that the class does not have. Another release of the class has them.
+
+Rule: one is written back as it is, until a ``code_change`` that names it has run. The log says once that it is there.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from zmqcluster.core import decode, encode
+from zmqcluster.native.notes import Undecoded
+from zmqcluster.native.reachable_code import mentioned_names
+
+__all__ = ["convert", "restore_unknown", "warn_of_unknown"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+
+async def convert(server: Any, others: dict[str, Any], old_version: int) -> None:
+    """Run ``code_change``, which finds the unknown attributes too. Remove those from ``others`` that it has taken."""
+    old = {name: value for name, value in others.items() if "." not in name}
+    decoded = {name: decode(encode(value)) for name, value in old.items() if type(value) is not Undecoded}
+    vars(server).update(decoded)
+    await server._change_code(old_version, None)
+    cls: Any = type(server)
+    mentioned = mentioned_names(cls, "code_change") if old else frozenset()
+    for name in decoded:
+        if name in mentioned or name not in vars(server):
+            del others[name]
+        vars(server).pop(name, None)
+    for name in mentioned & (old.keys() - decoded.keys()):  # its class is gone, so the code can only mean to drop it
+        del others[name]
+
+
+def restore_unknown(server: Any, others: dict[str, Any]) -> None:
+    """Give a server whose class has changed the saved values of fields that its old class did not know."""
+    known = server._durable.names_set & others.keys()
+    vars(server).update({name: decode(encode(others[name])) for name in known - vars(server).keys()})
+
+
+def warn_of_unknown(server: Any, others: dict[str, Any], key: str) -> None:
+    """Log each unknown attribute, once for a class."""
+    fields = server._durable
+    for name in others:
+        if "." not in name and name not in fields.reported_names:
+            fields.reported_names.add(name)
+            log.warning(
+                "%s %r has the saved attribute %r, which %s does not know; it stays in the store. If it was renamed or "
+                "removed, raise the version of the class, and copy or delete self.%s in code_change",
+                *(fields.kind, key, name, fields.cls.__qualname__, name),
+            )
