@@ -23,6 +23,7 @@ from zmqcluster.protocol.session.handshake import (
     HOSTS,
     MESH,
     METADATA,
+    NOTES,
     RECEIPTS,
     SIGNED,
     STRONG,
@@ -35,7 +36,7 @@ from zmqcluster.testing import Simulation
 from zmqcluster.wire import control_messages
 from zmqcluster.wire.msgpack_codec import pack, unpack
 
-CAPABILITIES = (ERRORS, FAILURES, HOSTS, MESH, METADATA, RECEIPTS, SIGNED, STRONG, TRACE)
+CAPABILITIES = (ERRORS, FAILURES, HOSTS, MESH, METADATA, NOTES, RECEIPTS, SIGNED, STRONG, TRACE)
 WARP = "warp"  # the capability of the later version
 UNKNOWN_KIND = 15  # of a control frame
 UNKNOWN_ENVELOPE = 60

@@ -13,6 +13,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from zmqcluster.errors import ConfigError, Refusal
+from zmqcluster.native import declarations
 from zmqcluster.native.wire_names import wire_name
 
 __all__ = ["declare", "is_builtin", "known_classes", "refusing"]
@@ -35,6 +36,9 @@ def declare(raises: object) -> ErrorClasses:
         if not (isinstance(each, type) and issubclass(each, Exception)):
             raise ConfigError(f"raises= takes a subclass of Exception or a tuple of them, not {each!r}")
     _declared.update({wire_name(each): each for each in classes})
+    for each in {base for cls in classes for base in cls.__mro__ if not is_builtin(base)}:  # the classes of its fields
+        declarations.declare(each)
+        declarations.declare(each.__init__)
     return classes
 
 

@@ -19,7 +19,7 @@ from types import MemberDescriptorType
 from typing import Any, NamedTuple
 
 from zmqcluster.errors import CallRefused
-from zmqcluster.native.codec import decode, encode
+from zmqcluster.native.codec import decode, encode_noted
 from zmqcluster.native.declared_errors import is_builtin, known_classes
 from zmqcluster.native.wire_names import wire_name
 
@@ -158,7 +158,7 @@ def _build(cls: type[Exception], args: tuple[Any, ...], attributes: dict[str, An
 
 def _encoded(value: Any) -> Value:
     try:
-        return encode(value)
+        return encode_noted(value)[0]
     except Exception:
         return f"a value of the type {type(value).__qualname__} cannot be sent"
 

@@ -36,6 +36,7 @@ from zmqcluster.protocol.session.handshake import (
     HOSTS,
     MESH,
     METADATA,
+    NOTES,
     RECEIPTS,
     SIGNED,
     STRONG,
@@ -176,7 +177,7 @@ class Node:
         # Sent in the handshake; to be changed before ``start`` only.
         self.versions = (VERSION_MIN, VERSION_MAX)
         visibility = HIDDEN if hidden else MESH if connect_all else None
-        of_version = (FAILURES, SIGNED, METADATA, HOSTS, STRONG, TRACE, ERRORS, RECEIPTS)
+        of_version = (FAILURES, SIGNED, METADATA, HOSTS, STRONG, TRACE, ERRORS, RECEIPTS, NOTES)
         self.capabilities: tuple[str, ...] = of_version if visibility is None else (visibility, *of_version)
         if isinstance(self.store, CopiesStore):
             self.capabilities += (COPIES, VIEWS)

@@ -306,6 +306,14 @@ cdef int receive_outcome(PeerConnection connection, Cursor* cursor, int kind) ex
     return 0
 
 
+cdef object get_reason(Cursor* cursor):
+    """Read an exit reason. A signal must arrive, so a reason of a class that this node lacks is the error's text."""
+    try:
+        return decode_value(cursor, 0)
+    except DecodeError as error:
+        return str(error)
+
+
 cdef int receive_monitor_signal(Scheduler scheduler, PeerConnection connection, Cursor* cursor, int kind) except -1:
     cdef uint64_t number = 0
     cdef Process process
@@ -313,7 +321,7 @@ cdef int receive_monitor_signal(Scheduler scheduler, PeerConnection connection, 
     get_varint(cursor, &number)
     if kind == DOWN:
         return receive_down(scheduler, connection, new_ref(scheduler.node, scheduler.incarnation, number),
-                            decode_value(cursor, 0))
+                            get_reason(cursor))
     ref = new_ref(connection.node, connection.incarnation, number)
     id = connection.incoming_monitors.pop(ref, None)
     if id is not None:
@@ -331,7 +339,7 @@ cdef int receive_signal(Scheduler scheduler, PeerConnection connection, Cursor* 
     get_varint(cursor, &number)
     sender = new_pid(connection.node, connection.incarnation, number)
     if kind == EXIT:
-        deliver_exit(process, sender, decode_value(cursor, 0), False)
+        deliver_exit(process, sender, get_reason(cursor), False)
         return 0
     if kind == LINK:
         if process is None:
@@ -353,7 +361,7 @@ cdef int receive_signal(Scheduler scheduler, PeerConnection connection, Cursor* 
         if connection.pending_unlinks.get((id, sender)) == unlink_number:
             del connection.pending_unlinks[(id, sender)]
     elif kind == EXIT_LINKED:
-        reason = decode_value(cursor, 0)
+        reason = get_reason(cursor)
         connection.remote_links.pop((id, sender), None)
         deliver_exit(process, sender, reason, True)
     elif kind == MONITOR:

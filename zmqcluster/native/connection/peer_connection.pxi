@@ -26,6 +26,8 @@
 # the same time could disagree for ever on whether they are linked. Source: UNLINK_ID and UNLINK_ID_ACK of Erlang's
 # distribution protocol.
 
+from zmqcluster.native.codec cimport DETAIL, strip_notes
+
 cdef enum:
     DATA = 1
     HEADER_BYTES = 33
@@ -114,6 +116,7 @@ cdef class PeerConnection:
     cdef dict incoming_monitors             # Ref of the peer -> id of the local process
     cdef public bint reads_carriers         # the peer understands the flag TRACE
     cdef public bint reads_errors           # the peer understands the code "raised" of FAIL
+    cdef public bint strips_notes           # the peer does not read the notes of values: see notes.py
     cdef public object unknown_reason       # a class of exit reasons that the peer cannot decode, or None
 
     def __dealloc__(self):
@@ -187,8 +190,11 @@ cdef class PeerConnection:
 
     cdef int put(self, Py_ssize_t mark, object value) except -1:
         """Encode a value. On an error the envelope is discarded, and the error names the path to the value."""
+        cdef size_t start = self.out.used
         if (<unchecked_put>encode_value)(&self.out, value, 0) < 0:
             return self.discard_unencodable(mark, value)
+        if self.strips_notes:
+            strip_notes(&self.out, start, DETAIL)
         return 0
 
     cdef int discard_unencodable(self, Py_ssize_t mark, object value) except -1:
@@ -210,7 +216,9 @@ cdef class PeerConnection:
         cdef size_t before = self.out.used
         try:
             encode_value(&self.out, reason, 0)
-            if self.out.used - before <= REASON_BYTES_MAX and type(reason) is not self.unknown_reason:
+            is_unknown = (self.strips_notes or self.status == PENDING) and strip_notes(&self.out, before, DETAIL)
+            if self.out.used - before <= REASON_BYTES_MAX and type(reason) is not self.unknown_reason \
+                    and not is_unknown:
                 return 0
         except Exception:
             pass

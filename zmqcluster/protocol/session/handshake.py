@@ -53,6 +53,7 @@ COPIES = "copies"  # has ``store="copies"``: holds copies of saved states, and t
 VIEWS = "views"  # has ``store="copies"``, and takes the message ``copies.view``
 STRONG = "strong"  # takes the exit reason ``NameLost`` of strong names; another node gets it as text
 ERRORS = "errors"  # reads failures with the code ``raised``, and takes the messages ``cycle.*``
+NOTES = "notes"  # reads the notes of values, which have the names of fields and time zones: see native/notes.py
 RECEIPTS = "receipts"  # its durable servers confirm casts, take marked retries of ``once`` calls, end when forgotten
 
 # Reasons of REFUSED for a node that is misconfigured or can't be reached. Both nodes log them.

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.core import encode
-from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
+from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key, key_bytes
 
 __all__ = ["is_lock", "lock_name", "user_key"]
 
@@ -18,7 +17,7 @@ LOCK = b"\xc1"  # no encoded value begins with it
 def lock_name(key: Any) -> Key:
     """Return the name of the lock ``key``. Raises EncodeError."""
     encode_key(key)  # its error names the key
-    return LOCK + encode(key)
+    return LOCK + key_bytes(key)
 
 
 def is_lock(name: Key) -> bool:

@@ -17,10 +17,12 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from zmqcluster.core import decode, encode
+from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.session.handshake import NodeDescription
+from zmqcluster.native.codec import encode_noted, without_notes
+from zmqcluster.native.notes import DETAIL
+from zmqcluster.protocol.session.handshake import NOTES, NodeDescription
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.node_events import BlockedHeartbeat, Gossip
 from zmqcluster.transport.interface import Transport
@@ -103,7 +105,10 @@ class GossipChannel:
 
     def publish(self, topic: str, message: Any) -> None:
         """Send ``message`` to the subscribers of ``topic`` on all connected nodes. It may be lost."""
-        self._transport.publish(delta_frame(self._name, self._incarnation, topic, encode(message)))
+        encoded, has_notes = encode_noted(message)
+        if has_notes and not all(NOTES in peer.capabilities for peer in self._up.values()):
+            encoded = without_notes(encoded, DETAIL)
+        self._transport.publish(delta_frame(self._name, self._incarnation, topic, encoded))
 
     # --- heartbeats of blocked loops
 

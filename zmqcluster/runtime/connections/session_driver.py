@@ -27,6 +27,7 @@ from zmqcluster.protocol.session import handshake, nodedown_reasons, session_eve
 from zmqcluster.protocol.session.handshake import (
     ERRORS,
     HIDDEN,
+    NOTES,
     STRONG,
     TRACE,
     Control,
@@ -245,6 +246,7 @@ class SessionDriver:
             peer.connection = self._scheduler.open_connection(peer.name)
         peer.connection.reads_carriers = TRACE in up.node.capabilities
         peer.connection.reads_errors = ERRORS in up.node.capabilities
+        peer.connection.strips_notes = NOTES not in up.node.capabilities
         peer.connection.unknown_reason = None if STRONG in up.node.capabilities else NameLost
         self._scheduler.connection_up(peer.connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation)
         self.up[peer.name] = up.node
