@@ -35,10 +35,18 @@ class Overdrawn(InsufficientFunds):
     """Declared by its base."""
 
 
+@dataclass
+class Auditor:
+    """Declared by the field that has it."""
+
+    name: str
+
+
 @dataclass(frozen=True)
 class Frozen(Exception):
     kind: str
     days: int = 0
+    by: Auditor | None = None
 
 
 @dataclass(slots=True)
@@ -57,7 +65,7 @@ class Unrelated(Exception):
 DECLARED: dict[str, Callable[[], Exception]] = {
     "init": lambda: InsufficientFunds(Decimal("1.50"), currency="EUR"),
     "subclass": lambda: Overdrawn(Decimal(2), currency="AED"),
-    "frozen": lambda: Frozen(kind="audit", days=3),
+    "frozen": lambda: Frozen(kind="audit", days=3, by=Auditor("eve")),
     "slots": lambda: Slotted("ada"),
     "starlette": lambda: HTTPException(402, "pay first", headers={"Retry-After": "1"}),
     "builtin": lambda: PermissionError(errno.EACCES, "closed", "vault.txt"),
@@ -215,7 +223,7 @@ def test_stop_iteration_is_never_taken_for_a_reply(two: Simulation) -> None:
 async def test_node_fixture_shows_what_another_node_gets(node: zc.Node) -> None:
     account = await Account.start_link(name="ada")
     assert type(await error_of(lambda: account.refuse("unrelated"))) is zc.CallRefused
-    assert await error_of(lambda: account.plain("frozen")) == Frozen("audit", 3)
+    assert await error_of(lambda: account.plain("frozen")) == Frozen("audit", 3, Auditor("eve"))
 
 
 def copy_of(error: Exception, change: Callable[[list[Any]], object] = len) -> Any:
