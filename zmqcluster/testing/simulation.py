@@ -38,7 +38,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.protocol.children.replicated_supervisor import ReplicatedSupervisor
 from zmqcluster.runtime.lifecycle.first_process import run_tree, stop_remaining
 from zmqcluster.runtime.lifecycle.run_node import stop_node
-from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime
+from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, begin_to_stop
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.process import receive, scheduler
@@ -462,6 +462,7 @@ class Simulation:
 async def _stop(node: Node, programs: Sequence[Pid]) -> None:
     """End the programs and all that they have started, as ``zc.run`` does after SIGTERM, then leave the cluster."""
     time = ShutdownTime(SHUTDOWN_S)
+    begin_to_stop(node.scheduler, time)
     for pid in reversed(programs):
         _tell_to_end(node, pid)
         while node.scheduler.is_alive(pid) and time.left_s:
