@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from tests.support.core_network import CoreNetwork
 from zmqcluster.core import decode, encode
+from zmqcluster.ids import Pid
 from zmqcluster.native import copy_rows
 from zmqcluster.protocol.copies import copy_transfer
 from zmqcluster.protocol.copies.replicated_copies import ReplicatedCopies
@@ -22,6 +23,10 @@ SPLIT_STEPS = ("write_any", "write_any", "write_any", "start_writer", "start_wri
 SETTLED_MS = 1_500  # after a loss, until each row has two copies again
 JOIN_MS = 100  # until a node that starts is connected
 STEPS = ("write", "write", "write", "write", "write", "move", "wait", "crash", "stop", "start")
+
+
+def new_core(me: Pid) -> ReplicatedCopies:
+    return ReplicatedCopies(me.node, me.incarnation)
 
 
 class Worker:
@@ -40,7 +45,7 @@ class Model:
     """Nodes that hold copies, and at most one worker for each key."""
 
     def __init__(self, seed: int) -> None:
-        self.network: CoreNetwork[ReplicatedCopies] = CoreNetwork(NODES, lambda me: ReplicatedCopies(me.node), seed)
+        self.network: CoreNetwork[ReplicatedCopies] = CoreNetwork(NODES, new_core, seed)
         self.network.on_effect = self.on_effect
         self.random = self.network.random
         self.workers: dict[Key, Worker] = {}
@@ -58,8 +63,8 @@ class Model:
         effect.ref(effect.value)
 
     def ask(self, node: str, request: str, *arguments: Any) -> None:
-        core = self.network.cores[node]
-        self.network.perform(node, getattr(core, request)(*arguments, self.network.now_ms))
+        client = self.network.cores[node].client
+        self.network.perform(node, getattr(client, request)(*arguments, self.network.now_ms))
 
     def running(self) -> list[str]:
         return sorted(self.network.cores.keys() - self.leaving)
@@ -117,7 +122,7 @@ class Model:
             return
         self.lose_workers(node)
         self.leaving.add(node)
-        self.ask(node, "leave")
+        self.network.perform(node, self.network.cores[node].leave(self.network.now_ms))
         self.network.at(1, lambda: self.end_if_left(node))
 
     def end_if_left(self, node: str) -> None:
@@ -194,7 +199,7 @@ class SplitModel:
     """Nodes that are cut off from each other, and any number of copies of each server. No node is lost."""
 
     def __init__(self, seed: int) -> None:
-        self.network: CoreNetwork[ReplicatedCopies] = CoreNetwork(NODES, lambda me: ReplicatedCopies(me.node), seed)
+        self.network: CoreNetwork[ReplicatedCopies] = CoreNetwork(NODES, new_core, seed)
         self.network.on_effect = lambda _, effect: effect.ref(effect.value)  # type: ignore[union-attr]
         self.random = self.network.random
         self.writers: list[Writer] = []
@@ -211,15 +216,17 @@ class SplitModel:
         self.network.run(JOIN_MS)
 
     def ask(self, node: str, request: str, *arguments: Any) -> None:
-        core = self.network.cores[node]
-        self.network.perform(node, getattr(core, request)(*arguments, self.network.now_ms))
+        client = self.network.cores[node].client
+        self.network.perform(node, getattr(client, request)(*arguments, self.network.now_ms))
 
     def start_writer(self, key: Key | None = None) -> None:
         writer = Writer(key or self.random.choice(KEYS), self.random.choice(NODES), len(self.writers))
         self.writers.append(writer)
         self.ask(writer.node, "load", lambda found: self.on_loaded(writer, found), [writer.key])
 
-    def on_loaded(self, writer: Writer, found: list[Row]) -> None:
+    def on_loaded(self, writer: Writer, found: list[Row] | Exception) -> None:
+        if isinstance(found, Exception):
+            return  # this copy does not start
         writer.loaded, writer.changes = found[0][REVISION], changes_of(found[0])
         writer.is_busy = False
 
@@ -235,8 +242,8 @@ class SplitModel:
         change = (writer.key, f"writer {writer.number}", writer.loaded, 1, encode(writer.changes), None)
         self.ask(writer.node, "save", lambda accepted: self.on_saved(writer, accepted), [change])
 
-    def on_saved(self, writer: Writer, accepted: list[bool]) -> None:
-        if accepted == [True]:  # else another copy was later, and this one ends
+    def on_saved(self, writer: Writer, accepted: list[bool] | Exception) -> None:
+        if accepted == [True]:  # else another copy was later, or this one has no quorum: it ends
             writer.is_busy = False
             if self.first.setdefault(writer.key, writer.changes[0]) == writer.changes[0]:
                 self.acknowledged[writer.key] = max(self.acknowledged.get(writer.key, 0), writer.changes[-1])

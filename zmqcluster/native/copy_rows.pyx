@@ -13,7 +13,7 @@ from cpython.ref cimport PyObject
 
 __all__ = [
     "ROWS_MAX", "STATE_BYTES_MAX", "TIME_BITS", "HolderCache", "RowTable", "begin_history", "count_for_message",
-    "has_seen", "is_later", "next_revision", "time_of", "timed_changes",
+    "has_seen", "is_later", "next_revision", "term_of", "time_of", "timed_changes",
 ]
 
 cdef extern from "Python.h":
@@ -34,6 +34,8 @@ TIME_BITS = 62
 
 cdef object TIME_MAX = 1 << TIME_BITS
 cdef object TIME_MASK = TIME_MAX - 1
+cdef object TERM_SHIFT = 2 * TIME_BITS
+cdef object BELOW_TERM_MASK = (1 << TERM_SHIFT) - 1
 
 
 cdef inline tuple hidden(tuple fields):
@@ -64,6 +66,11 @@ cpdef object next_revision(object before, object time):
 cpdef object time_of(object revision):
     """Return the time of the change; 0: nothing was saved."""
     return revision & TIME_MASK
+
+
+cpdef object term_of(object revision):
+    """Return the term of the change."""
+    return revision >> TERM_SHIFT
 
 
 cpdef bint has_seen(object loaded, object revision) except -1:
@@ -109,21 +116,24 @@ def count_for_message(list rows not None, Py_ssize_t state_position=STATE):
 cdef class RowTable:
     """The rows of one node, by key. Its subclass keeps them sorted too, and has ``_reindex(held, row)`` for that."""
     cdef readonly dict rows
+    cdef readonly object revision_max  # of all rows that it has had
 
     def __init__(self):
         self.rows = {}
+        self.revision_max = 0
 
-    def write(self, list changes not None):
-        """Take changes. Return which are accepted, and the rows of those."""
+    def write(self, list changes not None, term=0):
+        """Take changes that were made in ``term``. Return which are accepted, and the rows of those."""
         cdef list accepted = [], written = []
+        term_start = term << TERM_SHIFT
         for change in changes:
-            row = self.write_one(change)
+            row = self.write_one(change, term_start)
             accepted.append(row is not None)
             if row is not None:
                 written.append(row)
         return accepted, written
 
-    cdef tuple write_one(self, tuple change):
+    cdef tuple write_one(self, tuple change, object term_start):
         kind, name, time, writer, version, state, wake_ms, loaded = change
         key = (kind, name)
         cdef tuple held = self.rows.get(key)
@@ -136,7 +146,10 @@ cdef class RowTable:
                 time = max(time, time_of(before) + 1)  # the clock of the last writer may be ahead
             elif not has_seen(loaded, held[REVISION]):
                 return None
-        cdef tuple row = (kind, name, next_revision(before, time), writer, version, state, wake_ms)
+        revision = next_revision(before, time)
+        if revision < term_start and (held is None or revision >= held[REVISION]):
+            revision = term_start | revision & BELOW_TERM_MASK
+        cdef tuple row = (kind, name, revision, writer, version, state, wake_ms)
         if held is None or row[REVISION] > held[REVISION]:  # else it is an old change, which was sent again
             self.replace(key, held, row)
         return row
@@ -154,6 +167,8 @@ cdef class RowTable:
         if held is None or held[WAKE_MS] != row[WAKE_MS] or held[STATE] is None or row[STATE] is None:
             self._reindex(held, row)
         self.rows[hidden(key)] = hidden(row)
+        if row[REVISION] > self.revision_max:
+            self.revision_max = row[REVISION]
         return 0
 
 
@@ -189,11 +204,11 @@ cdef class HolderCache:
                     append_to(parts, holder, row)
         return parts
 
-    def by_first(self, list rows not None, positions):
-        """Return these positions in ``rows`` by the node that decides; this one if there are no holders at all."""
+    def by_first(self, list rows not None):
+        """Return the positions in ``rows`` by the node that decides; this one if there are no holders at all."""
         cdef dict parts = {}
         cdef tuple holders
-        for position in positions:
+        for position in range(len(rows)):
             holders = HolderCache.holders_of(self, fields_of(rows[position])[NAME])
             append_to(parts, holders[0] if holders else self.me, position)
         return parts

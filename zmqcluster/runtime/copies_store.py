@@ -21,11 +21,14 @@ from zmqcluster._core import LocalMessage
 from zmqcluster.core import Scheduler, message
 from zmqcluster.errors import LinkBusy
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.protocol.copies.copy_limits import CopyLimits
 from zmqcluster.protocol.copies.replicated_copies import ReplicatedCopies
 from zmqcluster.protocol.copies.rows import REVISION, ROWS_MAX, STATE, VERSION, Row, count_for_message
 from zmqcluster.protocol.effects import Effect, Reply, Send
-from zmqcluster.protocol.session.handshake import COPIES, Terms
+from zmqcluster.protocol.session.handshake import COPIES, VIEWS, Terms
+from zmqcluster.protocol.session.nodedown_reasons import LEFT
 from zmqcluster.runtime.node_events import NodeDown, NodeUp
+from zmqcluster.runtime.timing import Timing
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["CopiesStore"]
@@ -38,6 +41,8 @@ IDENTITY = "copies in the memory of the nodes"
 
 class Peers(Protocol):
     """What the store needs of its ``Node``."""
+
+    timing: Timing
 
     def terms(self, node: str) -> Terms | None: ...
 
@@ -57,6 +62,13 @@ class Tick(LocalMessage):
     """The core's deadline has come."""
 
 
+class Barrier(LocalMessage):
+    """Sets ``passed`` when the process has handled all messages before it."""
+
+    def __init__(self) -> None:
+        self.passed = asyncio.Event()
+
+
 class Closed(LocalMessage):
     """The keeper of this node has ended."""
 
@@ -68,7 +80,7 @@ class CopiesStore:
         self._name = name
         self._is_hidden = is_hidden
         self._core = ReplicatedCopies(name, is_holder=not is_hidden)
-        self._epoch_s: float | None = None
+        self._epoch_s = 0.0
         self._scheduler: Scheduler | None = None
         self._peers: Peers | None = None
         self._pid: Pid | None = None
@@ -94,18 +106,22 @@ class CopiesStore:
         rows: list[Row] = []
         for first in range(0, len(keys), ROWS_MAX):
             part = [(kind, name) for kind, name in keys[first : first + ROWS_MAX]]
-            rows += await self._ask(self._core.load, part, self._now_ms())
+            rows += await self._ask(self._core.client.load, part)
         return [_saved(row) for row in rows]
 
     async def save(self, changes: list[Change]) -> list[bool | None]:
-        return await self._ask_in_parts(self._core.save, changes)
+        return await self._ask_in_parts(self._core.client.save, changes)
 
     async def check(self, changes: list[Change]) -> list[bool | None]:
-        return await self._ask_in_parts(self._core.check, changes)
+        if self._scheduler is not None and self._pid is not None and self._scheduler.is_alive(self._pid):
+            barrier = Barrier()  # whoever asks because of a NodeUp or NodeDown may have got it before the process
+            self._scheduler.deliver(self._pid, barrier)
+            await barrier.passed.wait()
+        return await self._ask_in_parts(self._core.client.check, changes)
 
     async def due(self, kind: str, until_ms: int) -> AsyncIterator[str]:
         last = (0, "")
-        while alarms := await self._ask(self._core.due, kind, until_ms, last):
+        while alarms := await self._ask(self._core.client.due, kind, until_ms, last):
             for _, name in alarms:
                 yield name
             last = alarms[-1]
@@ -113,7 +129,7 @@ class CopiesStore:
     async def states(self, kind: str, after: str = "") -> AsyncIterator[tuple[str, Saved]]:
         next_name: str | None = after
         while next_name is not None:
-            rows, next_name = await self._ask(self._core.next_rows, kind, next_name)
+            rows, next_name = await self._ask(self._core.client.next_rows, kind, next_name)
             for row in rows:
                 yield row[1], _saved(row)
 
@@ -127,14 +143,14 @@ class CopiesStore:
         while len(answers) < len(changes):
             part = changes[len(answers) : len(answers) + ROWS_MAX]
             part = part[: count_for_message(part, Change._fields.index("state"))]
-            answers += await self._ask(request, part, self._now_ms())
+            answers += await self._ask(request, part)
         return answers
 
     async def _ask(self, request: Callable[..., list[Effect]], *arguments: Any) -> Any:
         if self._is_hidden and not self._core.has_peers:
             raise OSError('no node with store="copies" is connected')
         answer = asyncio.get_running_loop().create_future()
-        self._perform(request(answer, *arguments))
+        self._perform(request(answer, *arguments, self._now_ms()))
         return await answer
 
     # --- the process
@@ -142,6 +158,9 @@ class CopiesStore:
     def start(self, scheduler: Scheduler, peers: Peers) -> Pid:
         """Start the process; return its pid, which is to get NodeUp and NodeDown from the first session on."""
         self._scheduler, self._peers = scheduler, peers
+        timing = peers.timing
+        limits = CopyLimits(timing.silence_ms - 2 * timing.beat_ms, 2 * timing.silence_ms, timing.hung_ms)
+        self._core = ReplicatedCopies(self._name, scheduler.incarnation, limits, is_holder=not self._is_hidden)
         pid: Pid = scheduler.spawn(self._run(), name=NAME)
         self._pid = pid
         return pid
@@ -162,18 +181,21 @@ class CopiesStore:
         match message:
             case CopiesMessage(peer, content):
                 self._on_peer_message(peer, content, now_ms)
-            case NodeUp(peer, node_type) if self._has_copies(peer):
-                self._perform(self._core.on_node_up(peer, now_ms, is_holder=node_type == "visible"))
-            case NodeDown(peer):
-                self._perform(self._core.on_node_down(peer, now_ms))
+            case NodeUp(peer, node_type) if COPIES in (capabilities := self._capabilities(peer)):
+                is_holder, has_views = node_type == "visible", VIEWS in capabilities
+                self._perform(self._core.on_node_up(peer, now_ms, is_holder=is_holder, has_views=has_views))
+            case NodeDown(peer, reason):
+                self._perform(self._core.on_node_down(peer, now_ms, has_left=reason == LEFT))
+            case Barrier():
+                message.passed.set()
             case Tick():
                 self._timer = None
                 self._perform(self._core.on_tick(now_ms))
 
-    def _has_copies(self, peer: str) -> bool:
-        """Whether ``peer`` has this kind of store too. A node with another one, or of an older release, has not."""
+    def _capabilities(self, peer: str) -> tuple[str, ...]:
+        """Return those of the session. A node with another store, or of an older release, lacks ``COPIES``."""
         terms = None if self._peers is None else self._peers.terms(peer)
-        return terms is not None and COPIES in terms.capabilities
+        return () if terms is None else terms.capabilities
 
     def _on_peer_message(self, peer: str, content: Any, now_ms: int) -> None:
         """Pass a peer's message to the core. An invalid one ends the session with that peer, like a malformed frame."""
@@ -188,8 +210,7 @@ class CopiesStore:
     def _perform(self, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Reply):
-                if not effect.ref.done():  # else who asked was killed
-                    effect.ref.set_result(effect.value)
+                _answer(effect.ref, effect.value)
             elif isinstance(effect, Send):
                 self._send(effect.peer, effect.message)
         self._set_timer()
@@ -218,11 +239,20 @@ class CopiesStore:
         self._timer = self._scheduler.send_after(max(deadline_ms - self._now_ms(), 1) / 1000, self._pid, Tick())
 
     def _now_ms(self) -> int:
-        """Return the wall clock time of the first call plus the monotonic time since then; in a simulation its own."""
+        """Return the wall clock time, in a simulation its own. It never goes back, and jumps if the host has slept."""
         loop = asyncio.get_running_loop() if self._scheduler is None else self._scheduler.loop
-        if self._epoch_s is None:
-            self._epoch_s = 0.0 if getattr(loop, "is_virtual", False) else time.time() - loop.time()
+        if not getattr(loop, "is_virtual", False):
+            self._epoch_s = max(self._epoch_s, time.time() - loop.time())
         return int((self._epoch_s + loop.time()) * 1000)
+
+
+def _answer(asked: asyncio.Future[Any], value: Any) -> None:
+    if asked.done():
+        return  # who asked was killed
+    if isinstance(value, Exception):
+        asked.set_exception(value)
+    else:
+        asked.set_result(value)
 
 
 def _saved(row: Row) -> Saved:

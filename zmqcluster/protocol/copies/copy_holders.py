@@ -11,7 +11,7 @@ from __future__ import annotations
 from zmqcluster.core import HashRing
 from zmqcluster.native.copy_rows import HolderCache
 
-__all__ = ["CopyHolders"]
+__all__ = ["COPIES", "CopyHolders"]
 
 COPIES = 2  # of each row
 
@@ -23,7 +23,8 @@ class CopyHolders(HolderCache):
         super().__init__(me)
         self._ring = HashRing([me] if is_holder else [])
         self._pairs: dict[tuple[str, ...], tuple[str, ...]] = {}  # one object for all servers with the same holders
-        self.peers: list[str] = []  # that can be asked, sorted
+        self.peers: list[str] = []  # sorted
+        self.visible: list[str] = []  # the peers that may hold rows, sorted
         self._settled: dict[str, int] = {}  # the peers that have sent ``Settled``, and for which holders
 
     def belongs_here(self, name: str) -> bool:
@@ -38,6 +39,10 @@ class CopyHolders(HolderCache):
         super().forget()
         self._pairs.clear()
 
+    def names(self) -> list[str]:
+        """Return the nodes that get copies."""
+        return [node for node in (self.me, *self.visible) if node in self._ring]
+
     def digest(self) -> int:
         """Return a number that all nodes with the same holders have."""
         return self._ring.digest()
@@ -47,6 +52,7 @@ class CopyHolders(HolderCache):
     def add(self, peer: str, is_holder: bool) -> None:
         self.peers = sorted({*self.peers, peer})
         if is_holder:
+            self.visible = sorted({*self.visible, peer})
             self._ring = self._ring.add(peer)
             self.forget()
 
@@ -60,6 +66,7 @@ class CopyHolders(HolderCache):
     def remove(self, peer: str) -> bool:
         """Forget a peer; return whether it was a holder."""
         self.peers = [each for each in self.peers if each != peer]
+        self.visible = [each for each in self.visible if each != peer]
         self._settled.pop(peer, None)
         return self.retire(peer)
 
@@ -70,9 +77,9 @@ class CopyHolders(HolderCache):
 
     def has_newcomers(self) -> bool:
         """Whether a peer may have later rows than this node: it has not offered all of them since it joined."""
-        return any(peer not in self._settled for peer in self.peers)
+        return any(peer not in self._settled for peer in self.visible)
 
     def are_settled(self) -> bool:
         """Whether each row has its two copies."""
         digest = self.digest()
-        return all(self._settled.get(peer) == digest for peer in self.peers)
+        return all(self._settled.get(peer) == digest for peer in self.visible)

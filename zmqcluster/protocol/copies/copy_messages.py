@@ -9,7 +9,7 @@
     FindAlarms {kind, until_ms, after}   -> [(time, name), ...]
 
 A holder tells the others when its copies are where they belong (``Settled``), when it is about to end (``Leaving``) and
-when it holds nothing more (``Left``).
+when it holds nothing more (``Left``). Nodes with the capability ``views`` tell each other whom they reach (``View``).
 """
 
 from __future__ import annotations
@@ -28,12 +28,16 @@ __all__ = [
     "Leaving",
     "Left",
     "ListRows",
+    "Loss",
     "OfferRows",
     "PutRows",
     "Request",
     "SaveRows",
     "Settled",
+    "View",
 ]
+
+Loss = tuple[list[str], list[str]]  # the holders that have stayed, and those that were lost together
 
 
 @message(tag="copies.request")
@@ -121,6 +125,24 @@ class Settled:
     """All rows of the sender have their copies, if the hash ring has the digest ``holders``; 0: not any more."""
 
     holders: int
+
+
+@message(tag="copies.view")
+@dataclass(frozen=True, slots=True)
+class View:
+    """What the sender knows of the holders; sent when a session begins, and at each change.
+
+    ``members`` has their incarnations, and ``number`` grows with each change of them. ``present`` are the holders that
+    the sender is connected to, and itself. ``has_won``: its changes have the term, see ``CopyQuorum``.
+    """
+
+    incarnation: int
+    term: int
+    number: int
+    has_won: bool
+    members: dict[str, int]
+    present: list[str]
+    losses: list[Loss]
 
 
 @message(tag="copies.leaving")

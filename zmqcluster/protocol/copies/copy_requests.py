@@ -8,12 +8,13 @@ A request to the node itself is answered at once, by the same function as those 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
 from zmqcluster.protocol.copies.copy_holders import CopyHolders
-from zmqcluster.protocol.copies.copy_messages import Answer, Request
+from zmqcluster.protocol.copies.copy_messages import Answer, FindRows, PutRows, Request
+from zmqcluster.protocol.copies.rows import Key, Row, keep_latest
 from zmqcluster.protocol.effects import Effect, Send
 
 __all__ = ["CopyRequests", "Countdown", "Then"]
@@ -47,7 +48,7 @@ class CopyRequests:
 
         If each row has its two copies, the answers of all nodes but one are enough.
         """
-        nodes = [self._me, *self._holders.peers]
+        nodes = [self._me, *self._holders.visible]
         answers = Answers(len(nodes), self._holders.are_settled(), then)
         effects: list[Effect] = []
         for node in nodes:
@@ -56,33 +57,51 @@ class CopyRequests:
         return effects
 
     def ask_first_holders(self, rows: list[R], content_of: Callable[[list[R]], Any], then: Then) -> list[Effect]:
-        """Ask the first holder of each server, or its successor if that is lost; ``then`` gets an answer for each row.
-
-        It is None where the successor says no: the holder that was lost may have said yes, and done what was asked.
+        """Ask the first holder of each server; ``then`` gets an answer for each row, None where the holder was lost.
 
         Args:
             rows: each begins with the kind and the name of a server.
             content_of: returns the request about some of them.
         """
         answers: list[Any] = [None] * len(rows)
-        asked_again: set[int] = set()
-        end = Countdown(len(rows), lambda: then(answers))
-
-        def ask(positions: Iterable[int]) -> list[Effect]:
-            effects: list[Effect] = []
-            for holder, part in self._holders.by_first(rows, positions).items():
-                effects += self.ask(holder, content_of([rows[position] for position in part]), partial(take, part))
-            return effects
+        parts = self._holders.by_first(rows)
+        end = Countdown(len(parts) + 1, lambda: then(answers))
 
         def take(positions: list[int], found: list[Any] | None) -> list[Effect]:
-            if found is None:
-                asked_again.update(positions)
-                return ask(positions)
-            for position, answer in zip(positions, found, strict=True):
-                answers[position] = None if not answer and position in asked_again else answer
-            return end.count(len(positions))
+            if found is not None:
+                for position, answer in zip(positions, found, strict=True):
+                    answers[position] = answer
+            return end.count()
 
-        return ask(range(len(rows)))
+        effects: list[Effect] = []
+        for holder, part in parts.items():
+            effects += self.ask(holder, content_of([rows[position] for position in part]), partial(take, part))
+        return effects + end.count()
+
+    def find(self, keys: Sequence[Key], then: Then) -> list[Effect]:
+        """Ask all nodes; ``then`` gets the latest row of each key that has one, by key."""
+        found: dict[Key, Row] = {}
+
+        def take(asked: Sequence[Key], answers: Sequence[tuple[int, Sequence[Row]]]) -> list[Effect]:
+            for _, rows in answers:
+                keep_latest(found, rows)
+            rest = asked[min((count for count, _ in answers), default=len(asked)) :]
+            return self.ask_all(FindRows([*rest]), partial(take, rest)) if rest else then(found)
+
+        return self.ask_all(FindRows([*keys]), partial(take, keys))
+
+    def copy(self, rows: list[Row], then: Callable[[], list[Effect]]) -> list[Effect]:
+        """Have the rows on their other holders, then go on. The successor of a holder that is lost gets them too."""
+        parts = self._holders.parts(rows)
+        end = Countdown(len(parts) + 1, then)
+
+        def take(part: list[Row], answer: Any) -> list[Effect]:
+            return self.copy(part, end.count) if answer is None else end.count()
+
+        effects: list[Effect] = []
+        for holder, part in parts.items():
+            effects += self.ask(holder, PutRows(part, self._holders.digest()), partial(take, part))
+        return effects + end.count()
 
     def on_answer(self, peer: str, answer: Answer) -> list[Effect]:
         """Handle an answer. One to a request of an earlier session is ignored."""
@@ -125,6 +144,6 @@ class Countdown:
         self._left_count = left_count
         self._then = then
 
-    def count(self, done_count: int = 1) -> list[Effect]:
-        self._left_count -= done_count
+    def count(self) -> list[Effect]:
+        self._left_count -= 1
         return [] if self._left_count else self._then()

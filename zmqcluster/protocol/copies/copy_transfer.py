@@ -43,29 +43,29 @@ class CopyTransfer:
         self.next_ms: int | None = None
         self.is_over = True
 
-    def begin(self) -> None:
+    def begin(self) -> list[Effect]:
         """Go through all rows, from the first one on."""
+        was_over = self.is_over
         self._number += 1
         self._after = ()
         self._is_to_repeat = False
         self.next_ms = 0
         self.is_over = False
+        return [Send(peer, Settled(0)) for peer in self._holders.peers] if was_over else []
 
     def repeat(self) -> list[Effect]:
         """Go through all rows once more, now or after this time."""
         if not self.is_over:
             self._is_to_repeat = True
             return []
-        self.begin()
-        return [Send(peer, Settled(0)) for peer in self._holders.peers]
+        return self.begin()
 
     def next_slice(self, now_ms: int) -> list[Effect]:
         """Offer the next rows to their other holders."""
         self.next_ms = None
         rows = self._table.after(self._after, SLICE_ROWS)
         if not rows and self._is_to_repeat:
-            self.begin()
-            return []
+            return self.begin()
         if not rows:
             self.is_over = True
             return [Send(peer, Settled(self._holders.digest())) for peer in self._holders.peers]

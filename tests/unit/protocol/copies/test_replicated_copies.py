@@ -27,7 +27,7 @@ def answer_after_a_loss(seed: int) -> tuple[Any, bytes | None]:
         replies[effect.ref] = effect.value
 
     def ask(node: str, request: str, ref: str, content: Any) -> None:
-        network.perform(node, getattr(network.cores[node], request)(ref, [content], network.now_ms))
+        network.perform(node, getattr(network.cores[node].client, request)(ref, [content], network.now_ms))
 
     def wait_for(ref: str) -> Any:
         while ref not in replies:
