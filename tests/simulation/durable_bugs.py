@@ -8,9 +8,20 @@ import pytest
 
 from zmqcluster.otp.durable.keeper import Keeper
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.protocol.copies.copy_membership import CopyMembership
+from zmqcluster.protocol.copies.copy_quorum import CopyQuorum
 from zmqcluster.stores.memory import MemoryStore
 
-__all__ = ["no_check", "reply_before_commit", "save_without_condition", "take_row_at_load"]
+__all__ = [
+    "default_for_unreachable_state",
+    "no_check",
+    "no_quorum",
+    "no_terms",
+    "pause_is_not_noticed",
+    "reply_before_commit",
+    "save_without_condition",
+    "take_row_at_load",
+]
 
 
 def reply_before_commit(patch: pytest.MonkeyPatch) -> None:
@@ -45,3 +56,23 @@ def no_check(patch: pytest.MonkeyPatch) -> None:
         pass
 
     patch.setattr(Keeper, "_check", check)
+
+
+def no_quorum(patch: pytest.MonkeyPatch) -> None:
+    """Each side of a partition uses its copies at once, and the later change wins."""
+    patch.setattr(CopyQuorum, "review", lambda quorum, now_ms: None)
+
+
+def no_terms(patch: pytest.MonkeyPatch) -> None:
+    """A minority waits, but the later change wins when it has given the others up."""
+    patch.setattr(CopyMembership, "term_of", lambda membership, node: 0)
+
+
+def pause_is_not_noticed(patch: pytest.MonkeyPatch) -> None:
+    """One of two nodes wakes, and takes the other one for lost."""
+    patch.setattr(CopyQuorum, "on_pause", lambda quorum: None)
+
+
+def default_for_unreachable_state(patch: pytest.MonkeyPatch) -> None:
+    """A worker begins with its defaults if both holders of its state are cut off."""
+    patch.setattr(CopyMembership, "losses", lambda membership: [])

@@ -15,7 +15,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation import durable_bugs
-from tests.simulation.durable_faults import ACCOUNTS, KEYS, Account, FaultyStore, main, run_seed
+from tests.simulation.durable_campaign import ACCOUNTS, KEYS, Account, main
+from tests.simulation.durable_faults import FaultyStore, run_seed
 from zmqcluster.testing import Simulation
 
 SEEDS_PER_BUG = 30
@@ -39,7 +40,7 @@ def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
     [
         (durable_bugs.reply_before_commit, "acknowledged were .* in the store is"),
         (durable_bugs.save_without_condition, "acknowledged were .* in the store is"),
-        (durable_bugs.no_check, r"^account . has \["),
+        (durable_bugs.no_check, r"\naccount . has \["),
     ],
 )
 def test_a_planted_bug_is_found_by_one_of_a_few_seeds(
@@ -95,7 +96,7 @@ def test_callers_on_all_nodes_are_told_why_a_worker_does_not_answer() -> None:
             answers = await asyncio.gather(*(ACCOUNTS[key].give(1) for key in KEYS), return_exceptions=True)
             return [f"{type(answer).__name__}: {answer}" for answer in answers]
 
-        assert simulation.run_on("a", give) == ["int: 1"] * len(KEYS)
+        assert all(text.startswith("tuple: (1, ") for text in simulation.run_on("a", give))
         store.away = set(simulation.names)
         for problem in ("running", "asleep"):
             for text in simulation.run_on("a", give):

@@ -1,0 +1,116 @@
+"""Durable workers with ``store="copies"`` under random faults, one after the other: ``run_seed``.
+
+Two to five nodes. A minority is frozen, blocked or cut off, also for longer than it takes to give nodes up; a node is
+killed or stopped; a connection breaks. After each fault, when the copies have settled: every acknowledged gift is in
+the store at the place of its total, except those that a minority has taken after it has given the others up.
+Of two nodes one is frozen or blocked, and never cut off: both halves of an even split continue.
+
+``python -m tests.simulation.copies_faults 17`` runs one seed, and prints its trace.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+
+from tests.simulation.durable_campaign import AWAY_MS, JOIN_MS_MAX, KIND, TIMING, DurableCampaign, here
+from zmqcluster.protocol.copies.rows import STATE, Key, Row, keep_latest
+from zmqcluster.runtime.copies_store import CopiesStore
+from zmqcluster.testing import Conditions, Simulation
+
+__all__ = ["Campaign", "run_seed"]
+
+NODES_COUNTS = (2, 3, 3, 3, 4, 5, 5)
+FAULTS = ["freeze_minority", "freeze_minority", "block_minority", "bounce", "replace"]
+NETWORK_FAULTS = ["cut_minority", "cut_minority", "cut_minority", "cut_link", "reset"]
+FAULTS_COUNT = (2, 4)  # per run, from and to
+PAUSE_MS = (5, 1_000)
+
+
+class Campaign(DurableCampaign):
+    """The run of one seed."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        super().__init__(simulation, FAULTS + NETWORK_FAULTS * (len(simulation.names) > 2))
+        self._alone_from_ms: float | None = None  # from when the minority may have given the others up
+        self._taken_alone: set[tuple[str, int]] = set()  # a reply that counts once comes again
+
+    def run(self) -> None:
+        """Run the campaign. Raises AssertionError if a promise does not hold."""
+        self.start_nodes()
+        self._settle()
+        for _ in range(self.chance.randint(*FAULTS_COUNT)):
+            self.call_some()
+            self.simulation.run_ms(self.chance.randint(*PAUSE_MS))
+            self.call_some()
+            self.simulation.run_ms(self.chance.randint(0, 5))
+            self.fault()
+            self._settle()
+            self.check()
+        self.check_at_end()
+
+    def _settle(self) -> None:
+        self.simulation.run_ms(Conditions().notice_ms[1])  # a connection may break that long after a heal
+        self.simulation.holds(lambda: self.mesh() or self._unsettled(), JOIN_MS_MAX)
+        self.simulation.run_ms(50)  # for the replies that are on their way
+        self._alone_from_ms = None
+
+    # --- faults
+
+    def choose_minority(self) -> int:
+        """Two nodes may have the only copies of a state, so they return before they are given up."""
+        self.away = self.chance.sample(self.awake, self.chance.randint(1, max(1, (len(self.awake) - 1) // 2)))
+        return self.chance.choice([ms for ms in AWAY_MS if len(self.away) == 1 or ms < TIMING.hung_ms - 1_000])
+
+    def cut_minority(self) -> None:
+        self._alone_from_ms = self.simulation.loop.now_ms + TIMING.hung_ms
+        super().cut_minority()
+
+    def cut_link(self) -> None:
+        """Two nodes do not reach each other, and all others reach both."""
+        one, other = self.chance.sample(self.simulation.names, 2)
+        self.simulation.cut([one], [other], one_way=self.chance.random() < 0.5)
+        self.call_for(self.chance.choice(AWAY_MS))
+        self.simulation.heal()
+
+    def replace(self) -> None:
+        """A node is killed or stopped, and starts again later."""
+        self.chance.choice([self.crash, self.leave])()
+        self.call_for(self.chance.choice(AWAY_MS[:3]))
+        self.restart()
+
+    # --- checks
+
+    def is_binding(self, node: str, number: int) -> bool:
+        is_late = self._alone_from_ms is not None and self.simulation.loop.now_ms >= self._alone_from_ms
+        if is_late and node in self.away and here() in self.away:
+            self._taken_alone.add((node, number))
+        return (node, number) not in self._taken_alone
+
+    def saved_state(self, key: str) -> bytes | None:
+        found: dict[Key, Row] = {}
+        for store in self._stores():
+            keep_latest(found, store._core.table.find([(KIND, key)])[1])
+        return found[KIND, key][STATE] if found else None
+
+    def _stores(self) -> list[CopiesStore]:
+        stores = [self.simulation.node(name).store for name in self.simulation.running]
+        return [store for store in stores if isinstance(store, CopiesStore)]
+
+    def _unsettled(self) -> list[str]:
+        return [f"{store._name} has not settled" for store in self._stores() if not store.is_settled]
+
+
+def run_seed(seed: int, *, prints: bool = False) -> None:
+    """Run one seed. Raises AssertionError if a promise does not hold."""
+    nodes_count = random.Random(f"nodes {seed}").choice(NODES_COUNTS)
+    with Simulation(seed, nodes_count, store="copies", timing=TIMING) as simulation:
+        try:
+            Campaign(simulation).run()
+        finally:
+            if prints:
+                print(simulation.trace.tail(100_000))
+
+
+if __name__ == "__main__":
+    run_seed(int(sys.argv[1]), prints=True)
