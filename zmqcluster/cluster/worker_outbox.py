@@ -38,9 +38,9 @@ def current_outbox() -> Outbox:
 
 def gives_receipts(pid: Pid) -> bool:
     """Whether the node of ``pid`` confirms casts, and takes marked retries; one of an earlier release does not."""
-    here = node()
-    terms = here.terms(pid.node) if pid.node != here.name else None
-    return terms is None or RECEIPTS in terms.capabilities
+    links = node().links
+    peer = None if links is None else links.up.get(pid.node)
+    return peer is None or RECEIPTS in peer.capabilities
 
 
 class Outbox:
