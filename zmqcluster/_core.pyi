@@ -250,6 +250,7 @@ class PeerConnection:
     encoded_bytes_max: int
     partial_bytes_max: int
     reads_carriers: bool
+    strips_notes: bool
     reads_errors: bool
     unknown_reason: type | None
     def writable(self) -> None: ...

@@ -16,6 +16,7 @@ from typing import Any
 from zmqcluster import _core
 from zmqcluster.core import ServerAction
 from zmqcluster.errors import CallTimeout, NoSuchMethod, Refusal, UsageError
+from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.kept_replies import MISSING, KeptReplies, hash_of_arguments
 from zmqcluster.otp.durable.saved_state import SavedState
 
@@ -35,6 +36,8 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
     if reply is not MISSING:
         if record is not None and record.arguments != hashed and state._keeper.may_log((state._key.kind, name)):
             log.warning(OTHER_ARGUMENTS, *state._key, name, key)
+        if type(reply) is Undecoded and reply.error is not None:  # this release lacks its class: the call has counted
+            raise Refusal(reply.error)
         return reply
     if name not in calls:
         raise Refusal(NoSuchMethod(type(server).__qualname__, "call", name))

@@ -16,7 +16,6 @@ from typing import Any
 
 from zmqcluster import _core
 from zmqcluster._core import KEEPER, SettledState, UndroppableMessage
-from zmqcluster.core import decode, encode
 from zmqcluster.errors import NotSaved, ProcessExit, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, Shutdown, Superseded
 from zmqcluster.native.ids import Pid
@@ -25,6 +24,7 @@ from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.keeper import Keeper, current_keeper
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.stores.store import Key, Saved
@@ -87,7 +87,7 @@ class SavedState(SettledState):
         saved = await loaded
         self.restore(server, saved)
         if saved.state is not None and saved.version < self._fields.version:
-            await self._convert(server, saved.version)
+            await convert(server, self._others, saved.version)
             self._before_init = self._fields.encoded_fields(server) if self._fields.has_init else None
 
     def restore(self, server: Any, saved: Saved) -> None:
@@ -101,29 +101,21 @@ class SavedState(SettledState):
             return
         if version > fields.version:
             raise StateTooNew(self._key.kind, self._key.name, version, fields.version)
-        self._others = fields.load(server, state)
-        self._encoded = state
+        self._others = fields.load(server, state, self._key.name)
+        self._encoded = fields.unchanged(server, self._others, state)
         if fields.has_init:  # note what it finds, see ``check_kept``
             self._before_init = fields.encoded_fields(server)
 
-    async def _convert(self, server: Any, old_version: int) -> None:
-        """Let ``code_change`` find all old attributes, also those that the class does not have any more."""
-        old = {name: value for name, value in self._others.items() if "." not in name}
-        vars(server).update(old)
-        await server._change_code(old_version, None)
-        for name in old:
-            vars(server).pop(name, None)
-            del self._others[name]
-
     def restore_unknown(self, server: Any) -> None:
         """Give a server whose class has changed the saved values of fields that its old class did not know."""
-        known = server._durable.names_set & self._others.keys()
-        vars(server).update({name: decode(encode(self._others[name])) for name in known - vars(server).keys()})
+        restore_unknown(server, self._others)
 
     def begin(self, server: Any) -> None:
         """Save what ``init`` has changed, and all changes from now on."""
         if self._before_init:
             self.check_init(server)
+        if self._others:
+            warn_of_unknown(server, self._others, self._key.name)
         self._keeper.add(self)
         _core.at_end(self._pid, KEEPER, self)
         self.hide(server)
