@@ -131,7 +131,7 @@ class Model:
             self.network.at(1, lambda: self.end_if_left(node))
             return
         self.network.perform(node, core.end())
-        self.network.at(30, lambda: self.network.crash(node))
+        self.network.at(30, lambda: self.network.crash(node, has_left=True))
         self.network.at(30, lambda: self.leaving.discard(node))
 
     def start(self) -> None:

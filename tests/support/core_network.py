@@ -102,11 +102,12 @@ class CoreNetwork(Generic[C]):
         self._connect_all()
         return core
 
-    def crash(self, name: str) -> None:
+    def crash(self, name: str, **reason: Any) -> None:
+        """End a core. ``reason`` is passed to ``on_node_down`` of its peers."""
         del self.cores[name]
         for pair in sorted(self._sessions):
             if name in pair:
-                self._close(pair)
+                self._close(pair, **reason)
 
     def crash_replica(self, name: str) -> None:
         """Let the replica of ``name`` crash, and the next one go on with its core."""
@@ -150,16 +151,16 @@ class CoreNetwork(Generic[C]):
             session.is_up_on.append(name)
             self.perform(name, self.cores[name].on_node_up(peer, self.now_ms))
 
-    def _close(self, pair: tuple[str, str]) -> None:
+    def _close(self, pair: tuple[str, str], **reason: Any) -> None:
         session = self._sessions.pop(pair)
         session.is_open = False
         for name, peer in (pair, pair[::-1]):
             if name in session.is_up_on and (core := self.cores.get(name)) is not None:
-                self._in_order(name, peer, DETECTION_MS, partial(self._down, name, peer, core))
+                self._in_order(name, peer, DETECTION_MS, partial(self._down, name, peer, core, **reason))
 
-    def _down(self, name: str, peer: str, core: C) -> None:
+    def _down(self, name: str, peer: str, core: C, **reason: Any) -> None:
         if self.cores.get(name) is core:
-            self.perform(name, core.on_node_down(peer, self.now_ms))
+            self.perform(name, core.on_node_down(peer, self.now_ms, **reason))
 
     def _in_order(self, name: str, peer: str, delays_ms: tuple[int, int], event: Callable[[], None]) -> None:
         """Schedule ``event`` at ``name``, after all earlier events from ``peer``."""
