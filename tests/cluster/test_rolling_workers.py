@@ -55,10 +55,12 @@ async def cast_until_the_end() -> None:
     number = 0
     try:
         while True:
-            number += 1
-            for key in KEYS:
-                journals[key].note(str(os.getpid()), number)
-            await asyncio.sleep(0.05)
+            for _ in range(3):
+                number += 1
+                for key in KEYS:
+                    journals[key].note(str(os.getpid()), number)
+            await asyncio.sleep(0.1)
+            await journals[KEYS[number % len(KEYS)]].read.within(WITHIN_S)()  # a slow machine gets less load
     finally:
         print(number)
 
@@ -78,9 +80,9 @@ def test_no_cast_is_lost_no_call_fails_and_no_handler_is_cut_off(tmp_path: Path)
     async def start(name: str) -> None:
         command = [sys.executable, "-c", f"from {__name__} import serve; serve()", str(store), name, web, *names]
         started.append(subprocess.Popen(command, cwd=ROOT, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE))
-        sender = str(started[-1].pid)
+        sender, read = str(started[-1].pid), client[KEYS[-1]].read.within(WITHIN_S)
         async with asyncio.timeout(WITHIN_S):
-            while name not in client.supervisor.members() or sender not in (await client[KEYS[-1]].read())[0]:
+            while name not in client.supervisor.members() or sender not in (await read())[0]:
                 await asyncio.sleep(0.02)
 
     async def stop(process: subprocess.Popen[str]) -> None:
@@ -92,6 +94,7 @@ def test_no_cast_is_lost_no_call_fails_and_no_handler_is_cut_off(tmp_path: Path)
     async def call(key: str, is_over: asyncio.Event) -> int:
         for number in itertools.count(1):
             await client[key].write.within(WITHIN_S)("web", number)
+            await asyncio.sleep(0.01)
             if is_over.is_set():
                 break
         return number

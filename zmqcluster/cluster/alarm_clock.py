@@ -31,7 +31,6 @@ log = logging.getLogger("zmqcluster.cluster")
 
 ALARM_CHECK_S = 5.0  # so late may an alarm ring
 BUSY_CHECK_S = 1.0  # while another cluster may answer, or stalled alarms are searched
-WOKEN_MAX = 1_000  # workers with an alarm that are started at a time
 
 
 class WorkersOfKind(Protocol):
@@ -54,8 +53,9 @@ class StoreChanged(LocalMessage):
 class AlarmClock(GenServer):
     """Starts the workers whose alarm rings while they sleep. Each node has one, because any of them may be lost."""
 
-    def init(self, workers: WorkersOfKind) -> None:
+    def init(self, workers: WorkersOfKind, woken_max: int) -> None:
         self._workers = workers
+        self._woken_max = woken_max
         self._is_store_lost = False
         self._failed_count = 0
         self._clusters = OtherClusters(workers.names.scope)
@@ -135,7 +135,7 @@ class AlarmClock(GenServer):
         async for key in keeper.store.due(names.scope, keeper.unix_ms()):
             if names.whereis(key) is None:
                 asleep.append(key)
-            if len(asleep) == WOKEN_MAX:
+            if len(asleep) == self._woken_max:
                 failed += await self._start(asleep)
                 asleep.clear()
         failed += await self._start(asleep)

@@ -185,7 +185,7 @@ class WorkerRoute:
         self._count(-1)
 
     def _report_lost(self) -> None:
-        lost, self._lost = self._lost or {}, None
+        lost, self._lost = self._lost or Counter(), None
         for (why, is_certain), count in lost.items():
             report_lost_casts(self.via.scope, self.via.key, count, why, is_certain=is_certain)
 

@@ -31,6 +31,7 @@ __all__ = ["Workers"]
 
 S = TypeVar("S", bound=GenServer)
 
+WOKEN_MAX = 1_000  # workers with an alarm that are started at a time
 TYPED_METHODS = (CallMethod, CastMethod)
 CLASS_SETTINGS = ("sleep_after_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
 
@@ -68,7 +69,7 @@ class Workers(Generic[S]):
         self._handle_class = _handle_class(server)
 
     def child_spec(self) -> ChildSpec:
-        children = [self.names, self.supervisor.child_spec(revives=True), (AlarmClock, self)]
+        children = [self.names, self.supervisor.child_spec(revives=True), (AlarmClock, self, WOKEN_MAX)]
         arguments = (children, self.names.scope, self.supervisor.scope, self._starter.shutdown_s)
         return ChildSpec(f"workers:{self.names.scope}", WorkersSupervisor, arguments)
 
