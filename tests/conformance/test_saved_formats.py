@@ -4,10 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+from collections import Counter
+from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
+from zoneinfo import ZoneInfo
+
+from pydantic import BaseModel
 
 import zmqcluster as zc
 from tests.support.running import run_real
+from zmqcluster.otp.durable.state_format import decode_state
 from zmqcluster.otp.state_machine import Elapsed, Event, Next, Result, State
 
 STATE_1 = (  # {"zc.replies": {"card 1": 7}, "zc.alarms": {"gift": 625000000000}, "total": 5, "note": "hi"}
@@ -17,6 +24,15 @@ STATE_1 = (  # {"zc.replies": {"card 1": 7}, "zc.alarms": {"gift": 625000000000}
 MACHINE_1 = (  # {"zc.timeouts": {"state": (625000000000, "late")}, "_state": "open", "opened": 3}
     "83ab7a632e74696d656f75747381a57374617465c70f0192cf0000009184e72a00a46c617465a65f7374617465a46f70656ea66f70656e6564"
     "03"
+)
+STATE_WITH_NOTES = (  # see the test of it
+    "85a87a632e6e6f74657382aa7a632e7265706c69657393cef4c885cd92c41b0195a57061796572a57061796565a26174a46d656d6fa47265"
+    "6e74c4110192ad4575726f70652f4265726c696e00c4020102a97472616e736665727393cef734cf1892c41b0195a57061796572a5706179"
+    "6565a26174a46d656d6fa472656e74c4110192ad4575726f70652f4265726c696e00c4020102aa7a632e7265706c69657381a16bc72b0b94"
+    "ae73617665642e7472616e73666572a3616461a3626f62c7100700066a47b0b2e40000000000d693a400a97472616e736665727391c72b0b"
+    "94ae73617665642e7472616e73666572a3616461a3626f62c7100700066a47b0b2e40000000000d693a400a770726f66696c65c73d0f02c7"
+    "170b93ad73617665642e70726f66696c65a3416461a346657a96a46e616d65a463697479a623756e73657491a463697479a82e5f76697369"
+    "747303a47365656ec71f0f02c7140b92ae707974686f6e2e436f756e74657281a1610291a56974656d73"
 )
 SQLITE_1 = f"""
 CREATE TABLE zmqcluster_state (
@@ -93,3 +109,30 @@ def test_sqlite_file_of_format_1_opens_whole(tmp_path: Path) -> None:
     database.executescript(SQLITE_1)
     database.close()
     run_real(main, store=str(tmp_path / "state.db"))
+
+
+@zc.message(tag="saved.transfer")
+@dataclass(frozen=True)
+class Transfer:
+    """It was saved with ``payer`` first."""
+
+    payee: str
+    payer: str
+    at: datetime
+    memo: str = field(default="", compare=False)
+
+
+@zc.message(tag="saved.profile")
+class Profile(BaseModel):
+    name: str
+    city: str = "Rabat"  # it was saved with another default
+    _visits: int = 0
+
+
+def test_state_with_notes_opens_whole() -> None:
+    state = decode_state(bytes.fromhex(STATE_WITH_NOTES))
+    at = datetime(2027, 3, 22, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+    transfer = Transfer(payer="ada", payee="bob", at=at, memo="rent")
+    profile = state.pop("profile")
+    assert repr(state) == repr({"zc.replies": {"k": transfer}, "transfers": [transfer], "seen": Counter(a=2)})
+    assert (profile.name, profile.city, profile._visits, profile.model_fields_set) == ("Ada", "Fez", 3, {"name"})

@@ -24,7 +24,7 @@ Scope = Mapping[str, Any]
 def annotations_of(defined: Any) -> dict[str, Any]:
     """Return the annotations of a function, or of a class itself. Their names need not exist."""
     if sys.version_info >= (3, 14):
-        return get_annotations(defined, format=Format.FORWARDREF)
+        return get_annotations(defined, format=Format.FORWARDREF) if callable(defined) else {}
     is_class = isinstance(defined, type)
     found = vars(defined).get("__annotations__") if is_class else getattr(defined, "__annotations__", None)
     return found if isinstance(found, dict) else {}
@@ -50,7 +50,8 @@ def named_by(hint: Any, scope: Scope, seen: dict[int, object] | None = None) -> 
     seen[id(hint)] = hint
     text = getattr(hint, "__forward_arg__", hint)
     if isinstance(text, str):
-        parts = list(_in_text(text, scope))
+        scopes: list[Any] = [getattr(hint, "__extra_names__", None) or {}, scope]  # of a ForwardRef of Python 3.14
+        parts = list(_in_text(text, ChainMap(*scopes)))
     elif isinstance(hint, type) and get_origin(hint) is None:
         yield hint
         return

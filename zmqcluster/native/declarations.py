@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterator
 from datetime import date
 from importlib import import_module
 from typing import Any
@@ -28,6 +28,7 @@ MOVED_MAX = 1_000
 GENERAL = ("builtins", "typing", "abc", "enum", "collections", "pydantic.main", "pydantic.root_model", "zmqcluster")
 
 _lock = threading.RLock()
+_defined: list[tuple[Any, Scope, Container[str] | None]] = []  # the arguments of ``declare``
 _unread: list[tuple[Any, Scope, Scope]] = []  # an annotation, its scope, and the local names where it was written
 _declared: dict[type[Any], None] = {}
 _undefined: set[str] = set()  # names in annotations that were not defined when these were read
@@ -35,17 +36,15 @@ _open: list[tuple[Any, Scope, Scope]] = []  # the annotations with such names
 _moved: dict[str, type[Any]] = {}  # by an earlier tag
 
 
-def declare(defined: Any, local: Scope | None = None, names: Iterable[str] | None = None) -> None:
+def declare(defined: Any, local: Scope | None = None, names: Container[str] | None = None) -> None:
     """Declare the classes that the annotations of a function or a class name.
 
     Args:
         local: the local names where it was defined.
         names: of the annotations that count; by default all.
     """
-    local = local or {}
-    hints, scope = annotations_of(defined), scope_of(defined, local)
     with _lock:
-        _unread.extend((hint, scope, local) for name, hint in hints.items() if names is None or name in names)
+        _defined.append((defined, local or {}, names))
 
 
 def find_by_class(cls: type[Any]) -> MessageType | None:
@@ -88,7 +87,12 @@ def unknown_tag(tag: str) -> str:
 
 
 def _read() -> None:
-    while _unread:
+    while _defined or _unread:
+        if not _unread:
+            defined, local, names = _defined.pop(0)
+            hints, scope = annotations_of(defined), scope_of(defined, local)
+            _unread.extend((hint, scope, local) for name, hint in hints.items() if names is None or name in names)
+            continue
         hint, scope, local = entry = _unread.pop(0)
         found = list(named_by(hint, scope))
         for each in found:

@@ -146,7 +146,8 @@ def register_declared(cls: type) -> bool:
 
 def can_register(cls: type) -> bool:
     """Whether values of ``cls`` can be sent once it is registered or declared."""
-    return _message_type(cls, "", True) is not None
+    is_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
+    return issubclass(cls, Enum) or is_dataclass(cls) or is_model(cls) or is_tuple or library_shape(cls) is not None
 
 
 def _enter(message_type: MessageType) -> None:

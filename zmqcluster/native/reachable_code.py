@@ -64,7 +64,7 @@ def _assigned(code: CodeType) -> Iterator[str]:
     for before, instruction in pairwise(dis.get_instructions(code)):
         name = instruction.argval
         loaded = before.argval[-1:] if isinstance(before.argval, tuple) else (before.argval,)
-        is_stored = instruction.opname == "STORE_ATTR" and loaded == own
-        is_text = instruction.opname == "LOAD_CONST" and type(name) is str
-        if is_stored or (has_setter and is_text and name.isidentifier()):
+        is_text = has_setter and instruction.opname == "LOAD_CONST" and type(name) is str
+        is_key = is_text and isinstance(before.argval, str) and before.argval in SETTERS  # self.__dict__["x"] = ...
+        if is_key or (loaded == own and (is_text or instruction.opname == "STORE_ATTR")):
             yield name

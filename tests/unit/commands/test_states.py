@@ -8,13 +8,17 @@ import math
 import sys
 from base64 import b64encode
 from dataclasses import dataclass
+from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 import pytest
+from pydantic import BaseModel, SecretStr
 
 import zmqcluster as zc
 from zmqcluster.__main__ import main
+from zmqcluster.otp.durable.state_format import encode_state
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.stores.store import Change, Key, Saved
 
@@ -73,6 +77,36 @@ def test_states_exported_in_a_locale_without_utf_8_are_imported_exactly(
         assert main(["states", "donors", "--store", str(tmp_path / "a.db")]) == 0
     assert main(["states", "--import", str(tmp_path / "states.jsonl"), "--store", str(tmp_path / "b.db")]) == 0
     assert [each.state for each in asyncio.run(load(tmp_path / "b.db"))] == [*map(zc.encode, STATES.values())]
+
+
+@zc.message(tag="test.login")
+class Login(BaseModel):
+    word: SecretStr
+    since: datetime
+
+
+class Logins(zc.GenServer):
+    @zc.cast
+    def add(self, login: Login) -> None: ...
+
+
+def test_values_of_classes_are_shown_by_field_without_the_classes_and_secrets(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    login = Login(word=SecretStr("sesame"), since=datetime(2027, 1, 1, tzinfo=ZoneInfo("Asia/Dubai")))
+    state = encode_state({"total": 4711, "logins": [login], "last": Unknown()}).replace(b"test.login", b"test.other")
+    line = {"kind": "donors", "name": "aisha", "version": 1, "encoded": b64encode(state).decode()}
+    for store in ("a.db", "b.db"):  # the second gets what the first has printed
+        (tmp_path / "states.jsonl").write_text(json.dumps(line))
+        assert main(["states", "--import", str(tmp_path / "states.jsonl"), "--store", str(tmp_path / store)]) == 0
+        assert main(["states", "donors", "--store", str(tmp_path / store)]) == 0
+        line = json.loads(capsys.readouterr().out)
+        assert line["encoded"] == b64encode(state).decode()
+        assert line["state"] == {
+            "total": 4711,
+            "logins": [{"$class": "test.other", "word": "**********", "since": f"{login.since}[Asia/Dubai]"}],
+            "last": {"$class": "test.known"},
+        }
 
 
 def test_alarms_of_imported_states_ring(tmp_path: Path) -> None:

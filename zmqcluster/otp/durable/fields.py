@@ -147,7 +147,7 @@ class DurableFields:
             DecodeError: the saved value of a field does not fit the classes of this program.
         """
         saved = decode_entries(state)
-        if _has_extensions(state):
+        if Undecoded in map(type, saved.values()):
             self._check_decoded(saved, key)
         if saved.keys() == self.names_set:  # as nearly always
             vars(server).update(saved)
