@@ -121,6 +121,7 @@ cdef enum:
     BUFFER_BYTES_MIN = 256
     KEPT_BYTES_MAX = 65536
     WIDE_GUESSES = 64  # see guess_of
+    MODEL_NOTES_MAX = 256  # of one class
     KEY_SLOTS = 2048  # the few dozen keys of an application then seldom share a slot
 
 cdef int depth_max = DEPTH_MAX
@@ -183,6 +184,7 @@ cdef class CompiledType:
     cdef bint has_hooks
     cdef Py_ssize_t plain_size  # see Shape
     cdef dict kept
+    cdef dict model_notes  # of a plain model, by its fields that were set: (rank, note). None for other classes
 
 
 cdef dict compiled_types = message_types.COMPILED_TYPES
@@ -221,6 +223,7 @@ cdef int compile_shape(CompiledType compiled, object shape) except -1:
     compiled.has_hooks = shape.has_hooks
     compiled.plain_size = shape.plain_size or 0
     compiled.kept = shape.kept
+    compiled.model_notes = {} if shape.is_plain_model else None
     return 0
 
 

@@ -72,7 +72,7 @@ def find_by_tag(tag: str) -> MessageType | None:
             _moved[tag] = found[0]
         if tag not in MESSAGE_TYPES_BY_TAG and tag in _moved:
             return MESSAGE_TYPES[_moved[tag]]
-    if tag not in MESSAGE_TYPES_BY_TAG:
+    if tag not in MESSAGE_TYPES_BY_TAG and (":" not in tag or tag.startswith("zmqcluster.")):
         import_module("zmqcluster").load_all()  # what the program has not used of this package
     return MESSAGE_TYPES_BY_TAG.get(tag)
 

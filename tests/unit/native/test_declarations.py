@@ -129,6 +129,15 @@ def test_moved_class_with_a_namesake_is_found_as_the_error_advises(release: Rele
     assert codec.decode(saved) == moved.Purchase(5)
 
 
+def test_unknown_class_of_a_program_imports_nothing(release: Releases, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A rolling deploy brings such classes, and importing the rest of the package blocks the loop."""
+    saved = zc.encode(release(ORDER + server("Purchase")).Purchase(5))
+    release("")
+    monkeypatch.setattr(zc, "load_all", pytest.fail)
+    with pytest.raises(zc.DecodeError, match="unknown tag"):
+        zc.decode(saved)
+
+
 def test_str_class_that_is_registered_as_str_stays_one(release: Releases, codec: Any) -> None:
     program = release("class Kind(enum.StrEnum):\n    A = 'a'\n" + server("Kind"))
     codec.register_str(program.Kind)

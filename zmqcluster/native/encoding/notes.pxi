@@ -33,6 +33,11 @@ cdef int put_shaped(Buffer* buffer, object value, CompiledType compiled, int dep
         start = open_noted(buffer, compiled.rank, wide)
         put_positional(buffer, value, compiled, None, depth)
         put_encoded(buffer, compiled.plain_note)
+    elif compiled.model_notes is not None and not compiled.kept:
+        rank, note = note_of_model(value, compiled)
+        start = open_noted(buffer, rank, wide)
+        put_positional(buffer, value, compiled, fields_of_model(value, compiled), depth)
+        put_encoded(buffer, note)
     else:
         parts = compiled.shape.values(value)
         rank, pairs = compiled.shape.pairs(value, encode_part, depth + 1)
@@ -44,6 +49,25 @@ cdef int put_shaped(Buffer* buffer, object value, CompiledType compiled, int dep
             put_part(buffer, <PyObject*>part, depth + 1)
     guess[0] = close_extension(buffer, 15, start, wide)
     return 0
+
+
+cdef tuple note_of_model(object value, CompiledType compiled):
+    key = frozenset(value.__pydantic_fields_set__)
+    found = compiled.model_notes.get(key)
+    if found is None:
+        if len(compiled.model_notes) >= MODEL_NOTES_MAX:
+            compiled.model_notes.clear()
+        rank, pairs = compiled.shape.pairs(value, encode_part, 0)
+        found = compiled.model_notes[key] = (rank, encode([*compiled.field_names, *pairs]))
+    return found
+
+
+cdef object fields_of_model(object value, CompiledType compiled):
+    cdef dict fields = value.__dict__
+    try:
+        return [fields[name] for name in compiled.field_names]
+    except KeyError:
+        return compiled.shape.values(value)  # whose error names the field
 
 
 def encode_part(value, int depth):

@@ -27,6 +27,7 @@ class ModelShape(Shape):
         super().__init__(cls, tuple(cls.model_fields))
         self.private: dict[str, Any] = cls.__private_attributes__
         self.allows_extra = cls.model_config.get("extra") == "allow"
+        self.is_plain_model = not (self.private or self.allows_extra)
         self.is_root = cls.__pydantic_root_model__
         validators = cls.__pydantic_decorators__.model_validators.values()
         self.after_validators = [each.func for each in validators if each.info.mode == "after"]

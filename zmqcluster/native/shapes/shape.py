@@ -54,6 +54,7 @@ class Shape:
     derived_names: frozenset[str] = frozenset()  # attributes which that code may set
     # Not None: the codec reads and sets the fields itself, of a value whose __dict__ has this many entries (-1: none).
     plain_size: int | None = None
+    is_plain_model = False  # the codec reads the fields from __dict__, and the note depends only on which were set
 
     def __init__(self, cls: type[Any], names: tuple[str, ...], all_names: Iterable[str] = ()) -> None:
         self.cls: Any = cls
