@@ -14,6 +14,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native import copy_rows
 from zmqcluster.protocol.copies import copy_transfer
 from zmqcluster.protocol.copies.replicated_copies import ReplicatedCopies
+from zmqcluster.protocol.copies.revisions import term_of
 from zmqcluster.protocol.copies.rows import REVISION, STATE, Key, Row
 from zmqcluster.protocol.effects import Effect, Reply
 
@@ -265,7 +266,7 @@ def changes_of(row: Row) -> list[int]:
 
 @given(st.integers(0, 2**32), st.lists(st.sampled_from(SPLIT_STEPS), min_size=20, max_size=100))
 @settings(max_examples=30)
-def test_after_a_heal_all_nodes_read_the_history_of_the_later_writer(seed: int, steps: list[str]) -> None:
+def test_after_a_heal_all_nodes_read_the_history_of_the_later_term_or_writer(seed: int, steps: list[str]) -> None:
     model = SplitModel(seed)
     for step in steps:
         getattr(model, step)()
@@ -280,4 +281,5 @@ def test_after_a_heal_all_nodes_read_the_history_of_the_later_writer(seed: int, 
     assert len(answers) == len(NODES) and all(answer == answers[0] for answer in answers)
     for key, row in zip(KEYS, answers[0], strict=True):
         changes = changes_of(row)
-        assert changes[-1] >= model.acknowledged[key] and changes == model.histories[changes[-1]]
+        assert changes[0] == model.first[key] and changes == model.histories[changes[-1]]
+        assert changes[-1] >= model.acknowledged[key] or term_of(row[REVISION]) > 0

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.protocol.copies import copy_transfer
 from zmqcluster.protocol.copies.lost_holders import StateUnreachable
 from zmqcluster.runtime.copies_store import CopiesStore
 from zmqcluster.stores.store import Change, Key
@@ -189,6 +190,24 @@ def test_two_of_three_nodes_are_killed_together_and_restart_then_nobody_waits() 
                 step(name)
             simulation.run_ms(2_000)
         assert set(add(simulation, "a", 1)) == {1, 101}
+        simulation.stop("b")
+        keys = [Key(KIND, f"new {key}") for key in KEYS]
+        assert len(simulation.run_on("a", lambda: store_of(simulation, "a").load(keys))) == len(keys)
+
+
+def test_node_is_cut_off_from_the_only_other_one_before_it_has_its_copies_then_it_gives_no_defaults(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(copy_transfer, "SLICE_ROWS", 1)
+    with cluster(2, started="a") as simulation:
+        simulation.start("b")
+        store = store_of(simulation, "b")
+        simulation.eventually(lambda: len(store._core._membership.quorum.members) == 2, 1_000, step_ms=0.1)
+        simulation.cut("a", "b")
+        assert len(store._core.table.rows) < len(KEYS)
+        simulation.run_ms(NOTICED_MS)
+        with pytest.raises(StateUnreachable, match="Only a@"):
+            simulation.run_on("b", lambda: store.load([Key(KIND, key) for key in KEYS]))
 
 
 def test_nodes_stop_without_a_pause_then_the_last_one_has_all_states_and_a_quorum() -> None:

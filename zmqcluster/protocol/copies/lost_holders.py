@@ -18,6 +18,7 @@ from zmqcluster.core import HashRing
 from zmqcluster.errors import ClusterError
 from zmqcluster.protocol.copies.copy_holders import COPIES
 from zmqcluster.protocol.copies.copy_messages import Loss
+from zmqcluster.protocol.copies.copy_quorum import UNKNOWN
 
 __all__ = ["LostHolders", "StateUnreachable", "absent_holders"]
 
@@ -39,9 +40,10 @@ class Period:
     stayed: set[str]
     gone: dict[str, int]
     until_ms: int = 0
+    source: str | None = None  # a node that was alone when this one joined it: its rows have no second copy yet
 
     def may_hide_rows(self) -> bool:
-        return len(self.gone) >= COPIES or bool(self.gone and not self.stayed)
+        return len(self.gone) >= COPIES or self.source in self.gone
 
 
 class LostHolders:
@@ -53,16 +55,20 @@ class LostHolders:
 
     def on_settled(self, holders: Iterable[str]) -> None:
         """All rows that the connected nodes have are on their holders."""
-        self._periods = [*filter(Period.may_hide_rows, self._periods), Period(set(holders), {})]
+        present = set(holders)
+        awaited = [each for each in self._periods if each.may_hide_rows() and not present >= each.gone.keys()]
+        self._periods = [*awaited, Period(present, {})]
 
-    def on_joined(self, members: Iterable[str]) -> None:
+    def on_joined(self, members: set[str]) -> None:
         """This node has met a cluster that it was no member of: the rows are on that one's members."""
-        self._periods[-1].stayed = set(members) - self._periods[-1].gone.keys()
+        period = self._periods[-1]
+        period.stayed = members - period.gone.keys()
+        period.source = min(members) if len(members) == 1 else None
 
     def on_lost(self, holder: str, incarnation: int, now_ms: int) -> None:
         period = self._periods[-1]
         period.stayed.discard(holder)
-        period.gone[holder] = incarnation
+        period.gone[holder] = period.gone.get(holder) or incarnation
         period.until_ms = now_ms + self._give_up_ms
 
     def on_left(self, holder: str) -> None:
@@ -71,7 +77,7 @@ class LostHolders:
     def on_back(self, holder: str, incarnation: int) -> None:
         """A node is connected. Unless it was restarted, it has its rows."""
         for period in self._periods:
-            if period.gone.get(holder) == incarnation:
+            if period.gone.get(holder) in (incarnation, UNKNOWN):
                 del period.gone[holder]
                 period.stayed.add(holder)
 
