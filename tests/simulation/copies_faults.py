@@ -3,6 +3,7 @@
 Two to five nodes. A minority is frozen, blocked or cut off, also for longer than it takes to give nodes up; a node is
 killed or stopped; a connection breaks. After each fault, when the copies have settled: every acknowledged gift is in
 the store at the place of its total, except those that a minority has taken after it has given the others up.
+On a healed cluster no read is stale, and every alarm rings once.
 Of two nodes one is frozen or blocked, and never cut off: both halves of an even split continue.
 
 ``python -m tests.simulation.copies_faults 17`` runs one seed, and prints its trace.
@@ -71,7 +72,7 @@ class Campaign(DurableCampaign):
         one, other = self.chance.sample(self.simulation.names, 2)
         self.simulation.cut([one], [other], one_way=self.chance.random() < 0.5)
         self.call_for(self.chance.choice(AWAY_MS))
-        self.simulation.heal()
+        self.heal()
 
     def replace(self) -> None:
         """A node is killed or stopped, and starts again later."""

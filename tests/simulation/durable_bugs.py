@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
 
+from zmqcluster.cluster.worker_route import WorkerRoute
 from zmqcluster.otp.durable.keeper import Keeper
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.protocol.copies.copy_membership import CopyMembership
 from zmqcluster.protocol.copies.copy_quorum import CopyQuorum
 from zmqcluster.stores.memory import MemoryStore
 
 __all__ = [
+    "cast_is_not_sent_again",
     "default_for_unreachable_state",
     "no_check",
+    "no_check_before_reads",
     "no_quorum",
     "no_terms",
     "pause_is_not_noticed",
@@ -56,6 +61,21 @@ def no_check(patch: pytest.MonkeyPatch) -> None:
         pass
 
     patch.setattr(Keeper, "_check", check)
+
+
+def no_check_before_reads(patch: pytest.MonkeyPatch) -> None:
+    """A copy answers from its state until the periodic check, whatever has happened to its node."""
+    patch.setattr(Staleness, "doubt", lambda staleness: setattr(staleness._queue, "awake_until_s", math.inf))
+
+
+def cast_is_not_sent_again(patch: pytest.MonkeyPatch) -> None:
+    """The sender forgets a cast when it has left, so one that meets the end of its worker is lost."""
+
+    def forget(route: WorkerRoute, letter: Any, pid: Any, receipt: Any) -> None:
+        receipt.add_done_callback(lambda _: receipt.exception())
+        route._count(-1)
+
+    patch.setattr(WorkerRoute, "_track", forget)
 
 
 def no_quorum(patch: pytest.MonkeyPatch) -> None:

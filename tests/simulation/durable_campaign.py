@@ -23,6 +23,7 @@ CALLS_COUNT = (3, 10)  # at a time, from and to
 ALARM_S = (0.0, 3.0)
 AWAY_MS = (100, 700, 1_500, 2_500, 4_500, 8_000)  # of a minority: unnoticed, taken for down, given up
 STEP_MS = (100, 1_500)  # between the calls meanwhile
+REUNION_MS_MAX = 1_500  # unless another fault lasts
 JOIN_MS_MAX = 10_000
 RING_MS_MAX = 20_000  # after the last heal
 
@@ -39,8 +40,8 @@ class Account(zc.GenServer, durable=KIND):
         return len(self.gifts), here()
 
     @zc.call
-    def count(self) -> int:
-        return len(self.gifts)
+    def read(self) -> list[int]:
+        return self.gifts
 
     @zc.call
     def remind(self, name: str, after_s: float) -> str:
@@ -74,6 +75,7 @@ class DurableCampaign(RandomFaults):
         self.repeated: list[tuple[str, int]] = []  # gifts whose calls count once
         self.away: list[str] = []  # the minority, during its fault
         self._paused: list[str] = []
+        self._stale_reads: list[str] = []
         self._numbers = count()
 
     @property
@@ -127,7 +129,12 @@ class DurableCampaign(RandomFaults):
         return reply is not None
 
     async def _read(self, key: str) -> None:
-        await self._call(f"read {key}", ACCOUNTS[key].count)
+        """A read that begins while the network is whole shows all gifts that were acknowledged before."""
+        is_healed = not self.simulation.network.faults.routes_cut and not self.mesh()
+        told = {gift for gift, _ in self.told[key]}
+        gifts = await self._call(f"read {key}", ACCOUNTS[key].read)
+        if is_healed and gifts is not None and (lacking := told - set(gifts)):
+            self._stale_reads.append(f"{key}: a stale read on {here()} lacks the gifts {sorted(lacking)}")
 
     async def _remind(self, key: str, number: int, after_s: float) -> None:
         name = f"alarm {number}"
@@ -147,7 +154,20 @@ class DurableCampaign(RandomFaults):
         away_ms = self.choose_minority()
         self.simulation.cut(self.away, [name for name in self.simulation.names if name not in self.away])
         self.call_for(away_ms)
-        self.simulation.heal()
+        self.heal()
+
+    def heal(self) -> None:
+        """Heal the network, and call while the nodes meet: then stale workers have not ended yet."""
+        super().heal()
+        self._call_at_reunion()
+
+    def _call_at_reunion(self) -> None:
+        self.call_some()
+        self.simulation.loop.run_until(lambda: not self.mesh(), REUNION_MS_MAX, step_ms=5)
+        for _ in range(2):
+            for node in self.awake:
+                self.simulation.spawn(node, self._read, self.chance.choice(KEYS))
+            self.simulation.run_ms(self.chance.randint(1, 100))
 
     def _pause_minority(self, pause: Callable[[str], None]) -> None:
         away_ms = self.choose_minority()
@@ -158,7 +178,7 @@ class DurableCampaign(RandomFaults):
         for name in self._paused:
             self.simulation.resume(name)
         self._paused = []
-        self.call_some()
+        self._call_at_reunion()
 
     def choose_minority(self) -> int:
         """Set ``away``; return for how many milliseconds."""
@@ -180,7 +200,7 @@ class DurableCampaign(RandomFaults):
 
     def check(self, found: Iterable[str] = ()) -> None:
         """Raise AssertionError with ``found``, and with the promises that do not hold."""
-        problems = [*found]
+        problems = [*found, *self._stale_reads]
         for key, told in self.told.items():
             gifts = self.stored(key)
             if len(set(gifts)) < len(gifts):
@@ -194,7 +214,7 @@ class DurableCampaign(RandomFaults):
         """Check a cluster that is healed."""
         self.simulation.run_on(self.survivor, self._repeat_calls, within_ms=60_000)
         for name in self.simulation.names:
-            self.simulation.run_on(name, self._compare_counts)
+            self.simulation.run_on(name, self._compare_reads)
         self.check()
         self.simulation.holds(self._wrong_rings, RING_MS_MAX, step_ms=500)
 
@@ -204,9 +224,10 @@ class DurableCampaign(RandomFaults):
         gifts = [gift for (_, gift), has_answer in zip(self.repeated, answered, strict=True) if not has_answer]
         self.check([f"gift {gift} has no answer" for gift in gifts])
 
-    async def _compare_counts(self) -> None:
-        counts = {key: await ACCOUNTS[key].count() for key in KEYS}
-        self.check([f"{key}: read {total}" for key, total in counts.items() if total != len(self.stored(key))])
+    async def _compare_reads(self) -> None:
+        for key in KEYS:
+            before, gifts = self.stored(key), await ACCOUNTS[key].read()
+            self.check([] if gifts[: len(before)] == before else [f"{key}: a stale read on {here()} shows {gifts}"])
 
     def _wrong_rings(self) -> list[str]:
         """Return the alarms whose change is not in the state exactly once."""

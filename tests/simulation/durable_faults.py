@@ -4,6 +4,7 @@
        each gives a gift of its own and notes the total that it was told, reads the total, or sets an alarm
 
 Always: an acknowledged gift is in the store, at the place of its total, and no gift is there twice.
+While the network is whole: no read is stale.
 After the last heal: within the time of a check every copy has the state that is stored, and every alarm has rung.
 
 ``python -m tests.simulation.durable_faults 17`` runs one seed, and prints its trace.

@@ -19,7 +19,7 @@ from tests.simulation.durable_campaign import ACCOUNTS, KEYS, Account, main
 from tests.simulation.durable_faults import FaultyStore, run_seed
 from zmqcluster.testing import Simulation
 
-SEEDS_PER_BUG = 30
+SEEDS_PER_BUG = 100  # at most
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -40,6 +40,7 @@ def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
     [
         (durable_bugs.reply_before_commit, "acknowledged were .* in the store is"),
         (durable_bugs.save_without_condition, "acknowledged were .* in the store is"),
+        (durable_bugs.no_check_before_reads, "a stale read"),
         (durable_bugs.no_check, r"\naccount . has \["),
     ],
 )
