@@ -13,6 +13,7 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -95,6 +96,12 @@ class CopiesStore:
     def is_settled(self) -> bool:
         """Whether each state has its two copies, as far as this node knows."""
         return self._core.is_settled
+
+    async def check_reachable(self, key: Key, timeout_s: float) -> None:
+        """Raise ``StateUnreachable`` if only lost nodes may have the state. It asks no node unless some were lost."""
+        if self._core.client.may_be_unreachable(key):
+            with suppress(OSError):  # the keeper meets that problem too, and tells the callers
+                await asyncio.wait_for(self.load([key]), timeout_s)
 
     # --- requests of the keeper
 

@@ -115,6 +115,10 @@ class CopyClient:
         request = FindAlarms(kind, until_ms, after)
         return self._run(ref, now_ms, lambda attempt: self._requests.ask_all(request, partial(reply, attempt)))
 
+    def may_be_unreachable(self, key: Key) -> bool:
+        """Whether ``load`` replies ``StateUnreachable`` unless a connected node has a row of ``key``."""
+        return self._unreachable([key], {}) is not None
+
     def _run(self, ref: Any, now_ms: int, begin: Callable[[Attempt], list[Effect]]) -> list[Effect]:
         return [*self._membership.advance(now_ms), *self._gate.run(ref, begin)]
 
