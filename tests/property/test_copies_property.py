@@ -225,8 +225,8 @@ class SplitModel:
         self.writers.append(writer)
         self.ask(writer.node, "load", lambda found: self.on_loaded(writer, found), [writer.key])
 
-    def on_loaded(self, writer: Writer, found: list[Row] | Exception) -> None:
-        if isinstance(found, Exception):
+    def on_loaded(self, writer: Writer, found: list[Any] | Exception) -> None:
+        if isinstance(found, Exception) or isinstance(found[0], Exception):
             return  # this copy does not start
         writer.loaded, writer.changes = found[0][REVISION], changes_of(found[0])
         writer.is_busy = False

@@ -23,12 +23,14 @@ from zmqcluster.core import Scheduler, message
 from zmqcluster.errors import LinkBusy
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.copies.copy_limits import CopyLimits
+from zmqcluster.protocol.copies.lost_holders import StateUnreachable
 from zmqcluster.protocol.copies.replicated_copies import ReplicatedCopies
 from zmqcluster.protocol.copies.rows import REVISION, ROWS_MAX, STATE, VERSION, Row, count_for_message
 from zmqcluster.protocol.effects import Effect, Reply, Send
 from zmqcluster.protocol.session.handshake import COPIES, VIEWS, Terms
 from zmqcluster.protocol.session.nodedown_reasons import LEFT
 from zmqcluster.runtime.node_events import NodeDown, NodeUp
+from zmqcluster.runtime.node_log import RateLimit
 from zmqcluster.runtime.timing import Timing
 from zmqcluster.stores.store import Change, Key, Saved
 
@@ -88,6 +90,7 @@ class CopiesStore:
         self._timer: Ref | None = None
         self._timer_ms = 0
         self._is_in_use = False
+        self._unreachable_logged = RateLimit()
 
     def __repr__(self) -> str:
         return "'copies'"
@@ -110,11 +113,23 @@ class CopiesStore:
         return IDENTITY
 
     async def load(self, keys: list[Key]) -> list[Saved]:
-        rows: list[Row] = []
+        found = []
+        for each in await self.load_each(keys):
+            if isinstance(each, StateUnreachable):
+                raise each
+            found.append(each)
+        return found
+
+    async def load_each(self, keys: list[Key]) -> list[Saved | StateUnreachable]:
+        """Return what ``load`` does, with an error in place of each state that only lost nodes may have."""
+        rows: list[Row | StateUnreachable] = []
         for first in range(0, len(keys), ROWS_MAX):
             part = [(kind, name) for kind, name in keys[first : first + ROWS_MAX]]
             rows += await self._ask(self._core.client.load, part)
-        return [_saved(row) for row in rows]
+        error = next((row for row in rows if isinstance(row, StateUnreachable)), None)
+        if error is not None and self._unreachable_logged.allows(error.nodes, self._now_ms()):
+            log.warning("%r: some servers cannot start. %s", self, error)
+        return [row if isinstance(row, StateUnreachable) else _saved(row) for row in rows]
 
     async def save(self, changes: list[Change]) -> list[bool | None]:
         return await self._ask_in_parts(self._core.client.save, changes)

@@ -13,7 +13,7 @@ from typing import Any
 from zmqcluster.native.copy_rows import timed_changes
 from zmqcluster.protocol.copies.copy_holders import CopyHolders
 from zmqcluster.protocol.copies.copy_membership import CopyMembership
-from zmqcluster.protocol.copies.copy_messages import CheckRows, FindAlarms, ListRows, SaveRows
+from zmqcluster.protocol.copies.copy_messages import CheckRows, FindAlarms, ListRows, Loss, SaveRows
 from zmqcluster.protocol.copies.copy_requests import CopyRequests, Then
 from zmqcluster.protocol.copies.copy_table import CopyTable
 from zmqcluster.protocol.copies.lost_holders import StateUnreachable, absent_holders
@@ -26,6 +26,7 @@ from zmqcluster.protocol.replication.hybrid_clock import HybridClock
 __all__ = ["ChangeRequest", "CopyClient"]
 
 ChangeRequest = tuple[Key, str, int, int, bytes | None, int | None]  # key, writer, loaded, version, state, wake_ms
+NOTHING = ("", 0, None, None)  # writer, version, state and wake_ms of a server of which nothing is saved
 
 
 class CopyClient:
@@ -50,15 +51,16 @@ class CopyClient:
     def load(self, ref: Any, keys: Sequence[Key], now_ms: int) -> list[Effect]:
         """Reply with the latest row of each key. One of which nothing is saved has no state, and begins a history.
 
-        The reply is ``StateUnreachable`` if only lost nodes can tell whether something is saved of a key.
+        In place of a row it has ``StateUnreachable`` if only lost nodes can tell whether something is saved.
         """
 
         def reply(attempt: Attempt, found: dict[Key, Row]) -> list[Effect]:
             history = begin_history(self._clock.next(self._gate.now_ms))
             for row in found.values():
                 self._clock.observe(time_of(row[REVISION]), self._gate.now_ms)
-            rows = [found.get(key, (*key, history, "", 0, None, None)) for key in keys]
-            return attempt.reply(self._unreachable(keys, found) or rows)
+            losses = self._membership.losses()
+            rows = [found.get(key) or self._unreachable(key, losses) or (*key, history, *NOTHING) for key in keys]
+            return attempt.reply(rows)
 
         return self._run(ref, now_ms, lambda attempt: self._requests.find(keys, partial(reply, attempt)))
 
@@ -117,7 +119,7 @@ class CopyClient:
 
     def may_be_unreachable(self, key: Key) -> bool:
         """Whether ``load`` replies ``StateUnreachable`` unless a connected node has a row of ``key``."""
-        return self._unreachable([key], {}) is not None
+        return self._unreachable(key, self._membership.losses()) is not None
 
     def _run(self, ref: Any, now_ms: int, begin: Callable[[Attempt], list[Effect]]) -> list[Effect]:
         return [*self._membership.advance(now_ms), *self._gate.run(ref, begin)]
@@ -136,9 +138,6 @@ class CopyClient:
 
         return self._requests.find([row[:2] for row in rows], partial(attempt.step, repair))
 
-    def _unreachable(self, keys: Sequence[Key], found: dict[Key, Row]) -> StateUnreachable | None:
-        losses = self._membership.losses()
-        for key in keys if losses else ():
-            if key not in found and (absent := absent_holders(key[NAME], losses, self._membership.quorum.present)):
-                return StateUnreachable(*key, " and ".join(absent), self._give_up_s)
-        return None
+    def _unreachable(self, key: Key, losses: list[Loss]) -> StateUnreachable | None:
+        absent = absent_holders(key[NAME], losses, self._membership.quorum.present)
+        return StateUnreachable(*key, " and ".join(absent), self._give_up_s) if absent else None
