@@ -262,7 +262,7 @@ METRICS: tuple[Metric, ...] = (
         "zmqcluster_dropped_messages_total",
         "counter",
         (),
-        "Messages dropped: no such process, a full mailbox or connection, an unreachable node.",
+        "Messages dropped: no such process, a full mailbox or connection, an unreachable node, a lost cast.",
         _one(lambda node: node.scheduler.dropped_messages),
     ),
     Metric("zmqcluster_calls_total", "counter", ("method", "outcome"), "Calls made by processes of this node.", _calls),
