@@ -14,7 +14,7 @@ from zmqcluster import _core
 from zmqcluster.errors import DecodeError, LinkBusy
 from zmqcluster.otp.durable.alarm_tables import REPEATS, stalled_repeats
 from zmqcluster.otp.durable.keeper import current_keeper
-from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.otp.durable.store_notes import REPEATS_NOTE, read_note
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node_events import NodeDown, NodeUp
@@ -97,6 +97,6 @@ class StalledAlarms:
 
 def _is_stalled(state: bytes) -> bool:
     try:
-        return REPEATS.encode() in state and bool(stalled_repeats(decode_state(state)))
+        return REPEATS.encode() in state and bool(stalled_repeats(decode_entries(state)))
     except DecodeError:
         return True  # its start names the problem

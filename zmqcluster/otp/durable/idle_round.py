@@ -17,7 +17,7 @@ from zmqcluster.errors import ClusterError
 from zmqcluster.exits import Shutdown
 from zmqcluster.native.ids import Pid
 from zmqcluster.otp.durable.kept_server import KeptServer
-from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.runtime.process import exit
 
 __all__ = ["ASLEEP", "IdleRound"]
@@ -71,7 +71,7 @@ class IdleRound:
         with suppress(ClusterError):  # it cannot be saved: the next message crashes the server with this error
             state.take_state(server)
         if state._encoded is not before and self._is_first(state, CHANGED_OUTSIDE):
-            old, new = decode_state(before), decode_state(state._encoded)
+            old, new = decode_entries(before), decode_entries(state._encoded)
             changed = [name for name in new if name not in old or encode(old[name]) != encode(new[name])]
             log.warning(CHANGED_OUTSIDE, type(server).__qualname__, ", ".join(changed))
 

@@ -87,6 +87,7 @@ class SavedState(SettledState):
         saved = await loaded
         self.restore(server, saved)
         if saved.state is not None and saved.version < self._fields.version:
+            self._encoded = saved.state  # so a state without the names of fields gets them
             await convert(server, self._others, saved.version)
             self._before_init = self._fields.encoded_fields(server) if self._fields.has_init else None
 

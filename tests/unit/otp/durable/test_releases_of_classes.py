@@ -124,6 +124,14 @@ async def test_state_without_names_is_read_by_position_and_not_written(store: Sl
     assert (entry.cents, entry.note, state_of(store)) == (150, "", old)
 
 
+async def test_higher_version_gives_a_state_its_names(store: SlowStore, release: Releases) -> None:
+    version = "    version: ClassVar = 2\n"
+    program = release(source(FROZEN, "payer: str", "payee: str") + version)
+    await save(store, zc.encode({"last": program.Entry("ada", "bob"), "count": 1}))
+    await run(program, "read")
+    assert (await run(release(source(FROZEN, "payee: str", "payer: str") + version), "read")).payer == "ada"
+
+
 async def test_new_field_before_others_without_names_is_refused(store: SlowStore, release: Releases) -> None:
     await save(store, zc.encode({"last": release(source(FROZEN, "cents: int", "note: str")).Entry(1, "a"), "count": 1}))
     with pytest.raises(zc.StartFailed, match=r"Entry\.fee would be a str: .* new fields must be the last"):
