@@ -35,6 +35,10 @@ class Account(zc.GenServer, durable=KIND):
         self.total += amount
         return self.total
 
+    @zc.cast
+    def put(self, amount: int) -> None:
+        self.total += amount
+
     @zc.call
     def remind(self) -> None:
         zc.set_alarm("tick", 0.5)
@@ -142,13 +146,13 @@ def test_both_holders_are_cut_off_then_their_workers_do_not_start_and_all_others
         answers = add(simulation, "a", 1)
         errors = [answer for answer in answers if answer != 101]
         assert 0 < len(errors) < len(KEYS) / 2
-        with pytest.raises(StateUnreachable, match=f"and {others[1]}@.* may have the state of {KIND} 'k"):
-            simulation.run_on("a", lambda: store_of(simulation, "a").load([Key(KIND, key) for key in KEYS]))
+        assert all(f"and {simulation.full_name(others[1])} may have the state of {KIND}" in each for each in errors)
+        simulation.run_on("a", lambda: [accounts[key].put(10) for key in KEYS])  # these casts wait
         with pytest.raises(OSError, match="some states may be only on"):
             simulation.run_on("a", lambda: anext(zc.states(KIND)))
         simulation.heal()
         simulation.run_ms(HEALED_MS)
-        assert add(simulation, "a", 0) == [101 if answer == 101 else 100 for answer in answers]
+        assert add(simulation, "a", 0) == [111 if answer == 101 else 110 for answer in answers]
 
 
 def test_node_that_joins_a_minority_waits_with_it() -> None:
@@ -168,7 +172,7 @@ def test_node_that_joins_knows_that_both_holders_are_lost() -> None:
         simulation.start("f", main)
         simulation.run_ms(1_000)
         answers = add(simulation, "f", 1)
-        assert 1 not in answers and any(isinstance(answer, str) for answer in answers)
+        assert 1 not in answers and any("may have the state" in str(answer) for answer in answers)
         simulation.run_ms(GIVE_UP_MS)
         assert set(add(simulation, "f", 0)) == {0, 101}
 

@@ -16,10 +16,13 @@ from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.keeper import Keeper, current_keeper
 from zmqcluster.otp.durable.saved_state import LoadedState
 from zmqcluster.protocol.children.child_reconciler import STEP_CHILDREN_MAX
+from zmqcluster.protocol.copies.lost_holders import StateUnreachable
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.store import Key, Saved
 
 __all__ = ["LoadingChildren", "StatesLoaded"]
+
+RELOAD_S = 1.0  # between two tries to load a state that only lost nodes may have
 
 Start = Callable[[LoadedState | None], Pid | None]  # None: the child loads its state by itself, see ``LoadingChild``
 
@@ -88,5 +91,8 @@ class LoadingChild:
         if len(loaded) == 1:
             send(self._children.supervisor, StatesLoaded())
 
-    def set_exception(self, _: BaseException) -> None:
-        self.set_result(None)
+    def set_exception(self, error: BaseException) -> None:
+        if isinstance(error, StateUnreachable):  # no other node could start it, and it has not failed
+            _core.current_scheduler().loop.call_later(RELOAD_S, self._keeper.load, self._key, self)
+        else:
+            self.set_result(None)

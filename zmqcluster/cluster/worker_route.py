@@ -37,6 +37,7 @@ from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.keeper import current_keeper
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.protocol.copies.lost_holders import StateUnreachable
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 
@@ -239,7 +240,7 @@ class WorkerRoute:
             self._no_member = error
         except (*NOT_DONE, *MAYBE_DONE):
             pass  # it may still start, for example when its store is back
-        except NoQuorum as error:
+        except (NoQuorum, StateUnreachable) as error:
             self._fail_waiting(error, keeps_casts=True)
         except Exception as error:
             self._fail_waiting(error)

@@ -7,6 +7,9 @@ from typing import Any
 
 from zmqcluster.cluster.registry import ClusterRegistry
 from zmqcluster.cluster.supervisor import ClusterSupervisor, ManyOptions
+from zmqcluster.runtime.copies_store import CopiesStore
+from zmqcluster.runtime.current_node import node
+from zmqcluster.stores.store import Key
 
 __all__ = ["WorkerStarter"]
 
@@ -29,6 +32,8 @@ class WorkerStarter:
     async def start(self, key: str, limit_s: float | None = None) -> None:
         """Start the worker, unless it runs. ``limit_s`` is the time-out of the call that needs it."""
         timeout_s = START_S_MAX if limit_s is None else min(limit_s, START_S_MAX)
+        if isinstance(store := node().store, CopiesStore):
+            await store.check_reachable(Key(self._names.scope, key), timeout_s)
         options: Any = {"timeout_s": timeout_s, **self._options, "name": self._names.via(key)}
         await self._supervisor.ensure(key, self._server, **options)
 

@@ -27,7 +27,7 @@ cdef inline Scheduler require_scheduler(str what):
 
 cdef Scheduler scheduler_of_context(str what):
     scheduler = get_value(SCHEDULER)
-    if scheduler is None or (<Scheduler>scheduler).closed:
+    if scheduler is None or ((<Scheduler>scheduler).closed and not scheduler.process_count):
         scheduler = scheduler_without_context(what) or scheduler
     if scheduler is None:
         raise without_node(what)

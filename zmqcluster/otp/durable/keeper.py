@@ -29,6 +29,7 @@ from zmqcluster.otp.durable.kept_server import KeptServer
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
 from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.store_requests import StoreRequests
+from zmqcluster.runtime.copies_store import CopiesStore
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
@@ -396,9 +397,10 @@ class Keeper(ChangeQueue):
             self._changed = [state for state in self._changed if state not in refused]
 
     async def _load(self, loads: list[tuple[Key, StateReceiver]]) -> None:
+        load = self.store.load_each if isinstance(self.store, CopiesStore) else self.store.load
         for first in range(0, len(loads), ROWS_MAX):
             part = loads[first : first + ROWS_MAX]
-            found = await self._requests.ask(self.store.load, [key for key, _ in part])
+            found = await self._requests.ask(load, [key for key, _ in part])
             left_bytes = STARTED_BYTES_MAX
             for (_, loaded), saved in zip(part, found, strict=True):
                 if loaded.done():
