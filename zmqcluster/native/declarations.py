@@ -122,6 +122,8 @@ def _add(cls: type[Any], local: Scope) -> None:
         generic = cls.__pydantic_generic_metadata__
         hints = [generic["origin"], *generic["args"], *(field.annotation for field in cls.model_fields.values())]
         _unread.extend((hint, scope_of(cls, local), local) for hint in hints)
+    if cls.__module__ == "pydantic.networks":  # before version 2.10 all its URLs were of these two classes
+        _unread.append(("Url | MultiHostUrl", vars(sys.modules["pydantic_core"]), {}))
     for subclass in type.__subclasses__(cls):
         _add(subclass, local)
 

@@ -13,7 +13,7 @@ from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
 from zmqcluster.errors import EncodeError
-from zmqcluster.native.message_types import MESSAGE_TYPES, can_register
+from zmqcluster.native.message_types import MESSAGE_TYPES, can_register, is_mapped
 
 __all__ = ["describe_problem", "path_to_problem"]
 
@@ -61,6 +61,8 @@ def describe_problem(value: object) -> str:
     """Return the reason why a value of this type cannot be sent, and what to do."""
     cls: Any = type(value)
     name = cls.__qualname__ if cls.__module__ == "builtins" else f"{cls.__module__}.{cls.__qualname__}"
+    if is_mapped(cls):
+        return f"{name} is a table of SQLAlchemy, whose rows belong to a session: take its key, or a model of no table"
     if can_register(cls) and not isinstance(value, PurePath | bytearray):
         return (
             f"{name} is not registered: name it in the annotation of a typed method or a durable attribute, "

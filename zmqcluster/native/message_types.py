@@ -26,6 +26,7 @@ from zmqcluster.native.wire_names import wire_name
 __all__ = [
     "MessageType",
     "can_register",
+    "is_mapped",
     "message",
     "register_declared",
     "register_message",
@@ -228,7 +229,14 @@ def _message_type(cls: type, tag: str, is_declared: bool) -> MessageType | None:
     return MessageType(tag, cls, shape.names, shape=shape, is_declared=is_declared)
 
 
+def is_mapped(cls: type) -> bool:
+    """Whether ``cls`` is a table of SQLAlchemy or SQLModel: its values belong to a session, and no copy would work."""
+    return hasattr(cls, "_sa_class_manager")
+
+
 def _shape_of(cls: type) -> Shape | None:
+    if is_mapped(cls):
+        return None
     if is_dataclass(cls):
         return DataclassShape(cls)
     if is_model(cls):

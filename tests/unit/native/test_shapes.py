@@ -12,7 +12,7 @@ from fractions import Fraction
 from functools import cached_property
 from ipaddress import IPv4Address, IPv6Network
 from pathlib import PurePosixPath
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, Self, TypeVar
+from typing import Annotated, Any, ClassVar, Generic, Literal, NamedTuple, NewType, Self, TypeVar
 from zoneinfo import ZoneInfo
 
 import freezegun
@@ -20,6 +20,7 @@ import pydantic
 import pytest
 from pydantic import BaseModel, ConfigDict, Field, FutureDatetime, HttpUrl, PrivateAttr, RootModel, SecretStr
 from pydantic.alias_generators import to_camel
+from pydantic_core import Url
 from typing_extensions import TypedDict
 
 import zmqcluster as zc
@@ -330,6 +331,18 @@ def test_field_that_cannot_be_encoded_is_named(codec: Any) -> None:
         codec.encode(Customer(friends=[Customer(callback=open)]))  # type: ignore[call-arg]
     with pytest.raises(zc.EncodeError, match="its field 'cents' is not set"):
         codec.encode(Price.model_construct())
+
+
+def test_row_of_a_database_is_refused(codec: Any) -> None:
+    class Table(Cash):
+        _sa_class_manager: ClassVar = {}  # as SQLAlchemy marks a mapped class
+
+    with pytest.raises(zc.EncodeError, match="Table is a table of SQLAlchemy"):
+        codec.encode(Table())
+
+
+def test_url_that_an_older_pydantic_has_made_is_known(codec: Any) -> None:
+    assert copied(codec, Url("https://example.org")) == Url("https://example.org")
 
 
 def test_week_after_a_time_in_a_zone_has_the_same_local_time(codec: Any) -> None:

@@ -44,7 +44,7 @@ class ModelShape(Shape):
             raise not_set(missing.args[0]) from None
 
     def further(self, value: Any) -> tuple[dict[str, object], dict[str, object]]:
-        required = dict(value.__pydantic_extra__ or ()) if self.allows_extra else {}
+        required: dict[str, object] = dict(value.__pydantic_extra__ or ()) if self.allows_extra else {}
         if self.allows_extra and any(name[:1] in (".", "#") for name in required):
             required = {"#extra": required}
         if unset := self.all_names - value.__pydantic_fields_set__:

@@ -18,7 +18,7 @@ from typing import Any, Final
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, warn_once
 
-__all__ = ["MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "not_set"]
+__all__ = ["MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "is_partial", "not_set"]
 
 MISSING: Final[Any] = object()
 PARTIAL = "#partial"  # an attribute was left out, because it cannot be encoded
@@ -37,6 +37,11 @@ class FieldError(ValueError):
 
 class _Cycle(Exception):
     """Attributes that may be left out lead to ever more of them: the outermost one is left out."""
+
+
+def is_partial(encoded: bytes) -> bool:
+    """Whether an attribute may have been left out of an encoded value."""
+    return b"\xa8#partial\xc3" in encoded
 
 
 def not_set(name: str) -> EncodeError:
