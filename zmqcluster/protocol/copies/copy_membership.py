@@ -43,11 +43,12 @@ class CopyMembership:
         self._ping_number = 0
         self._is_ping_due = False
         self._has_voters = False  # among the peers
+        self.deadline_ms: int | None = None  # of the next review; it also ends requests that have waited too long
 
     def advance(self, now_ms: int) -> list[Effect]:
         """Note the time of an event, before it is handled."""
         before_ms, self.gate.now_ms = self.gate.now_ms, now_ms
-        if not self._is_watching() or now_ms - before_ms <= self._limits.pause_ms:
+        if now_ms - before_ms <= self._limits.pause_ms or not self._is_watching():
             return []
         self.quorum.on_pause()
         self._is_ping_due = True
@@ -88,12 +89,10 @@ class CopyMembership:
         self.lost.give_up(self.gate.now_ms)
         self.quorum.review(self.gate.now_ms)
         self._has_voters = bool(self.quorum.present.keys() - {self._me})
-        return [*self._tell(), *self._ping(), *self.gate.release()]
-
-    def deadline_ms(self) -> int | None:
         tick_ms = self.gate.now_ms + self._limits.pause_ms // TICKS_PER_PAUSE if self._is_watching() else None
-        times_ms = (tick_ms, self.quorum.deadline_ms, self.gate.deadline_ms(), self.lost.deadline_ms())
-        return min((time_ms for time_ms in times_ms if time_ms is not None), default=None)
+        times_ms = (tick_ms, self.quorum.deadline_ms, self.lost.deadline_ms())
+        self.deadline_ms = min((time_ms for time_ms in times_ms if time_ms is not None), default=None)
+        return [*self._tell(), *self._ping(), *self.gate.release()]
 
     def term_of(self, node: str) -> int:
         """Return the term of the changes that arrive from ``node`` now; 0 if it has no views."""

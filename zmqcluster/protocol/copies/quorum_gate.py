@@ -45,9 +45,6 @@ class QuorumGate:
         waiting, self._waiting = self._waiting, []
         return [effect for until_ms, ref, begin in waiting for effect in self.run(ref, begin, until_ms)]
 
-    def deadline_ms(self) -> int | None:
-        return self._waiting[0][0] if self._waiting else None
-
 
 class Attempt:
     """One try of a request."""

@@ -138,7 +138,7 @@ class ReplicatedCopies:
         return effects + self._review()
 
     def deadline_ms(self) -> int | None:
-        times_ms = (self._transfer.next_ms, self.table.next_drop_ms(), self._membership.deadline_ms())
+        times_ms = (self._transfer.next_ms, self.table.next_drop_ms(), self._membership.deadline_ms)
         return min((time_ms for time_ms in times_ms if time_ms is not None), default=None)
 
     def on_tick(self, now_ms: int) -> list[Effect]:
