@@ -9,13 +9,18 @@
 cdef str RECEIPTED = "@cast"
 
 
-cpdef object copy_value(object value):
-    """Return a copy of ``value``; the value itself if it cannot change, or cannot be encoded, as a callback."""
+cpdef object copy_value(object value, bint may_be_partial=False):
+    """Return a copy of ``value``; the value itself if it cannot change, or cannot be encoded, as a callback.
+
+    Args:
+        may_be_partial: the copy may lack an attribute that cannot be encoded, as it would on another node.
+    """
     if value is None or type(value) in (int, str, bool, float, bytes, Pid, Call, Exit, Down) \
             or isinstance(value, LocalMessage):
         return value
     try:
-        return decode(encode(value))
+        encoded = encode(value)
+        return decode(encoded) if may_be_partial or not is_partial(encoded) else value
     except ClusterError:
         return value
 

@@ -75,7 +75,7 @@ class KeptReplies:
         if key in replies:
             key = f"{key}\0{method}"
         replies.pop(key, None)
-        replies[key] = _core.copy_value(reply)
+        replies[key] = _core.copy_value(reply, may_be_partial=True)
         while len(replies) > REPLIES_MAX:
             del replies[next(iter(replies))]
         record = RECORD.pack(hash64(_encoded(key)), crc32(_encoded(method)), arguments, now_ms)

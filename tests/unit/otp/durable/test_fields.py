@@ -1,7 +1,7 @@
 """Which annotated attributes are saved. Without ``from __future__ import annotations``, which hides lazy ones."""
 
 import sys
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, ClassVar
 from uuid import UUID, uuid4
@@ -11,6 +11,7 @@ import pytest
 from pydantic import Field
 
 import zmqcluster as zc
+from tests.support.running import run_real
 from tests.unit.otp.durable.slow_store import SlowStore
 
 if TYPE_CHECKING:
@@ -152,3 +153,23 @@ async def test_key_that_is_no_text_works_as_its_error_advises(store: SlowStore, 
     with pytest.raises(zc.ConfigError, match=r"write name=str\(key\)"):
         await Account.start(name=key)
     await zc.stop(await Account.start(name=str(key)))
+
+
+def test_callback_in_a_field_that_is_not_compared_reaches_a_server_of_this_node() -> None:
+    @dataclass
+    class Job:
+        on_done: Any = field(default=None, compare=False)
+
+    class Runner(zc.GenServer, durable="test fields with a job"):
+        count: int = 0
+
+        @zc.call
+        def run(self, job: Job) -> None:
+            job.on_done("done")
+
+    async def main() -> None:
+        await (await Runner.start_link(name="a")).run(Job(done.append))
+
+    done: list[str] = []
+    run_real(main, store="copies")  # the fixture copies every message, as if it came from another node
+    assert done == ["done"]
