@@ -12,9 +12,11 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable_faults import FaultyStore
+from tests.unit.otp.durable.slow_store import saved_fields
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.protocol.session.handshake import HOSTS
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
 from zmqcluster.testing import Simulation
 
 KEYS = [f"k{number}" for number in range(6)]
@@ -58,6 +60,21 @@ class Ledger(zc.GenServer, durable="test ledgers"):
         if is_refused:
             raise zc.Refusal(ValueError("declined"))
         return len(self.entries)
+
+    @zc.cast
+    async def relay(self, entry: Any, other: str) -> None:
+        await asyncio.sleep(0.05)
+        await ledgers[other].add(entry)
+        self.entries.append(entry)
+
+    @zc.call
+    async def fail(self) -> None:
+        await asyncio.sleep(0.5)
+        raise ValueError
+
+    @zc.call
+    def trap(self) -> None:
+        zc.trap_exits(True)
 
     @zc.call
     def touch(self) -> None: ...
@@ -157,8 +174,44 @@ def test_rolling_restart_under_calls_and_casts_loses_and_cuts_off_nothing(seed: 
         assert [entry[2] for entry in entries if entry[:2] == (key, sender)] == list(range(1, count + 1))
 
 
-def test_a_long_mailbox_continues_on_the_next_node_and_no_handler_is_cut_off(cluster: Simulation) -> None:
+def test_all_nodes_stop_at_once_then_handlers_that_call_other_workers_finish(cluster: Simulation, caplog) -> None:
+    def relay(name: str) -> None:
+        for number in range(20):
+            ledgers[f"from {name}"].relay(number, f"to {name} {number % 4}")
+
+    async def stop_now() -> None:
+        begin_to_stop(zc.node().scheduler, ShutdownTime(60.0))
+
+    for name in cluster.names:
+        cluster.run_on(name, lambda name=name: relay(name))
+        cluster.run_on(name, stop_now)
+    cluster.end_programs()
+    cluster.run_ms(3_000)
+    assert cluster.pids_by_id(Ledger, repr) == {} and "lost" not in caplog.text
+    for name in cluster.names:
+        assert saved_fields(cluster.store, "test ledgers", f"from {name}") == {"entries": list(range(20))}
+
+
+@pytest.mark.parametrize("end", ["crash", "stop"])
+def test_casts_of_a_node_that_was_killed_outlive_the_end_of_their_worker(cluster: Simulation, end: str) -> None:
+    home, sender, third = home_of(cluster)
+    if end == "crash":
+        cluster.spawn(home, lambda: asyncio.gather(ledgers["x"].fail(), return_exceptions=True))
+        cluster.run_ms(10)
+    cluster.run_on(sender, lambda: [ledgers["x"].note(number) for number in range(150)])
+    cluster.run_ms(20)
+    cluster.crash(sender)
+    if end == "stop":
+        cluster.stop(home)
+    cluster.run_ms(5_000)
+    assert cluster.run_on(third, lambda: ledgers["x"].read()) == list(range(150))
+
+
+@pytest.mark.parametrize("traps_exits", [False, True])
+def test_a_long_mailbox_continues_on_the_next_node_and_no_handler_is_cut_off(cluster, traps_exits: bool) -> None:
     home, caller, _ = home_of(cluster)
+    if traps_exits:
+        cluster.run_on(caller, lambda: ledgers["x"].trap())
     cluster.run_on(caller, lambda: [ledgers["x"].note(number) for number in range(400)])  # eight seconds of work
     cluster.run_ms(100)
     cluster.stop(home)
@@ -227,9 +280,11 @@ def lose_the_reply(cluster: Simulation, call, others_count: int = 0) -> Any:
     async def others() -> None:
         await asyncio.gather(*(ledgers["x"].touch.once(str(number))() for number in range(others_count)))
 
-    cluster.cut([home], [caller], one_way=True)
     cluster.spawn(caller, ask)
+    cluster.eventually(lambda: "1" in cluster.pids_by_id(Ledger, lambda each: str(len(each.entries))), 50, step_ms=0.05)
+    cluster.cut([home], [caller])
     cluster.run_ms(50)
+    assert not outcomes and saved_fields(cluster.store, "test ledgers", "x") == {"entries": ["paid"]}
     cluster.run_on(third, others)
     cluster.crash(home)
     cluster.heal()
@@ -247,10 +302,10 @@ def test_a_retry_does_not_run_if_the_reply_may_have_been_dropped(cluster: Simula
     assert isinstance(error, zc.NoConnectionError) and "could count twice" in error.__notes__[0]
 
 
-def test_a_retry_runs_on_a_worker_whose_many_replies_are_older(cluster: Simulation) -> None:
+def test_a_retry_runs_on_a_busy_worker_that_has_dropped_only_earlier_replies(cluster: Simulation) -> None:
     home, caller, _ = home_of(cluster)
-    cluster.run_on(home, lambda: asyncio.gather(*(ledgers["x"].touch.once(str(n))() for n in range(REPLIES_MAX))))
-    cluster.run_ms(3_000)
+    keys = map(str, range(REPLIES_MAX + 100))
+    cluster.run_on(caller, lambda: asyncio.gather(*(ledgers["x"].touch.once(key)() for key in keys)))
     cluster.crash(home)
     assert cluster.run_on(caller, lambda: ledgers["x"].add.once("card")("paid")) == 1
 

@@ -4,7 +4,8 @@
                                              ├─> StatesLoaded              a durable child: call start_loaded()
                                              ├─> Started(pid)              its init has returned
                                              └─> NotStarted(pid, reason)   its init raised, or its name is taken
-    stop(run)  ──> exit signal ── shutdown_ms ──> Kill; a durable child stops draining its mailbox at half of that time
+    stop(run)  ──> exit signal ── shutdown_ms ──> Kill
+                   a durable child drains its mailbox first: see DRAIN_SHARES
     Exit(pid, reason), NotStarted ──> ended(pid) returns the run
 
 A *run* is the number of one start of a child. Many children start side by side, because none waits for another's init,
@@ -37,6 +38,9 @@ from zmqcluster.runtime.scheduler_hooks import reason_of
 
 __all__ = ["ChildProcesses", "ShutdownTimeout", "SpawnFailed"]
 
+# Of the shutdown time of a busy durable child: for its mailbox, for the handler that runs then, for its cleanup.
+DRAIN_SHARES = (0.5, 0.4, 0.1)
+
 
 @dataclass(frozen=True, slots=True)
 class SpawnFailed(LocalMessage):
@@ -62,7 +66,7 @@ class ChildProcesses:
         self._pids: dict[int, Pid] = {}  # by run
         self._started: dict[Pid, StartProcess] = {}
         self._timers: dict[int, Ref] = {}  # of the children that are told to stop, by run
-        self._draining: set[int] = set()  # the durable ones among them, in the first half of their time
+        self._draining: dict[int, int] = {}  # the durable ones among them: the index of their share of the time
         self._loading = LoadingChildren()
         self._registries: dict[str, RegistryServer] = {}  # by scope, those with new names of children
 
@@ -137,8 +141,8 @@ class ChildProcesses:
             exit(pid, order.reason)
             shutdown_s = self._started[pid].plan.shutdown_ms / 1000
             if _core.is_draining_at(pid):
-                self._draining.add(order.run)
-                shutdown_s /= 2
+                self._draining[order.run] = 0
+                shutdown_s *= DRAIN_SHARES[0]
             self._time_out(order.run, shutdown_s)
 
     def _time_out(self, run: int, after_s: float) -> None:
@@ -147,14 +151,16 @@ class ChildProcesses:
         add_item(self._timers, run, send_after(after_s, self._supervisor, timeout), 30)
 
     def on_timeout(self, run: int) -> None:
-        """Kill a child whose shutdown time is over. A draining one has the second half for its running handler."""
-        pid = self._pids.get(run)
-        if pid is not None and run in self._draining:
-            self._draining.remove(run)
-            _core.hurry_drain(pid)
-            self._time_out(run, self._started[pid].plan.shutdown_ms / 2000)
-        elif pid is not None:
+        """Kill a child whose shutdown time is over, or begin the next share of the time of a durable one."""
+        pid, share = self._pids.get(run), self._draining.get(run, len(DRAIN_SHARES)) + 1
+        if pid is None:
+            return
+        if share >= len(DRAIN_SHARES):
             exit(pid, Kill())
+            return
+        self._draining[run] = share
+        (_core.hurry_drain if share == 1 else _core.end_drain)(pid)
+        self._time_out(run, DRAIN_SHARES[share] * self._started[pid].plan.shutdown_ms / 1000)
 
     def kill_all(self) -> None:
         """Kill the children of a supervisor process that has crashed."""
@@ -177,7 +183,7 @@ class ChildProcesses:
         if child is None:
             return None
         del self._pids[child.run]
-        self._draining.discard(child.run)
+        self._draining.pop(child.run, None)
         timer = self._timers.pop(child.run, None)
         if timer is not None:
             cancel_timer(timer)

@@ -58,7 +58,6 @@ __all__ = [
     "CatchUp",
     "Ensure",
     "HostOptions",
-    "Leave",
     "SupervisorServer",
     "Terminate",
 ]
@@ -90,7 +89,7 @@ class CatchUp(LocalMessage):
 
 
 class Leave(LocalMessage):
-    """Request to give all children to other nodes, and take none any more. The replica still serves its callers."""
+    """See ``leave_soon``."""
 
 
 class ReconcileStep(UndroppableMessage):
@@ -170,14 +169,19 @@ class SupervisorServer(Replica):
         return self._supervisor.members.peers
 
     @property
-    def has_successor(self) -> bool:
-        """Whether another member takes children."""
-        return any(node != self._me.node for node in self._supervisor.members.accepting)
+    def successors(self) -> list[str]:
+        """The other members that take children."""
+        return [node for node in self._supervisor.members.accepting if node != self._me.node]
 
     @property
     def has_left(self) -> bool:
-        """Whether it has handled ``Leave``, and all its children have ended."""
-        return self._supervisor.reconciler.is_leaving and not self._processes
+        """Whether it has ended, or has handled ``Leave`` and all its children have ended."""
+        is_alive = self._node.scheduler.is_alive(self._me)
+        return not is_alive or (self._supervisor.reconciler.is_leaving and not self._processes)
+
+    def leave_soon(self) -> None:
+        """Give all children to other nodes, and take none any more. The replica still serves its callers."""
+        send(self._me, Leave())
 
     def child_id_of(self, pid: Pid) -> str | None:
         """Return the id of the child with this process; None if it has none here."""

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -25,11 +24,12 @@ from zmqcluster.cluster.worker_starter import WorkerStarter
 from zmqcluster.errors import CallTimeout, ClusterError, NoConnectionError, NoProcessError, NotSaved, ServerExited
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.once import TOO_LATE
+from zmqcluster.otp.durable.once import TOO_LATE, TRY
 from zmqcluster.runtime.fairness import let_others_run
 
 __all__ = ["WorkerCall"]
 
+ENDED_PAUSE_S = 0.05
 NOT_REPEATED = "It was not repeated, because the worker no longer keeps the replies of that time: it could count twice."
 
 
@@ -55,13 +55,14 @@ class WorkerCall:
         method, outbox, scheduler = self._method, current_outbox(), _core.current_scheduler()
         via, number, began_s = method.dest, next(outbox.numbers), scheduler.loop.time()
         is_called, pid, tries_count = False, None, 0
+        stamp = 0 if method.once_key is None else outbox.next_stamp()
         ended: Pid | None = None
         unsure: ClusterError | None = None  # the error of the first try that may have run
         while True:
             try:
                 pid = via.whereis()
                 if tries_count or (outbox.routes and via in outbox.routes and not outbox.routes[via].is_open(pid)):
-                    send = partial(self._send, arguments, keywords, None if unsure is None else began_s)
+                    send = partial(self._send, arguments, keywords, stamp, unsure is not None)
                     pid, call = await self._send_in_turn(number, send, began_s, ended)
                     is_called = True
                     return await call
@@ -69,6 +70,8 @@ class WorkerCall:
                     await self._starter.start(via.key, method.timeout_s)
                     pid = via.whereis()
                 is_called = True
+                if stamp:
+                    return await self._send(arguments, keywords, stamp, False, pid)
                 return await method(*arguments, **keywords)
             except ClusterError as error:
                 is_ours = not is_called or _is_about(error, via, pid)
@@ -86,6 +89,8 @@ class WorkerCall:
                 ended = pid if is_called and is_not_done else None
             if ended is None:
                 await asyncio.sleep(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)])
+            elif tries_count >= len(PAUSES_S):  # its instances keep ending; before that it keeps its place in the order
+                await asyncio.sleep(ENDED_PAUSE_S)
             is_called, tries_count = False, tries_count + 1
 
     def _may_repeat(self, error: ClusterError, is_called: bool) -> bool:
@@ -95,14 +100,13 @@ class WorkerCall:
             return is_harmless and not isinstance(error.reason, Crashed)
         return isinstance(error, NOT_DONE) or (is_harmless and isinstance(error, MAYBE_DONE))
 
-    def _send(self, arguments: tuple[Any, ...], keywords: dict[str, Any], first_try_s: float | None, pid: Pid) -> Any:
-        """Send the call. A retry of one that counts once says when the first try began, see otp/durable/once.py."""
-        method, scheduler = self._method, _core.current_scheduler()
-        if first_try_s is None or method.once_key is None or not gives_receipts(pid):
-            return method(*arguments, **keywords)
-        began_s = first_try_s if scheduler.virtual else time.time() - (scheduler.loop.time() - first_try_s)
-        request = (method.name, method.once_key, int(began_s * 1000), *arguments)
-        return scheduler.call(method.dest, request, method.timeout_s, "@again", keywords or None)
+    def _send(
+        self, arguments: tuple[Any, ...], keywords: dict[str, Any], stamp: int, is_retry: bool, pid: Pid | None
+    ) -> Any:
+        """Send the call; one that counts once with its stamp, see otp/durable/once.py."""
+        if stamp and pid is not None and gives_receipts(pid):
+            keywords = {**keywords, TRY: (stamp, is_retry)}
+        return self._method(*arguments, **keywords)
 
     async def _send_in_turn(
         self, number: int, send: Callable[[Pid], Any], began_s: float, ended: Pid | None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import itertools
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -37,7 +38,7 @@ def current_outbox() -> Outbox:
 
 
 def gives_receipts(pid: Pid) -> bool:
-    """Whether the node of ``pid`` confirms casts, and takes marked retries; one of an earlier release does not."""
+    """Whether the node of ``pid`` confirms casts, and takes the stamps of calls; one of an earlier release does not."""
     links = node().links
     peer = None if links is None else links.up.get(pid.node)
     return peer is None or RECEIPTS in peer.capabilities
@@ -56,7 +57,14 @@ class Outbox:
         self.numbers = itertools.count()
         self.casts_counts: Counter[str] = Counter()  # by kind
         self.closed: set[str] = set()
+        self._stamp = 0
         finish_before_stop(lambda: not any(self.casts_counts.values()))
+
+    def next_stamp(self) -> int:
+        """Return the stamp of a call that counts once: the time in microseconds, and above all earlier ones."""
+        scheduler = _core.current_scheduler()
+        self._stamp = max(self._stamp + 1, int((scheduler.loop.time() if scheduler.virtual else time.time()) * 1e6))
+        return self._stamp
 
     def route(self, via: RegistryVia, start: Start) -> WorkerRoute:
         """Return the route to a worker; the caller must give it a message at once."""
@@ -74,7 +82,7 @@ class Outbox:
             UsageError: the ``Workers`` do not run on this node. MailboxFull: CASTS_MAX casts are not confirmed.
             LinkBusy, EncodeError, FrameTooLarge: as any cast.
         """
-        if via.scope in self.closed:
+        if via.scope in self.closed and not _core.is_in_durable():  # a handler that drains must not crash of it
             raise UsageError(f"the Workers of {via.scope!r} have stopped on this node; this cast was not sent")
         if self.casts_counts[via.scope] >= CASTS_MAX:
             raise MailboxFull(via, CASTS_MAX)

@@ -33,10 +33,9 @@ from zmqcluster.errors import (
     NotSaved,
     ServerExited,
 )
-from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.keeper import current_keeper
-from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.protocol.copies.lost_holders import StateUnreachable
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
@@ -47,6 +46,7 @@ NOT_DONE = (NoProcessError, NotRegistered, NotSaved, NoMember)  # errors of a ca
 MAYBE_DONE = (NoConnectionError, CallTimeout)
 PAUSES_S = (0.0, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)  # between two tries
 BUSY_PAUSE_S = 0.002  # while the connection is busy
+SENT_MAX = 256  # unconfirmed casts of those that have waited: at each crash all of them come back
 
 
 class Letter(NamedTuple):
@@ -85,7 +85,9 @@ class WorkerRoute:
         self._pid: Pid | None = None  # to which they were sent
         self._ended: Pid | None = None  # its name may still lead there
         self._is_pumping = False
-        self._answered: asyncio.Future[None] | None = None  # done when nothing is unconfirmed
+        self._answered: asyncio.Future[None] | None = None  # done when so few are unconfirmed:
+        self._awaited_count = 0
+        self._tries_count = 0  # to start the worker, since it has last taken a message
         self._lost: Counter[tuple[str, bool]] | None = None  # by reason and whether it is certain; not reported yet
         self._no_member: NoMember | None = None  # why the last start failed
 
@@ -168,12 +170,14 @@ class WorkerRoute:
         if isinstance(error, NOT_DONE):
             self._ended = self._pid
             self._keep(letter)
-        elif error is None or _has_run(error):
+        elif error is None or isinstance(error, LinkBusy):  # then only the receipt has found no room
+            self._tries_count = 0
             self._count(-1)
         else:
+            self._tries_count = 0
             self._pump_soon()  # which reports all that were lost together
             self._lose(str(error), is_certain=not isinstance(error, (*MAYBE_DONE, ServerExited)))
-        if not self._sent:
+        if len(self._sent) <= self._awaited_count:
             self._on_answered()
 
     def _on_answered(self) -> None:
@@ -188,7 +192,7 @@ class WorkerRoute:
     def _report_lost(self) -> None:
         lost, self._lost = self._lost or Counter(), None
         for (why, is_certain), count in lost.items():
-            report_lost_casts(self.via.scope, self.via.key, count, why, is_certain=is_certain)
+            lost_casts().report(self.via.scope, self.via.key, count, why, is_certain=is_certain)
 
     # --- what waits
 
@@ -205,21 +209,21 @@ class WorkerRoute:
 
     async def _pump(self) -> None:
         """The process of the route: runs until nothing waits."""
-        scheduler, tries_count = _core.current_scheduler(), 0
+        scheduler = _core.current_scheduler()
         try:
             while self._waiting:
                 pid = self.via.whereis()
                 if self._sent and (pid != self._pid or pid == self._ended):
-                    self._answered = scheduler.loop.create_future()
-                    await self._answered
+                    await self._wait_for_receipts(0)
+                elif len(self._sent) >= SENT_MAX:
+                    await self._wait_for_receipts(SENT_MAX // 2)
                 elif pid is None or pid == self._ended or not self._send_next(pid):
                     self._report_lost()
-                    if tries_count:
-                        await asyncio.sleep(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)])
-                    tries_count += 1
+                    if self._tries_count:
+                        await asyncio.sleep(PAUSES_S[min(self._tries_count, len(PAUSES_S) - 1)])
+                    self._tries_count += 1
                     await self._start_worker()
                 elif self._waiting:
-                    tries_count = 0
                     await self._pace(pid)
         except Exception as problem:  # the registry does not run any more
             self._fail_waiting(problem)
@@ -229,6 +233,10 @@ class WorkerRoute:
             self._is_pumping = False
             self._report_lost()
             self._count(0)
+
+    async def _wait_for_receipts(self, left_count: int) -> None:
+        self._answered, self._awaited_count = asyncio.get_running_loop().create_future(), left_count
+        await self._answered
 
     async def _start_worker(self) -> None:
         if not self._waiting:
@@ -283,8 +291,3 @@ class WorkerRoute:
             self._lose(str(error))
         elif not letter.turn.done():
             letter.turn.fail(error)
-
-
-def _has_run(error: BaseException) -> bool:
-    """Whether the handler of the cast has raised, which its node has logged, or only the receipt found no room."""
-    return isinstance(error, LinkBusy) or (isinstance(error, ServerExited) and isinstance(error.reason, Crashed))

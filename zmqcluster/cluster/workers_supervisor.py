@@ -1,36 +1,42 @@
 """Supervisor of the parts of one ``Workers`` on one node, and their graceful shutdown.
 
-1. The casts that wait are sent. A node that no other can relieve waits until all its workers are idle.
+1. If no node that keeps running can take the workers, they stay until all nodes that stop have finished their work.
 2. The workers drain their mailboxes and move to other nodes. This node can still call and start workers elsewhere.
 3. New casts are refused, and the others are confirmed.
 4. The parts stop. When each peer has answered once more, nothing of theirs is on the way to a worker here.
 
 If the node stops, the first of these supervisors takes the first two steps for all kinds: handlers of one kind call
-workers of another. Each step has the shutdown time of a worker.
+workers of another. A wait for work ends when that has not become less for the shutdown time of a worker.
 """
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
 from zmqcluster import _core
 from zmqcluster._core import KEEPER
 from zmqcluster.cluster import registry_server, supervisor_server
+from zmqcluster.cluster.patience import Patience
 from zmqcluster.cluster.replica import running_replica
-from zmqcluster.cluster.supervisor_server import Leave, SupervisorServer
+from zmqcluster.cluster.supervisor_server import SupervisorServer
 from zmqcluster.cluster.worker_outbox import current_outbox
 from zmqcluster.core import Stop
-from zmqcluster.errors import ClusterError
+from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError
+from zmqcluster.otp import erpc
+from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.supervisor import Supervisor
+from zmqcluster.protocol.session.handshake import RECEIPTS
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.process import send
+from zmqcluster.runtime.remote.exported_functions import remote
 
 __all__ = ["WorkersSupervisor"]
 
-SERVING = "workers.serving"  # key in ``node_local``: the kinds that have not taken the first two steps, as a dict
-START_SHARE = 0.2  # of the shutdown time, for the first step if there are other nodes: they may be stopping too
+RUNNING = "workers.running"  # key in ``node_local``: the supervisors that have not taken the first two steps, by kind
 
 
 class WorkersSupervisor(Supervisor):
@@ -41,43 +47,28 @@ class WorkersSupervisor(Supervisor):
     ) -> Stop | None:
         """``scope`` is that of the cluster supervisor, ``shutdown_s`` the time that a worker has to end."""
         self._kind, self._scope, self._limit_s = kind, scope, shutdown_s
+        self._has_given_up = False  # whether a wait for its casts has failed already
         stop = await super().init(children)
         if stop is None:
-            current_outbox().closed.discard(self._kind)
-            _serving()[self._kind] = self._scope
+            current_outbox().closed.discard(kind)
+            _running()[kind] = self
         return stop
 
     async def terminate(self, reason: Any) -> None:
-        outbox, serving = current_outbox(), _serving()
-        if self._kind in serving:
-            kinds = list(serving) if is_stopping() else [self._kind]
-            await self._hand_over({kind: serving.pop(kind) for kind in kinds})
+        outbox, running = current_outbox(), _running()
+        if self._kind in running:
+            await _hand_over([running.pop(kind) for kind in (list(running) if is_stopping() else [self._kind])])
         outbox.closed.add(self._kind)
-        await wait_until(lambda: not outbox.casts_counts[self._kind], self._limit_s)
-        peers = () if (replica := _replica(self._scope)) is None else replica.peers
+        await _wait_for_casts([self])
+        peers = () if (replica := self._replica()) is None else replica.peers
         await super().terminate(reason)
         outbox.abandon(self._kind)
+        lost_casts().log_sums()
         await self._wait_for_peers(peers)
 
-    async def _hand_over(self, scopes: dict[str, str]) -> None:
-        """Take the first two steps. ``scopes`` are those of the cluster supervisors, by kind."""
-        outbox, keeper = current_outbox(), _core.current_scheduler().node_local.get(KEEPER)
-
-        def is_quiet() -> bool:
-            return not any(outbox.casts_counts[kind] for kind in scopes) and (keeper is None or keeper.is_idle(scopes))
-
-        def is_sent() -> bool:
-            return not any(route.is_blocked for route in routes)
-
-        routes = [route for via, route in outbox.routes.items() if via.scope in scopes]
-        if all(map(_has_successor, scopes.values())):
-            await wait_until(is_sent, START_SHARE * self._limit_s)
-        else:
-            await wait_until(is_quiet, self._limit_s)
-        leaving = [scope for scope in scopes.values() if _has_successor(scope)]
-        for scope in leaving:
-            send(supervisor_server.PREFIX + scope, Leave())
-        await wait_until(lambda: all(map(_has_left, leaving)), None)  # each supervisor kills what takes too long
+    def _replica(self) -> SupervisorServer | None:
+        replica = running_replica(_core.current_scheduler(), supervisor_server.PREFIX + self._scope)
+        return replica if isinstance(replica, SupervisorServer) else None
 
     async def _wait_for_peers(self, peers: tuple[str, ...]) -> None:
         """A registry that answers has dropped the names of this node, and what was sent to them has been refused.
@@ -95,19 +86,69 @@ class WorkersSupervisor(Supervisor):
                 await call
 
 
-def _serving() -> dict[str, str]:
-    serving: dict[str, str] = _core.current_scheduler().node_local.setdefault(SERVING, {})
-    return serving
+def _running() -> dict[str, WorkersSupervisor]:
+    running: dict[str, WorkersSupervisor] = _core.current_scheduler().node_local.setdefault(RUNNING, {})
+    return running
 
 
-def _replica(scope: str) -> SupervisorServer | None:
-    replica = running_replica(_core.current_scheduler(), supervisor_server.PREFIX + scope)
-    return replica if isinstance(replica, SupervisorServer) else None
+async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
+    """Take the first two steps."""
+    kinds, patience = [each._kind for each in stopping], Patience(max(each._limit_s for each in stopping))
+    while True:
+        replicas = [replica for each in stopping if (replica := each._replica()) is not None]
+        work = await _work_of_stopping({peer for replica in replicas for peer in replica.peers}, kinds)
+        leaving = [replica for replica in replicas if set(replica.successors) - work.keys()]
+        if replicas and len(leaving) == len(replicas):
+            break
+        amount = _work_here(kinds) + sum(work.values())
+        if not amount:
+            break
+        if not await patience.lasts(amount):
+            leaving = replicas  # all at once, because each may take its whole shutdown time
+            for each in stopping:
+                each._has_given_up = True
+            break
+    for replica in leaving:
+        replica.leave_soon()
+    await wait_until(lambda: all(replica.has_left for replica in leaving), None)  # each kills what takes too long
+    await _wait_for_casts(stopping)
 
 
-def _has_successor(scope: str) -> bool:
-    return (replica := _replica(scope)) is not None and replica.has_successor
+async def _wait_for_casts(stopping: list[WorkersSupervisor]) -> None:
+    """Wait for the casts that are not confirmed yet."""
+    counts, patience = current_outbox().casts_counts, Patience(max(each._limit_s for each in stopping))
+    while waiting := [each for each in stopping if counts[each._kind] and not each._has_given_up]:
+        if not await patience.lasts(sum(counts[each._kind] for each in waiting)):
+            for each in waiting:
+                each._has_given_up = True
 
 
-def _has_left(scope: str) -> bool:
-    return (replica := _replica(scope)) is None or replica.has_left
+def _work_here(kinds: Collection[str]) -> int:
+    """Return the number of casts that are not confirmed, and of messages that the workers have to handle."""
+    counts, keeper = current_outbox().casts_counts, _core.current_scheduler().node_local.get(KEEPER)
+    return sum(counts[kind] for kind in kinds) + (0 if keeper is None else int(keeper.count_work(kinds)))
+
+
+@remote(name="zmqcluster.workers:work_if_stopping")
+def work_if_stopping(kinds: list[str]) -> int | None:
+    """Return what this node has left to do for these kinds; None if it keeps running."""
+    return _work_here(kinds) if is_stopping() else None
+
+
+async def _work_of_stopping(peers: set[str], kinds: list[str]) -> dict[str, int]:
+    """Return the peers that stop too, with what each has left to do. One of an earlier release does not tell."""
+
+    async def ask(peer: str) -> int | None:
+        terms = node().terms(peer)
+        if terms is None or RECEIPTS not in terms.capabilities:
+            return 0 if terms is None else None
+        try:
+            return await erpc.call(peer, work_if_stopping, kinds, timeout_s=node().timing.goodbye_ms / 1000)
+        except (NoConnectionError, NoProcessError):
+            return 0
+        except ClusterError:
+            return None
+
+    names = sorted(peers)
+    answers = await asyncio.gather(*map(ask, names))
+    return {peer: amount for peer, amount in zip(names, answers, strict=True) if amount is not None}

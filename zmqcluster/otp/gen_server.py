@@ -182,6 +182,10 @@ class GenServer(Starter):
         """Whether an idle durable server may end until it is called; not a StateMachine with postponed events."""
         return True
 
+    def _count_postponed_casts(self) -> int:
+        """Return how many casts a StateMachine has taken and not handled: they end with it."""
+        return 0
+
     def _restart_timeouts(self, pid: Pid) -> None:
         """The wall clock has jumped: a durable StateMachine, which runs as ``pid``, starts its timers again."""
 

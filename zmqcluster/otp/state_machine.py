@@ -166,6 +166,9 @@ class StateMachine(GenServer):
     def _may_sleep(self) -> bool:
         return not self.__postponed
 
+    def _count_postponed_casts(self) -> int:
+        return sum(isinstance(event, Told) for event in self.__postponed)
+
     def _restart_timeouts(self, pid: Pid) -> None:
         self.__timers.restart(pid)
 

@@ -10,6 +10,9 @@ import pytest
 import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
 from zmqcluster.cluster import worker_outbox
+from zmqcluster.otp.durable.lost_casts import lost_casts
+from zmqcluster.otp.state_machine import Keep, Postpone
+from zmqcluster.stores.store import Change, Key
 
 pytestmark = pytest.mark.zmqcluster(within_s=100_000.0)
 
@@ -87,6 +90,31 @@ class Diary(zc.GenServer, durable=KIND):
         zc.link(other)
         await asyncio.sleep(100)
 
+    @zc.cast
+    async def count_down(self, count: int) -> None:
+        await asyncio.sleep(0.1)
+        self.lines.append(count)
+        if count > 1:
+            diaries[zc.own_key()].count_down(count - 1)
+
+    @zc.cast
+    async def hang(self) -> None:
+        try:
+            await asyncio.sleep(1_000)
+        finally:
+            await asyncio.sleep(0.1)
+            starts.append("cleaned up")
+
+    @zc.cast
+    async def burn(self) -> None:
+        self.lines.append("burnt")
+        starts.append("burnt")
+        await zc.forget(KIND, zc.own_key())
+
+    @zc.call
+    def trap(self) -> None:
+        zc.trap_exits(True)
+
     @zc.call
     async def close(self) -> bool:
         return await zc.forget(KIND, zc.own_key())
@@ -135,12 +163,42 @@ async def test_casts_and_calls_behind_a_crash_are_handled_in_order(tree) -> None
     assert await diaries["x"].read() == ["first", *range(20)]
 
 
-async def test_casts_between_more_crashes_than_max_restarts_all_count(tree, caplog) -> None:
+async def test_casts_between_more_crashes_than_max_restarts_all_count(node, tree) -> None:
     for number in range(10):
         diaries["x"].fail_quietly()
         diaries["x"].note(number)
     assert await diaries["x"].read() == list(range(10))
-    assert "lost" not in caplog.text
+    assert node.scheduler.dropped_messages == 10  # those that have raised
+
+
+async def test_a_worker_that_crashes_before_its_first_message_gives_its_reason(node, tree, monkeypatch) -> None:
+    async def load(*_: object) -> None:
+        await asyncio.sleep(0.1)
+        raise OSError("no file")
+
+    monkeypatch.setattr(Diary, "init", lambda _: starts.append("x") or zc.Continue(None))
+    monkeypatch.setattr(Diary, "handle_continue", load)
+    diaries["x"].note(1)
+    with pytest.raises(zc.ServerExited, match="no file"):
+        await diaries["x"].read()
+    await asyncio.sleep(60)
+    assert len(starts) == 4 and node.scheduler.dropped_messages == 1
+
+
+async def test_a_worker_casts_to_itself_also_while_it_stops(tree, store) -> None:
+    diaries["x"].count_down(5)
+    await asyncio.sleep(1)
+    assert await diaries["x"].read() == [5, 4, 3, 2, 1]
+    diaries["y"].count_down(1_000_000)
+    await stop_workers(tree)
+    assert starts == ["x", "y"] and saved_lines(store, "y")[:2] == [1_000_000, 999_999]
+
+
+async def test_the_log_sums_up_the_lost_casts_that_have_no_line(tree, caplog) -> None:
+    for _ in range(3):
+        lost_casts().report(KIND, "x", 7, "why")
+    await asyncio.sleep(6)
+    assert caplog.messages == [f"7 casts to {KIND} 'x' are lost: why", f"14 more casts to {KIND} are lost, or may be"]
 
 
 async def test_plain_casts_behind_a_crash_go_to_the_restart(store) -> None:
@@ -239,6 +297,28 @@ async def test_more_work_than_the_shutdown_time_cuts_off_no_handler_and_is_logge
     assert f"{100 - done_count} casts to {KIND} 'x' are lost" in caplog.text and "Killed" not in caplog.text
 
 
+async def test_a_handler_that_never_ends_cleans_up_within_two_shutdown_times(tree) -> None:
+    diaries["x"].hang()
+    await asyncio.sleep(1)
+    began_s = asyncio.get_running_loop().time()
+    await stop_workers(tree)
+    assert starts == ["x", "cleaned up"] and asyncio.get_running_loop().time() - began_s < 10
+
+
+async def test_casts_that_a_state_machine_has_postponed_are_logged_at_its_end(store, caplog) -> None:
+    class Gate(zc.StateMachine, durable="test gates that postpone"):
+        def initial(self) -> Any:
+            return self.shut
+
+        def shut(self, _: object) -> Keep:
+            return Keep(Postpone())
+
+    gate = await Gate.start(name="x")
+    zc.cast(gate, "pass")
+    await zc.stop(gate)
+    assert "1 casts to test gates that postpone 'x' are lost: it had postponed them" in caplog.text
+
+
 @pytest.mark.parametrize("has_workers", [False, True])
 def test_a_script_ends_after_its_casts(tmp_path, has_workers) -> None:
     async def main(count: int) -> list[Any]:
@@ -304,6 +384,22 @@ async def test_after_forget_the_next_message_finds_the_defaults(tree) -> None:
 async def test_a_worker_that_forgets_itself_replies_and_ends(tree) -> None:
     await diaries["x"].write("old")
     assert await asyncio.gather(diaries["x"].close(), diaries["x"].read()) == [True, []]
+
+
+async def test_a_cast_that_changes_and_forgets_its_worker_runs_once(tree) -> None:
+    await diaries["x"].write("old")
+    diaries["x"].burn()
+    assert await diaries["x"].read() == [] and starts.count("burnt") == 1
+
+
+async def test_a_stale_worker_that_traps_exits_leaves_its_mailbox_to_the_next(tree, store) -> None:
+    await diaries["x"].write("old")
+    await diaries["x"].trap()
+    await store.save([Change(Key(KIND, "x"), "another program", 1, 1, None)])
+    for number in range(20):
+        diaries["x"].note(number, 0.1)
+    lines = await diaries["x"].read()
+    assert lines == [0, *range(2, 20)]  # the second one was running, and is logged
 
 
 # --- copies of arguments, and read-only methods

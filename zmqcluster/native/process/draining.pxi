@@ -3,8 +3,10 @@
 #    Shutdown from its parent or node ──> handles what is in its mailbox ──> ends as any process: process_exit.pxi
 #
 # A call that is still in the mailbox then fails with NoProcessError, which says that it did not run: its sender can
-# repeat it. Nobody repeats a plain cast, so the server drains those that come later, too. If some are left after a
-# crash or a kill, the layer above gets them.
+# repeat it. Nobody repeats a plain cast, or one whose sender's node is gone, so the server drains those that come
+# later, too. If some are left after a crash or a kill, the layer above gets them.
+#
+# A server that traps exits needs none of this: the Exit of its parent waits behind its other messages.
 
 cdef bint begin_drain(Process process, object reason, bint linked) except -1:
     """Return whether a durable server that is told to end first handles what it has accepted."""
@@ -41,11 +43,46 @@ def hurry_drain(Pid pid not None):
         state_of(process.server).drain_count = 0
         state_of(process.server).is_hurried = 1
         wake_draining(process)
+    elif is_durable(process) and process.traps_exits:
+        move_exit(process, process.extras.parent, count_until_last_cast(process))
+
+
+def end_drain(Pid pid not None):
+    """Let a draining server end now: ProcessExit is raised in its handler."""
+    cdef Process process = require_scheduler("end_drain()").find_pid(pid)
+    if is_draining(process):
+        begin_exit(process, state_of(process.server).drain_reason)
+
+
+def exit_first(sender, Pid pid not None, reason):
+    """Send an exit signal to a process of this node. If that traps it, it handles no other message before."""
+    cdef Process process = require_scheduler("exit_first()").find_pid(pid)
+    deliver_exit(process, sender, reason, False)
+    if process is not None and process.traps_exits:
+        move_exit(process, sender, 0)
+
+
+cdef int move_exit(Process process, object sender, Py_ssize_t position) except -1:
+    """Move the Exit from ``sender`` in the mailbox forward to ``position``."""
+    cdef list messages = ring_list(&process.mailbox)
+    for index in range(position, len(messages)):
+        if type(messages[index]) is Exit and (<Exit>messages[index]).pid == sender:
+            messages.insert(position, messages.pop(index))
+            return replace_mailbox(process, messages)
+    return 0
+
+
+cdef int replace_mailbox(Process process, list messages) except -1:
+    ring_clear(&process.mailbox)
+    for message in messages:
+        ring_push(&process.mailbox, message)
+    return 0
 
 
 def is_draining_at(Pid pid not None):
     """Whether a process of this node is a durable server that was told to end, and finishes its messages first."""
-    return is_draining(require_scheduler("is_draining_at()").find_pid(pid))
+    cdef Process process = require_scheduler("is_draining_at()").find_pid(pid)
+    return is_draining(process) or (is_durable(process) and process.traps_exits and process.mailbox.used > 1)
 
 
 cdef inline bint is_draining(Process process) except -1:
@@ -74,10 +111,16 @@ cdef Py_ssize_t count_until_last_cast(Process process) except -1:
     cdef PyObject* message
     while count:
         message = ring_at(&process.mailbox, count - 1)
-        if message != NULL and isinstance(<object>message, Cast):
+        if message != NULL and (isinstance(<object>message, Cast) or has_lost_sender(<object>message)):
             break
         count -= 1
     return count
+
+
+cdef bint has_lost_sender(object message) except -1:
+    """Whether it is a cast with a receipt from a node whose session has ended."""
+    return (type(message) is Call and (<Call>message).connection is not None
+            and (<Call>message).connection.status == CONNECTION_DOWN and is_receipted(<Call>message))
 
 
 cdef bint has_task(Process process) except -1:
@@ -102,6 +145,8 @@ cdef int hand_over_casts(Process process, object reason) except -1:
         if isinstance(message, Cast):
             cast = message
             casts.append(new_cast(cast.request, cast.method, cast.keywords))        # without the context of a trace
+        elif has_lost_sender(message):
+            casts.append(cast_in(<Call>message))
     if state is None:
         process.scheduler.dropped_messages += len(casts)
     elif casts:
@@ -112,16 +157,15 @@ cdef int hand_over_casts(Process process, object reason) except -1:
 def put_first(list messages not None):
     """Put messages into the mailbox of the running process, before those that are there."""
     cdef Process process = require_running("put_first()")
-    messages = messages + ring_list(&process.mailbox)
-    ring_clear(&process.mailbox)
-    for message in messages:
-        ring_push(&process.mailbox, message)
+    replace_mailbox(process, messages + ring_list(&process.mailbox))
 
 
-def has_messages(Pid pid not None):
-    """Whether messages wait for a live process of this node that is not suspended."""
-    cdef Process process = require_scheduler("has_messages()").find_pid(pid)
-    return process is not None and process.mailbox.used > 0 and not process.flags & SUSPENDED
+def count_unhandled(Pid pid not None):
+    """The messages that a live server of this node handles or is about to; none if it is suspended."""
+    cdef Process process = require_scheduler("count_unhandled()").find_pid(pid)
+    if process is None or process.flags & SUSPENDED:
+        return 0
+    return process.mailbox.used + (process.coroutine is not None)
 
 
 def count_dropped(uint64_t count):

@@ -45,6 +45,11 @@ cdef object copy_for_durable(object message):
     return new_cast(copy_request(cast.method, cast.request), cast.method, copy_keywords(cast.keywords))
 
 
+def is_in_durable():
+    """Whether the running process is a durable server."""
+    return is_in_process() and is_durable(running)
+
+
 def cast_with_receipt(Pid pid not None, str method not None, tuple arguments, dict keywords):
     """Cast to a durable server. Return a Call, whose reply comes when the cast is handled and its change committed.
 
@@ -62,10 +67,22 @@ cdef inline bint is_receipted(Call call) except -1:
         and type((<tuple>call.request)[0]) is str
 
 
-cdef Cast open_receipted(Process process, Call call):
-    """Return the cast in ``call``. That stays open until the handler has returned, so it fails if the server ends."""
-    add_open_call(process, call)
-    state_of(process.server).receipt = call
+cdef object take_durable(Process process, object message):
+    """Return what the handler gets. A receipt stays open until that has returned, so it fails if the server ends."""
+    cdef SettledState state = state_of(process.server)
+    if type(message) is Cast:
+        state.has_served = 1
+    elif type(message) is Call:
+        state.has_served = 1
+        (<Call>message).changes_before = state._changed
+        if is_receipted(<Call>message):
+            add_open_call(process, <Call>message)
+            state.receipt = message
+            return cast_in(<Call>message)
+    return message
+
+
+cdef Cast cast_in(Call call):
     return new_cast((<tuple>call.request)[1:], (<tuple>call.request)[0], call.keywords)
 
 

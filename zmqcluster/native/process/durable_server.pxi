@@ -85,6 +85,8 @@ cdef class SettledState:
     cdef public bint has_crashed        # its attributes may be half changed: the last settled state stays
     cdef public bint is_in_once         # so it does until a call that counts once has its reply
     cdef public bint only_checks        # it waits in the queue without a change
+    cdef bint has_served                # it has taken a call or a cast
+    cdef public bint ends_by_itself     # by an exception or a Stop, other than in an alarm
     cdef bint is_hurried                # see draining.pxi, also for the next two
     cdef int drain_count                # messages that it is to handle yet
     cdef readonly object drain_reason   # None unless it drains

@@ -241,6 +241,7 @@ cdef int fail_callers(Process process, object reason) except -1:
 
 def take_calls(Process process):
     """Take the calls without a reply: that of the current message, those put off, and those in the mailbox."""
+    cdef bint may_repeat = invites_retries(process)
     message, process.current_message = process.current_message, None
     if type(message) is Call:
         yield message
@@ -249,23 +250,33 @@ def take_calls(Process process):
     while process.mailbox.used:
         message = steal(ring_pop(&process.mailbox))
         if type(message) is Call:
-            yield as_unhandled(process, message)
+            yield as_unhandled(message, may_repeat)
 
 
-cdef object as_unhandled(Process process, Call call):
-    """Mark a call in the mailbox of a durable server for ``fail_caller``: its sender is told that it did not run."""
-    return (call,) if process.mailbox_rules & TAKES_COPIES and not is_system_call(call) else call
+cdef bint invites_retries(Process process) except -1:
+    """Whether the calls in the mailbox of a process that ends are told that they did not run: it is a durable server.
+
+    Not if it has ended by itself before its first call or cast. The next one would do the same: they get the reason.
+    """
+    cdef SettledState state = getattr(process.server, "_saved", None) if is_durable(process) else None
+    return is_durable(process) and (state is None or state.has_served or not state.ends_by_itself)
+
+
+cdef object as_unhandled(Call call, bint may_repeat):
+    """Mark a call for ``fail_caller``."""
+    return (call,) if may_repeat and not is_system_call(call) else call
 
 
 def take_refused_calls(Process process):
     """Take the calls out of the mailbox of a process that cleans up, except those of the system."""
     cdef Ring mailbox = process.mailbox
+    cdef bint may_repeat = invites_retries(process)
     calls = []
     process.mailbox = Ring(slots=NULL, capacity=0, head=0, used=0, holes=0)
     while mailbox.used:
         message = steal(ring_pop(&mailbox))
-        if type(message) is Call and not is_system_message(process, message):
-            calls.append(as_unhandled(process, message))
+        if type(message) is Call and not is_system_message(process, message) and not has_lost_sender(message):
+            calls.append(as_unhandled(message, may_repeat))
         else:
             ring_push(&process.mailbox, message)
     ring_clear(&mailbox)

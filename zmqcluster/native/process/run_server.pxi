@@ -88,10 +88,8 @@ cdef inline int handle(Process process, object message) except -1:
     """Call the handler for ``message``, and handle its result."""
     cdef PyObject* result
     cdef Behaviour behaviour = process.behaviour    # held: the handler may become another, or end its node
-    if behaviour.is_durable and type(message) is Call:
-        (<Call>message).changes_before = state_of(process.server)._changed
-        if is_receipted(<Call>message):
-            message = open_receipted(process, <Call>message)
+    if behaviour.is_durable:
+        message = take_durable(process, message)
     if process.flags & OBSERVED:
         call_observer(process, "in", message, None)
     if type(message) is Cast:

@@ -220,7 +220,7 @@ cdef int not_sent(Call call, object error) except -1:
 cdef inline int call_local(Process process, Call call) except -1:
     if process is None or process.exiting:
         return not_sent(call, NoProcessError(call.server))
-    if process is running:
+    if process is running and not is_receipted(call):
         return not_sent(call, CallingSelf(call.server))
     if process.scheduler.copy_messages:
         call.request = copy_message(call.request)

@@ -144,6 +144,8 @@ cdef object handler_name(Process process, object message):
     """The function that handles a Call or Cast, as ``module:Class.method``."""
     cdef bint is_call = type(message) is Call
     cdef str method = (<Call>message).method if is_call else (<Cast>message).method
+    if method == "@once":
+        method = (<Call>message).request[0]
     function = (process.behaviour.calls if is_call else process.behaviour.casts).get(method)
     if function is not None:
         return wire_name(function)

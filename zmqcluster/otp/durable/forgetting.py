@@ -32,7 +32,7 @@ async def forget(kind: str, name: str) -> bool:
     """Delete the saved state of a server; return whether there was one.
 
     When this returns, its instance has ended if its node can be reached, and the next message finds the defaults. A
-    server that forgets itself ends after the handler.
+    server that forgets itself ends after the handler, whose changes are not saved.
 
     Raises:
         ConfigError: this node has no store. OSError: it cannot be reached; the state may be deleted.

@@ -6,11 +6,14 @@ import inspect
 from typing import Any
 
 from zmqcluster.core import Exit, Stop
-from zmqcluster.exits import NameConflict, is_expected
+from zmqcluster.exits import NameConflict, Shutdown, Superseded, is_expected
+from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.otp.durable.alarm_retries import retry_later
 from zmqcluster.otp.durable.alarm_timers import AlarmDue, ring
+from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.durable.saved_state import DUPLICATE, Forgotten, SavedState
 
-__all__ = ["handle_info", "wait_until_saved"]
+__all__ = ["begin_to_end", "handle_info", "wait_until_saved"]
 
 
 def handle_info(server: Any, message: Any) -> Any:
@@ -33,11 +36,24 @@ async def _ring_if_current(server: Any, due: AlarmDue) -> Any:
     return await result if inspect.iscoroutine(result) else result
 
 
+def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
+    """Called before ``terminate``, with the message that has ended the server. Return its exit reason."""
+    state: SavedState = server._saved
+    if not is_expected(reason):
+        reason = retry_later(server, reason)
+        state.has_crashed = True
+    is_ordered = isinstance(reason, Shutdown | Superseded)
+    state.ends_by_itself = not (is_ordered or isinstance(reason, TimerFailed) or isinstance(message, AlarmDue))
+    return reason
+
+
 async def wait_until_saved(server: Any, reason: Any) -> None:
     """Called when a durable server is told to end."""
     state: SavedState | None = getattr(server, "_saved", None)  # None: its state could not be loaded
     if state is None:
         return
+    if state.has_begun and (count := server._count_postponed_casts()):
+        lost_casts().report(state._key.kind, state.key, count, f"it had postponed them, and has ended with {reason!r}")
     if is_expected(reason):  # a crash leaves the last good state
         state.check_init(server)  # which may have returned Ignore or Stop
         state.settle(server, None, None)

@@ -26,6 +26,7 @@ from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.kept_server import KeptServer
+from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
 from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.store_requests import StoreRequests
@@ -124,6 +125,7 @@ class Keeper(ChangeQueue):
         self._other_stores: dict[str, str] = {}  # nodes with another store, and what it is
         self._latest: dict[Key, KeptServer] = {}  # of the instances that are awake; rarely two have one key
         self.orphaned_casts = OrphanedCasts()
+        self._lost_casts = lost_casts()
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
         self._is_duplicate_told = False
@@ -131,7 +133,7 @@ class Keeper(ChangeQueue):
         self._checked_s = self._used_s = self.now_s()  # of the last check; of the last message that it has found
         self._warned: set[tuple[str, str]] = set()  # see IdleRound
         self._logged = RateLimit()
-        finish_before_stop(self.is_idle)
+        finish_before_stop(lambda: not self.count_work())
 
     def epoch_s(self) -> float:
         """Return the Unix time at which the clock of the event loop was 0.
@@ -156,14 +158,10 @@ class Keeper(ChangeQueue):
         """Whether a warning about ``topic`` is due: once a minute."""
         return self._logged.allows(topic, self.unix_ms())
 
-    def is_idle(self, kinds: Container[str] | None = None) -> bool:
-        """Whether no server of these kinds, or of any, has a message to handle or a change to save."""
-        scheduler = _core.current_scheduler()
-        return not any(
-            scheduler.coroutine_at(state._pid) is not None or state.has_unsaved() or _core.has_messages(state._pid)
-            for state in self._awake
-            if kinds is None or state._key.kind in kinds
-        )
+    def count_work(self, kinds: Container[str] | None = None) -> int:
+        """Return how many messages the servers of these kinds, or of all, have to handle or to save."""
+        states = (state for state in self._awake if kinds is None or state._key.kind in kinds)
+        return sum(_core.count_unhandled(state._pid) + state.has_unsaved() for state in states)
 
     def instance_of(self, key: Key) -> KeptServer | None:
         """Return the server with this key, if it runs on this node."""
@@ -252,6 +250,7 @@ class Keeper(ChangeQueue):
             if self._staleness is not None:
                 self._staleness.close()
             self.orphaned_casts.close()
+            self._lost_casts.log_sums()
             if unsaved_count := sum(not state.only_checks for state in self._changed):
                 text = "%r: the node ends before it has saved the last changes of %d servers"
                 log.error(text, self.store, unsaved_count)

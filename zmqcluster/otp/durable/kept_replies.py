@@ -1,9 +1,13 @@
 """Idempotency keys: the replies that a durable server keeps of its calls with ``once``, beside its fields.
 
     "zc.replies"   {key: reply}, the latest last. A second method that is called with a key has "key\\0method"
-    "zc.once"      bytes: a record for each reply, with hashes of its key, method and arguments, and its time
+    "zc.once"      bytes: a record for each reply, with hashes of its key, method and arguments, and its stamp
+    "zc.dropped"   the highest stamp of a reply that was dropped
 
-The release before the records reads and writes the first entry alone. A reply without a record is one of that release:
+A stamp is a number that ``Workers`` give a call, and each retry of it: its time on the clock of the caller. If it is
+above that of all dropped replies, the reply of this call was not among them. That holds however the clocks differ.
+
+The release before the records knows the first entry alone. A reply without a record is one of that release:
 it counts for every method, as it did there.
 """
 
@@ -19,24 +23,19 @@ from zmqcluster.errors import EncodeError
 
 __all__ = ["MISSING", "REPLIES_MAX", "KeptReplies", "Record", "hash_of_arguments"]
 
-REPLIES, RECORDS = "zc.replies", "zc.once"
+REPLIES, RECORDS, DROPPED = "zc.replies", "zc.once", "zc.dropped"
 REPLIES_MAX = 1_000
 RECORD = struct.Struct(">QIIq")
-CLOCK_SKEW_MS_MAX = 2_000  # between the node of a caller and those of the server
 MISSING: Final = object()
 
 
 class Record(NamedTuple):
-    """What is known of the call that has got a reply. ``arguments`` is 0 if they cannot be encoded."""
+    """What is known of the call that has got a reply. ``arguments`` and ``stamp`` are 0 if it has none."""
 
     key: int
     method: int
     arguments: int
-    at_ms: int
-
-    def may_be_since(self, unix_ms: int) -> bool:
-        """Whether the reply may have been given at that time of the caller's clock, or later."""
-        return self.at_ms >= unix_ms - CLOCK_SKEW_MS_MAX
+    stamp: int
 
 
 def hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
@@ -69,28 +68,41 @@ class KeptReplies:
                 return replies[key], record
         return MISSING, None
 
-    def keep(self, method: str, key: str, arguments: int, reply: Any, now_ms: int) -> None:
+    def keep(self, method: str, key: str, arguments: int, stamp: int, reply: Any) -> None:
         """Keep a copy of the reply, which may be a part of the state. The oldest above REPLIES_MAX are dropped."""
         replies = self._entries.setdefault(REPLIES, {})
         if key in replies:
             key = f"{key}\0{method}"
-        replies.pop(key, None)
+        if key in replies:
+            self._drop(key)
         replies[key] = _core.copy_value(reply, may_be_partial=True)
         while len(replies) > REPLIES_MAX:
-            del replies[next(iter(replies))]
-        record = RECORD.pack(hash64(_encoded(key)), crc32(_encoded(method)), arguments, now_ms)
-        self._entries[RECORDS] = self._entries.get(RECORDS, b"")[-(REPLIES_MAX - 1) * RECORD.size :] + record
+            self._drop(next(iter(replies)))
+        record = RECORD.pack(hash64(_encoded(key)), crc32(_encoded(method)), arguments, stamp)
+        self._entries[RECORDS] = self._entries.get(RECORDS, b"") + record
+        while len(self._entries[RECORDS]) > REPLIES_MAX * RECORD.size:  # of replies that the release before has dropped
+            self._drop_record(0)
 
-    def has_all_since(self, unix_ms: int) -> bool:
-        """Whether it is certain that no reply was dropped that was given at that time or later."""
-        replies = self._entries.get(REPLIES, ())
-        if len(replies) < REPLIES_MAX:
-            return True
-        records = {each[0]: each for each in RECORD.iter_unpack(self._entries.get(RECORDS, b""))}
-        oldest = next((records[each] for key in replies if (each := hash64(_encoded(key))) in records), None)
-        return oldest is not None and not Record(*oldest).may_be_since(unix_ms)
+    def may_have_dropped(self, stamp: int) -> bool:
+        """Whether the reply of the call with this stamp may be among those that were dropped."""
+        return bool(stamp <= self._entries.get(DROPPED, 0))
+
+    def _drop(self, key: str) -> None:
+        del self._entries[REPLIES][key]
+        if (start := self._start_of_record(key)) is not None:
+            self._drop_record(start)
+
+    def _drop_record(self, start: int) -> None:
+        records: bytes = self._entries[RECORDS]
+        stamp = Record(*RECORD.unpack_from(records, start)).stamp
+        if stamp > self._entries.get(DROPPED, 0):
+            self._entries[DROPPED] = stamp
+        self._entries[RECORDS] = records[:start] + records[start + RECORD.size :]
 
     def _record_of(self, key: str) -> Record | None:
-        records: bytes = self._entries.get(RECORDS, b"")
-        start = records.rfind(hash64(_encoded(key)).to_bytes(8))
-        return None if start < 0 or start % RECORD.size else Record(*RECORD.unpack_from(records, start))
+        start = self._start_of_record(key)
+        return None if start is None else Record(*RECORD.unpack_from(self._entries[RECORDS], start))
+
+    def _start_of_record(self, key: str) -> int | None:
+        start: int = self._entries.get(RECORDS, b"").rfind(hash64(_encoded(key)).to_bytes(8))
+        return None if start < 0 or start % RECORD.size else start

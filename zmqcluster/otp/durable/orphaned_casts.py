@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from zmqcluster import _core
-from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.stores.store import Key
 
 __all__ = ["OrphanedCasts"]
@@ -36,4 +36,4 @@ class OrphanedCasts:
     def _drop(self, key: Key, casts: list[Any]) -> None:
         if self._casts.get(key) is casts:
             del self._casts[key]
-            report_lost_casts(*key, len(casts), "it has crashed, and was not restarted on this node")
+            lost_casts().report(*key, len(casts), "it has crashed, and was not restarted on this node")

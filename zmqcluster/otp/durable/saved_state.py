@@ -23,7 +23,7 @@ from zmqcluster.otp.durable.alarm_tables import TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.keeper import Keeper, current_keeper
-from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.scheduler_hooks import reason_of
@@ -151,11 +151,11 @@ class SavedState(SettledState):
         if isinstance(reason, Crashed | BadReturn):
             self._keeper.orphaned_casts.keep(self._key, casts)
         else:
-            report_lost_casts(self._key.kind, self.key, len(casts), f"it has ended with {reason!r}")
+            lost_casts().report(self._key.kind, self.key, len(casts), f"it has ended with {reason!r}")
 
     def end_after_handler(self) -> None:
-        """The running handler has deleted the saved state. Its reply leaves, unless it changes the state again."""
-        self.confirmed_s = math.inf
+        """The running handler has deleted the saved state. Its reply leaves, and nothing is saved any more."""
+        self.confirmed_s, self.has_crashed = math.inf, True
         _core.put_first([Forgotten()])
 
     def restart_timers(self) -> None:
@@ -254,4 +254,4 @@ class SavedState(SettledState):
         self._changed += 1  # so that later replies are held
         self._sent = NEVER
         self._keeper.remove(self)
-        _core.current_scheduler().exit(self._keeper.pid, self._pid, reason)
+        _core.exit_first(self._keeper.pid, self._pid, reason)

@@ -22,11 +22,10 @@ from zmqcluster import _core
 from zmqcluster._core import CallMethod, CastMethod
 from zmqcluster.core import Behaviour, Call, Cast, Continue, NoReply, Reply, ServerAction, Stop
 from zmqcluster.errors import AlreadyReplied, ProcessExit
-from zmqcluster.exits import BadReturn, is_expected
+from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
-from zmqcluster.otp.durable.alarm_retries import retry_later
-from zmqcluster.otp.durable.handlers import handle_info, wait_until_saved
-from zmqcluster.otp.durable.once import call_again, call_once
+from zmqcluster.otp.durable.handlers import begin_to_end, handle_info, wait_until_saved
+from zmqcluster.otp.durable.once import call_once
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
@@ -40,7 +39,7 @@ CALLBACKS = ("init", "handle_call", "handle_cast", "handle_info", "handle_contin
 def behaviour_of(cls: type[Any]) -> Behaviour:
     """The table of handlers of a server class."""
     calls, casts = _typed_methods(cls)
-    once = {} if cls._durable is None else {"@once": partial(call_once, calls), "@again": partial(call_again, calls)}
+    once = {} if cls._durable is None else {"@once": partial(call_once, calls)}
     return Behaviour(
         cls.__qualname__,
         {**calls, **SYSTEM_CALLS, **once},
@@ -149,9 +148,8 @@ async def end_with_error(server: Any, message: Any, error: BaseException) -> Non
 
 async def _end(server: Any, message: Any, reason: Any, stop: Stop | None) -> None:
     """Call terminate, report a crash, reply, end the process: in this order."""
-    if server._durable is not None and not is_expected(reason):
-        reason = retry_later(server, reason)
-        server._saved.has_crashed = True
+    if server._durable is not None:
+        reason = begin_to_end(server, message, reason)
     try:
         terminating = server.terminate(reason)
         if terminating is not None:

@@ -348,7 +348,7 @@ async def test_an_older_copy_that_traps_exits_ends_too_and_shows_nobody_its_refu
     await store.save([Change(Key("test trapping", "x"), "another node", 0, 1, zc.encode({"total": 7}))])
     calls = [asyncio.ensure_future(call) for call in (old.add(), old.rest(), old.read())]
     answers = await asyncio.gather(*calls, return_exceptions=True)
-    assert [type(answer) for answer in answers] == [zc.NotSaved, zc.ServerExited, zc.ServerExited]
+    assert [type(answer) for answer in answers] == [zc.NotSaved, zc.ServerExited, zc.NoProcessError]
     assert ended == [zc.Superseded("test trapping", "x")]
 
 
