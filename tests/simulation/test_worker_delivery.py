@@ -287,7 +287,6 @@ def lose_the_reply(cluster: Simulation, call, others_count: int = 0) -> Any:
     assert not outcomes and saved_fields(cluster.store, "test ledgers", "x") == {"entries": ["paid"]}
     cluster.run_on(third, others)
     cluster.crash(home)
-    cluster.heal()
     cluster.eventually(lambda: outcomes, 6_000)
     assert cluster.run_on(third, lambda: ledgers["x"].read()) == ["paid"]
     return outcomes[0]
