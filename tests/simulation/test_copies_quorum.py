@@ -157,6 +157,16 @@ def test_both_holders_are_cut_off_then_their_workers_do_not_start_and_all_others
         assert add(simulation, "a", 0) == [111 if answer == 101 else 110 for answer in answers]
 
 
+def test_nodes_stop_while_workers_wait_for_lost_holders_then_they_load_no_more() -> None:
+    with cluster(6) as simulation:
+        simulation.cut("abcd", "ef")
+        simulation.run_ms(NOTICED_MS)
+        for name in "abcd":
+            simulation.stop(name)
+        simulation.run_ms(2_000)  # an error in a timer is raised here
+        assert simulation.running == ("e", "f")
+
+
 def test_node_that_joins_a_minority_waits_with_it() -> None:
     with cluster(4, started="abc") as simulation:
         simulation.cut("ad", "bc")

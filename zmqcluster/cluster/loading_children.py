@@ -93,6 +93,11 @@ class LoadingChild:
 
     def set_exception(self, error: BaseException) -> None:
         if isinstance(error, StateUnreachable):  # no other node could start it, and it has not failed
-            _core.current_scheduler().loop.call_later(RELOAD_S, self._keeper.load, self._key, self)
+            scheduler = _core.current_scheduler()
+            scheduler.loop.call_later(RELOAD_S, self._load_again, scheduler)
         else:
             self.set_result(None)
+
+    def _load_again(self, scheduler: _core.Scheduler) -> None:
+        if scheduler.is_alive(self._children.supervisor):  # else the node may have stopped
+            self._keeper.load(self._key, self)
