@@ -67,6 +67,7 @@ __all__ = [
     "StateNotEncodable",
     "StateTooLarge",
     "StateTooNew",
+    "StateUnreachable",
     "SupervisionError",
     "UnsendableReply",
     "UsageError",
@@ -541,6 +542,16 @@ class StateTooLarge(ProcessError):
     name: str
     size_bytes: int
     limit_bytes: int
+
+
+class StateUnreachable(ClusterError):
+    """Only {0.nodes} may have the state of {0.kind} {0.name!r}: retry when one is back, or after {0.wait_s:g} s."""
+
+    FIELDS = ("kind", "name", "nodes", "wait_s")
+    kind: str
+    name: str
+    nodes: str
+    wait_s: float
 
 
 class StateTooNew(ProcessError):

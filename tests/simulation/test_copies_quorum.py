@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.errors import StateUnreachable
 from zmqcluster.protocol.copies import copy_transfer
 from zmqcluster.protocol.copies.copy_messages import View
-from zmqcluster.protocol.copies.lost_holders import StateUnreachable
 from zmqcluster.protocol.session.handshake import VIEWS
 from zmqcluster.runtime.copies_store import CopiesStore
 from zmqcluster.stores.store import Change, Key

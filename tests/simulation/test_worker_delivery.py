@@ -253,7 +253,7 @@ def test_a_node_without_receipts_gets_plain_casts_in_order(monkeypatch) -> None:
 
 
 def test_forget_ends_the_instance_on_another_node(cluster: Simulation) -> None:
-    home, caller, _ = home_of(cluster)
+    _, caller, _ = home_of(cluster)
 
     async def forget_and_read() -> list[Any]:
         await ledgers["x"].add("old")

@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator
 
 from zmqcluster import _core
 from zmqcluster._core import UndroppableMessage
+from zmqcluster.errors import StateUnreachable
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.keeper import Keeper, current_keeper
 from zmqcluster.otp.durable.saved_state import LoadedState
 from zmqcluster.protocol.children.child_reconciler import STEP_CHILDREN_MAX
-from zmqcluster.protocol.copies.lost_holders import StateUnreachable
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.store import Key, Saved
 

@@ -32,11 +32,11 @@ from zmqcluster.errors import (
     NotRegistered,
     NotSaved,
     ServerExited,
+    StateUnreachable,
 )
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.keeper import current_keeper
 from zmqcluster.otp.durable.lost_casts import lost_casts
-from zmqcluster.protocol.copies.lost_holders import StateUnreachable
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 

@@ -20,10 +20,9 @@ from typing import Any, Protocol
 from zmqcluster import _core
 from zmqcluster._core import LocalMessage
 from zmqcluster.core import Scheduler, message
-from zmqcluster.errors import LinkBusy
+from zmqcluster.errors import LinkBusy, StateUnreachable
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.copies.copy_limits import CopyLimits
-from zmqcluster.protocol.copies.lost_holders import StateUnreachable
 from zmqcluster.protocol.copies.replicated_copies import ReplicatedCopies
 from zmqcluster.protocol.copies.rows import REVISION, ROWS_MAX, STATE, VERSION, Row, count_for_message
 from zmqcluster.protocol.effects import Effect, Reply, Send

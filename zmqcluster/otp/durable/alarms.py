@@ -8,25 +8,11 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.alarm_schedule import Schedule, time_of, unix_ms_of
-from zmqcluster.otp.durable.alarm_tables import ALARMS, TIMEOUTS, next_wake_ms
-from zmqcluster.otp.durable.alarm_timers import Alarm, AlarmDue, Alarms, alarms_of, begin_alarms, ring
+from zmqcluster.otp.durable.alarm_timers import Alarm, alarms_of
 from zmqcluster.otp.durable.keeper import DELAY_S_MAX, current_keeper
 from zmqcluster.otp.durable.own_state import own_state
 
-__all__ = [
-    "ALARMS",
-    "TIMEOUTS",
-    "Alarm",
-    "AlarmDue",
-    "Alarms",
-    "alarms_of",
-    "begin_alarms",
-    "cancel_alarm",
-    "get_alarm",
-    "next_wake_ms",
-    "ring",
-    "set_alarm",
-]
+__all__ = ["Alarm", "cancel_alarm", "get_alarm", "set_alarm"]
 
 EVERY_S_MIN = 0.001
 

@@ -10,13 +10,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from zmqcluster.errors import StateUnreachable
 from zmqcluster.native.copy_rows import timed_changes
 from zmqcluster.protocol.copies.copy_holders import CopyHolders
 from zmqcluster.protocol.copies.copy_membership import CopyMembership
 from zmqcluster.protocol.copies.copy_messages import CheckRows, FindAlarms, ListRows, Loss, SaveRows
 from zmqcluster.protocol.copies.copy_requests import CopyRequests, Then
 from zmqcluster.protocol.copies.copy_table import CopyTable
-from zmqcluster.protocol.copies.lost_holders import StateUnreachable, absent_holders
+from zmqcluster.protocol.copies.lost_holders import absent_holders
 from zmqcluster.protocol.copies.quorum_gate import Attempt
 from zmqcluster.protocol.copies.revisions import begin_history, time_of
 from zmqcluster.protocol.copies.rows import NAME, REVISION, ROWS_MAX, STATE, Key, Row, keep_latest

@@ -15,22 +15,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from zmqcluster.core import HashRing
-from zmqcluster.errors import ClusterError
 from zmqcluster.protocol.copies.copy_holders import COPIES
 from zmqcluster.protocol.copies.copy_messages import Loss
 from zmqcluster.protocol.copies.copy_quorum import UNKNOWN
 
-__all__ = ["LostHolders", "StateUnreachable", "absent_holders"]
-
-
-class StateUnreachable(ClusterError):
-    """Only {0.nodes} may have the state of {0.kind} {0.name!r}: retry when one is back, or after {0.wait_s:g} s."""
-
-    FIELDS = ("kind", "name", "nodes", "wait_s")
-    kind: str
-    name: str
-    nodes: str
-    wait_s: float
+__all__ = ["LostHolders", "absent_holders"]
 
 
 @dataclass(slots=True)
