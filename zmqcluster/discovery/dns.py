@@ -79,7 +79,7 @@ class DNS(_Records):
     On dual-stack hosts name all nodes after their IPv4, or all after their IPv6 addresses.
 
     Args:
-        query: the name.
+        query: the name; the search list of /etc/resolv.conf completes it, unless it ends with a dot.
         node_basename: what stands before the ``@`` in the names of the nodes.
         port: what ends their names; None: they have no port.
         resolver: a ``dns.asyncresolver.Resolver``, with other name servers than those of this host.
