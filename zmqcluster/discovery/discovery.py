@@ -87,6 +87,7 @@ class Discovery(ABC):
     """
 
     any_port = False  # whether a node without a port in its name may use any free one, because others find out which
+    expects_peers = True  # whether a node that never finds one says so in its log and metrics
     interval_s = 5.0
 
     def __init__(self, **options: Unpack[DiscoveryOptions]) -> None:
@@ -99,6 +100,7 @@ class Discovery(ABC):
         self._list_nodes = options.get("list_nodes")
         self._known: dict[str, Address] = {}
         self._absences: dict[str, int] = {}  # by node: how many answers in a row lack it
+        self._find_problem: str | None = "no answer yet"  # None: the last ``find`` has answered
         self._warnings = RateLimit()
         self._connecting: dict[str, asyncio.Task[None]] = {}
         self._poller: asyncio.Task[None] | None = None
@@ -156,7 +158,10 @@ class Discovery(ABC):
 
     def nobody(self) -> str:
         """Return that no other node was found, and where, as text for people; empty if there is nothing to say."""
-        return ""
+        if self._find_problem is not None:
+            return f"{self.label} could not look for nodes: {self._find_problem}"
+        is_alone = self.expects_peers and all(name == self._node.name for name in self._known)
+        return f"{self.label} finds no other node" if is_alone else ""
 
     # --- called by the node
 
@@ -191,7 +196,7 @@ class Discovery(ABC):
 
     async def _poll(self) -> None:
         await self._find()
-        if nobody := self.nobody():
+        if self._find_problem is None and (nobody := self.nobody()):
             log.info("%s: %s", self._node.name, nobody)
         while True:
             for address in self._known.values():
@@ -203,11 +208,12 @@ class Discovery(ABC):
         try:
             found = [_address(each) for each in await self.find()]
         except Exception as error:
+            self._find_problem = str(error) or type(error).__name__
             if self._warnings.allows(str(error), int(asyncio.get_running_loop().time() * 1000)):
                 log.warning("%s: %s could not look for nodes: %s", self._node.name, self.label, error)
             telemetry.emit("zmqcluster.discovery.failed", node=self._node.name, topology=self.label, error=error)
             return
-        before = self._known
+        before, self._find_problem = self._known, None
         self._known = {address.node: address for address in sorted(found, key=lambda address: address.node)}
         if self._prune_after is not None and self._known.keys() - {self._node.name}:
             self._prune(before, self._prune_after)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Unpack
 
+from zmqcluster.discovery.address import Host
 from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
@@ -29,6 +30,9 @@ class Static(Discovery):
             raise ConfigError(f"Static takes a list of node names, not the string {names!r}")
         super().__init__(**options)
         self.names = tuple(NodeName.parse(name) for name in names)
+
+    async def announce(self, host: Host) -> None:
+        self.expects_peers = any(name != host.name for name in self.names)  # else a cluster of one is intended
 
     async def find(self) -> Collection[str]:
         return self.names

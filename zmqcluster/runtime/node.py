@@ -54,6 +54,7 @@ from zmqcluster.runtime.connections.node_monitors import NodeEvent, NodeMonitors
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.copies_store import CopiesStore
 from zmqcluster.runtime.fairness import let_others_run
+from zmqcluster.runtime.isolation import Isolation
 from zmqcluster.runtime.loop_lag import LoopLag
 from zmqcluster.runtime.node_checks import (
     check_arguments,
@@ -194,6 +195,8 @@ class Node:
         self._transport = self._sockets(allow, listen, direct_ipc) if on_sockets else transport
         self._scheduler: Scheduler | None = None
         self._subscriptions = NodeSubscriptions()
+        self._isolation = Isolation(self.name, self._reasons_to_be_alone)
+        self._subscriptions.watch(self._isolation.on_peer)
         self._monitors = NodeMonitors()
         self._network: Network | None = None
         self._started: list[Topology] = []
@@ -241,6 +244,11 @@ class Node:
     def loop_lag(self) -> LoopLag | None:
         """How late the event loop has been; None without a name, and before ``start``."""
         return self._network.loop_lag if self._network else None
+
+    @property
+    def alone_s(self) -> float:
+        """Seconds for which the topologies have looked for a first peer; 0 without any, and once one was connected."""
+        return self._isolation.duration_s
 
     # --- start and stop
 
@@ -320,6 +328,7 @@ class Node:
         for topology in self.topologies:
             self._started.append(topology)
             await topology.start(self)
+        self._on_topologies_changed()
 
     def _describe(self, endpoints: Endpoints) -> NodeDescription:
         self.endpoints = endpoints.frames
@@ -336,6 +345,7 @@ class Node:
     async def stop(self) -> None:
         """Leave the cluster: other nodes get the NodeDown reason ``left``. End the processes first. Idempotent."""
         started, self._started = self._started, []
+        self._on_topologies_changed()
         for topology in reversed(started):
             with contextlib.suppress(OSError):
                 await topology.stop()
@@ -362,6 +372,7 @@ class Node:
         await topology.start(self)
         self.topologies = (*self.topologies, topology)
         self._started.append(topology)
+        self._on_topologies_changed()
 
     async def remove_topology(self, topology: Topology) -> None:
         """Stop a topology of this node. The nodes that it has found stay connected.
@@ -373,7 +384,11 @@ class Node:
             raise UsageError(f"the node {self.name} has no such topology: {topology!r}")
         self._started.remove(topology)
         self.topologies = tuple(each for each in self.topologies if each is not topology)
+        self._on_topologies_changed()
         await topology.stop()
+
+    def _on_topologies_changed(self) -> None:
+        self._isolation.set_searching(any(getattr(each, "expects_peers", False) for each in self._started))
 
     # --- other nodes
 

@@ -7,6 +7,7 @@
     node.refused  node peer reason detail by_peer    reasons: those of the handshake, and "cookie"
     node.unreachable  node peer problem failing_ms   no attempt to connect has worked for so long; INFO, later WARNING
     node.unheard  node peer endpoint                 the session is up, and no heartbeats come from there
+    node.alone    node reasons                       its topologies have not found a first peer
     door.refused  node address problem               a connection that failed before the peer said its name
     node.stalled  node peer lag_ms                   the peer's loop does not turn; then node.resumed: node peer
     node.suspect  node peer silent_ms helpers        the peer is silent; then node.refuted: node peer, or node.down

@@ -25,12 +25,13 @@ def test_start_with_a_name_in_use_then_name_in_use_and_the_first_node_stays(clus
 
 def test_joined_then_returns_at_the_last_node_or_raises_at_the_time_out(cluster: MemoryCluster) -> None:
     node = cluster.node(A, topologies=[Static([A, B, C])])
+    watchers = list(node._subscriptions.callbacks)
     with pytest.raises(TimeoutError, match="0 of 2 nodes joined within"):
         cluster.run(node.joined(2, timeout_s=0.5))
     cluster.node(B)
     cluster.node(C)
     cluster.run(node.joined(2, timeout_s=6))
-    assert node.nodes() == [B, C] and len(node._subscriptions.callbacks) == 1
+    assert node.nodes() == [B, C] and node._subscriptions.callbacks == watchers
 
 
 def test_node_without_a_name_then_no_transport_but_processes(cluster: MemoryCluster) -> None:

@@ -1,0 +1,61 @@
+"""Isolation: a node that looks for peers and has never been connected to one.
+
+Such a node is ready, because it may be the first. But with a wrong topology every node is, and each runs all workers.
+So it logs one warning, and ``duration_s`` is a metric. A node that has lost its peers is not isolated: it had NodeDown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from zmqcluster.runtime.node_log import log_fields
+
+__all__ = ["Isolation"]
+
+WARNING_S = 30.0  # name servers of Kubernetes may cache an answer for so long
+
+log = logging.getLogger("zmqcluster.node")
+
+
+class Isolation:
+    """Measures how long a node has looked for its first peer.
+
+    Args:
+        node: its name.
+        reasons: returns why nodes are missing, as text.
+    """
+
+    def __init__(self, node: str, reasons: Callable[[], list[str]]) -> None:
+        self._node, self._reasons = node, reasons
+        self._has_had_peer = False
+        self._search: tuple[Callable[[], float], float, asyncio.TimerHandle] | None = None  # clock, start, warning
+
+    @property
+    def duration_s(self) -> float:
+        """Seconds since the search began; 0 without a search, and from the first peer on. Any thread may read it."""
+        if (search := self._search) is None:
+            return 0.0
+        clock, began_s, _ = search
+        return clock() - began_s
+
+    def set_searching(self, is_searching: bool) -> None:
+        """Note whether the node has a topology that expects peers."""
+        if is_searching and self._search is None and not self._has_had_peer:
+            loop = asyncio.get_running_loop()
+            self._search = loop.time, loop.time(), loop.call_later(WARNING_S, self._warn)
+        elif not is_searching and self._search is not None:
+            self._search[-1].cancel()
+            self._search = None
+
+    def on_peer(self, event: object) -> None:
+        """End the isolation for good: a visible node is or was connected."""
+        self._has_had_peer = True
+        self.set_searching(False)
+
+    def _warn(self) -> None:
+        reasons = self._reasons()
+        text = "%s has not found a peer in the %.0f s since it began to look, and runs alone%s"
+        fields = log_fields("node.alone", node=self._node, reasons=reasons)
+        log.warning(text, self._node, WARNING_S, "".join(f"; {reason}" for reason in reasons), extra=fields)
