@@ -182,7 +182,8 @@ class RunDirectory:
             except OSError as error:
                 problems.add(f"run directory {path.parent}: {error.strerror}")
         for problem in sorted(problems - self._problems):
-            log.warning("%s has no entry where others may look: %s", self._file_name.removesuffix(SUFFIX), problem)
+            text = "%s has no entry where others may look: %s; ZMQCLUSTER_RUN_DIR can name another directory"
+            log.warning(text, self._file_name.removesuffix(SUFFIX), problem)
         self._problems = problems
 
     async def withdraw(self) -> None:

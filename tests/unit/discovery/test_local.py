@@ -190,6 +190,7 @@ def test_full_disk_then_named_once_and_the_entry_written_when_there_is_room(
         loop.run(scenario())
     assert [record.getMessage() for record in caplog.records] == [
         f"{A} has no entry where others may look: run directory {tmp_path}/nodes: No space left on device"
+        "; ZMQCLUSTER_RUN_DIR can name another directory"
     ]
 
 
