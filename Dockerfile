@@ -14,7 +14,7 @@ RUN python -m venv /opt/zmqcluster
 WORKDIR /source
 COPY pyproject.toml setup.py README.md LICENSE* CHANGELOG.md ./
 COPY zmqcluster zmqcluster
-RUN /opt/zmqcluster/bin/python -m pip install --no-cache-dir ".[uvloop,dns,kubernetes,postgres]"
+RUN /opt/zmqcluster/bin/python -m pip install --no-cache-dir ".[uvloop,dns,kubernetes,postgres,prometheus]"
 
 FROM ${BASE}
 COPY --from=build /opt/zmqcluster /opt/zmqcluster

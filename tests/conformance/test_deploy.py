@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import shutil
 import subprocess
@@ -11,8 +12,12 @@ from typing import Any
 import kubernetes_validate
 import pytest
 import yaml
+from dns.asyncresolver import Resolver
 
+from tests.support.name_server import NameServer, needs_dnsmasq
+from zmqcluster.discovery import dns_lookup
 from zmqcluster.discovery.kubernetes import Kubernetes
+from zmqcluster.program.load import parse_path
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 
@@ -29,6 +34,21 @@ def built(kind: str) -> list[dict[str, Any]]:
     return list(yaml.safe_load_all(subprocess.run(command, capture_output=True, check=True, text=True).stdout))
 
 
+def settings_of(container: dict[str, Any]) -> dict[str, Any]:
+    environment = {
+        variable["name"]: re.sub(r"\$\((\w+)\)", lambda found: POD[found[1]], variable["value"])
+        for variable in container["env"]
+        if "value" in variable
+    }
+    return {name: setting.value for name, setting in find_settings(environment).items()}
+
+
+def container_of(kind: str) -> dict[str, Any]:
+    manifest = yaml.safe_load((FOLDER / kind / f"{kind}.yaml").read_text())
+    (container,) = manifest["spec"]["template"]["spec"]["containers"]
+    return container
+
+
 @needs_kubectl
 @pytest.mark.parametrize("kind", ["statefulset", "deployment", "api"])
 def test_manifests_then_valid_and_with_settings_that_a_node_understands(kind: str) -> None:
@@ -37,12 +57,7 @@ def test_manifests_then_valid_and_with_settings_that_a_node_understands(kind: st
         kubernetes_validate.validate(manifest, VERSION, strict=True)
     (pods,) = (each["spec"]["template"]["spec"] for each in manifests if "template" in each.get("spec", ()))
     (container,) = pods["containers"]
-    environment = {
-        variable["name"]: re.sub(r"\$\((\w+)\)", lambda found: POD[found[1]], variable["value"])
-        for variable in container["env"]
-        if "value" in variable
-    }
-    settings = {name: setting.value for name, setting in find_settings(environment).items()}
+    settings = settings_of(container)
     (topology,) = settings["topologies"]
     expected = {
         "statefulset": ("shop@shop-0.shop-nodes.prod.svc.cluster.local", "shop-nodes.prod.svc.cluster.local."),
@@ -55,13 +70,39 @@ def test_manifests_then_valid_and_with_settings_that_a_node_understands(kind: st
     assert store["valueFrom"]["secretKeyRef"] == {"name": "shop-store", "key": "url", "optional": True}
     pause_s = int(container["lifecycle"]["preStop"]["exec"]["command"][1])
     assert pods["terminationGracePeriodSeconds"] > pause_s + SHUTDOWN_S
-    assert settings["health"].endswith(f":{container['ports'][1]['containerPort']}")
+    assert settings["health"] == f"[::]:{container['ports'][1]['containerPort']}"
 
 
-def test_image_has_what_the_store_of_the_manifests_needs() -> None:
-    """Pods share no file, so their store is PostgreSQL or ``copies``."""
+@needs_dnsmasq
+@pytest.mark.parametrize("kind", ["statefulset", "deployment"])
+def test_pod_with_the_resolv_conf_of_a_kubelet_finds_the_name_that_it_has(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """tests/kubernetes runs the pods themselves, but CI does not."""
+    service, path = "shop-nodes.prod.svc.cluster.local", tmp_path / "resolv.conf"
+    search = "prod.svc.cluster.local svc.cluster.local cluster.local"
+    path.write_text(f"search {search}\nnameserver 127.0.0.1\noptions ndots:5\n")
+    settings, resolver = settings_of(container_of(kind)), Resolver(str(path))
+    monkeypatch.setattr(dns_lookup, "Resolver", lambda: resolver)
+    with NameServer(tmp_path, {service: [POD["POD_IP"]]}, {service: [f"shop-0.{service}"]}) as server:
+        resolver.port = server.port
+        assert list(asyncio.run(settings["topologies"][0].find())) == [settings["name"]]
+
+
+@pytest.mark.parametrize("kind", ["statefulset", "deployment"])
+def test_pods_run_the_image_and_the_program_that_the_guide_builds(kind: str) -> None:
+    """An image without a tag, or with ``latest``, would be pulled from a registry."""
+    container, guide = container_of(kind), (ROOT / "docs/deploy-kubernetes.md").read_text(encoding="utf-8")
+    assert container["image"].partition(":")[2] not in ("", "latest")
+    assert f"docker build -t {container['image']} deploy/kubernetes/shop\n" in guide
+    module, name = parse_path(container["args"][-1])
+    assert f"\nclass {name}(" in (FOLDER / "shop" / f"{module}.py").read_text()
+
+
+def test_image_has_what_the_manifests_need() -> None:
+    """Pods share no file, so their store is PostgreSQL or ``copies``; and their health port is scraped."""
     (extras,) = re.findall(r"pip install .*\.\[(.+)\]", (ROOT / "Dockerfile").read_text(encoding="utf-8"))
-    assert "postgres" in extras.split(",")
+    assert {"dns", "kubernetes", "postgres", "prometheus"} <= set(extras.split(","))
 
 
 def test_service_may_write_to_the_folder_that_the_docs_name_for_its_store() -> None:

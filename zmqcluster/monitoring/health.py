@@ -7,6 +7,7 @@
 
 A thread answers. So a long computation on the loop does not get the program killed. A node that is alone is ready: it
 may be the first. Metrics need the extra ``zmqcluster[prometheus]``, which is loaded at the first scrape.
+The address ``[::]:9180`` stands for all addresses of the host, IPv4 and IPv6, whichever it has.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib import import_module
+from socketserver import TCPServer
 from typing import Any
 
 from zmqcluster.errors import ConfigError
@@ -64,6 +66,8 @@ class _HealthServer(ThreadingHTTPServer):
 
     def __init__(self, address: str) -> None:
         host, port = _split(address)
+        if host == "::" and not socket.has_dualstack_ipv6():  # a kernel without IPv6
+            host = "0.0.0.0"
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self.phase: Phase = "starting"
         self.turned_s = time.monotonic()
@@ -73,6 +77,13 @@ class _HealthServer(ThreadingHTTPServer):
             super().__init__((host, port), _Probe)
         except OSError as error:
             raise ConfigError(f"health={address!r}: {error.strerror or error}") from error
+
+    def server_bind(self) -> None:
+        """Bind ``[::]`` for IPv4 too. ``HTTPServer`` would also look up the host's name, and wait for a name server."""
+        if self.address_family == socket.AF_INET6:
+            self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        TCPServer.server_bind(self)
+        self.server_port = self.socket.getsockname()[1]
 
     def start(self, hung_s: float, node: Node | None = None) -> None:
         self._hung_s, self._node = hung_s, node

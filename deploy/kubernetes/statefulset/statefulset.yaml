@@ -30,7 +30,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: shop
-          image: shop:latest # FROM zmqcluster, with your program
+          image: shop:1 # your program, see ../shop; a new tag for each version, because "latest" is always pulled
           args: [node, --app, "shop:Finance"]
           env:
             - name: POD_NAME
@@ -44,7 +44,7 @@ spec:
                 {pods = {type = "KubernetesDNSSRV", service = "shop-nodes", namespace = "$(NAMESPACE)",
                 application_name = "shop"}}
             - name: ZMQCLUSTER_HEALTH
-              value: 0.0.0.0:9180
+              value: "[::]:9180" # IPv4 and IPv6
             - name: ZMQCLUSTER_COOKIE
               valueFrom:
                 secretKeyRef: # kubectl create secret generic shop-cookie --from-literal=cookie="$(openssl rand -hex 24)"

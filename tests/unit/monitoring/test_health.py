@@ -95,6 +95,23 @@ def test_address_in_use_or_malformed_then_config_error() -> None:
         zc.run(main, health="127.0.0.1:9180")
 
 
+@pytest.mark.parametrize("has_ipv6", [True, False])
+def test_any_ipv6_address_then_ipv4_is_answered_too(has_ipv6: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not has_ipv6:
+        monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: False)
+    elif not socket.has_dualstack_ipv6():
+        pytest.skip("this host has no IPv6")
+    monkeypatch.setattr(socket, "getfqdn", lambda _: pytest.fail("a lookup would delay the start"))
+    client = Probes()
+    endpoint = _HealthServer(f"[::]:{client.port}")
+    endpoint.start(hung_s=60.0)
+    try:
+        assert endpoint.socket.family == (socket.AF_INET6 if has_ipv6 else socket.AF_INET)
+        assert client.ask("/live")[0] == 200
+    finally:
+        endpoint.stop()
+
+
 def test_stop_right_after_a_probe_then_it_does_not_hold_the_loop() -> None:
     client = Probes()
     endpoint = _HealthServer(f"127.0.0.1:{client.port}")
