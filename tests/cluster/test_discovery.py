@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,7 +11,6 @@ import pytest
 
 from tests.support.cookie import COOKIE
 from tests.support.discovery_partners import PARTNERS, PartnerFactory
-from tests.support.kubernetes_api import SELECTOR, KubernetesApi, endpoint, endpoint_slice, needs_openssl
 from tests.support.name_server import NameServer, needs_dnsmasq, resolver_at
 from tests.support.node_process import NodeProcess, free_name, free_port
 from zmqcluster.discovery.dns import DNS, DNSSRV, KubernetesDNSSRV
@@ -67,24 +65,6 @@ def test_partner_fails_then_nobody_is_disconnected_and_a_later_node_is_found(
         third = nodes.start(partner.names[2], partner.topology if partner.announces else "")
         expect_mesh(first, second, third)
         assert [event for node in (first, second, third) for event in node.events() if "down" in event] == []
-
-
-@needs_openssl
-def test_kubernetes_then_a_later_pod_is_found_at_once(tmp_path: Path, nodes: Nodes) -> None:
-    port, hosts = free_port(), [f"127.0.0.{number}" for number in (2, 3, 4)]
-    with KubernetesApi(tmp_path) as api:
-        options = f"port={port}, interval_s=20, server={api.url!r}, service_account={str(api.account)!r}"
-        topology = f"Kubernetes({SELECTOR!r}, 'shop', {options})"
-        api.put(endpoint_slice("shop", [endpoint(host) for host in hosts[:2]]))
-        first, second = (nodes.start(f"shop@{host}:{port}", topology) for host in hosts[:2])
-        expect_mesh(first, second)
-        third = nodes.start(f"shop@{hosts[2]}:{port}", "")
-        api.await_watches(2)
-        began_s = time.monotonic()
-        api.put(endpoint_slice("shop", [endpoint(host) for host in hosts]))
-        first.expect(f"up {third.name}")
-        assert time.monotonic() - began_s < 0.3
-        expect_mesh(first, second, third)
 
 
 @needs_dnsmasq

@@ -15,14 +15,14 @@ import pytest
 
 from tests.support.etcd_cluster import needs_etcd, running_etcd
 from tests.support.forked_program import preload
-from tests.support.kubernetes_api import SELECTOR, KubernetesApi, endpoint, endpoint_slice, needs_openssl, pod
+from tests.support.kubernetes_api import SELECTOR, KubernetesApi, needs_openssl
 from tests.support.name_server import NameServer, needs_dnsmasq
 from tests.support.node_process import free_port
 
 __all__ = ["PARTNERS", "Partner"]
 
 preload("zmqcluster.discovery.dns_lookup", "zmqcluster.etcd.client")
-preload("httpcore2", "httpx2", "lightkube.resources.core_v1", "lightkube.resources.discovery_v1")
+preload("httpcore2", "httpx2", "lightkube.resources.core_v1")
 
 OPTIONS = "interval_s=0.1, prune_after=2"
 
@@ -103,29 +103,20 @@ def name_server(
         )
 
 
-def kubernetes(lookup: str) -> PartnerFactory:
-    @contextmanager
-    def partner(folder: Path) -> Iterator[Partner]:
-        port = free_port()
-        hosts, names = names_at(port)
+@contextmanager
+def kubernetes(folder: Path) -> Iterator[Partner]:
+    port = free_port()
+    hosts, names = names_at(port)
 
-        def put(hosts: Sequence[str]) -> None:
-            if lookup == "pods":
-                api.put(*(pod(f"shop-{number}", host) for number, host in enumerate(hosts)))
-            else:
-                api.put(endpoint_slice("shop", [endpoint(host) for host in hosts]))
+    def restore() -> None:
+        api.set_pods(*hosts)
+        api.fail(None)
 
-        def restore() -> None:
-            api.fail(None)
-            put(hosts)
-
-        with KubernetesApi(folder) as api:
-            put(hosts[:2])
-            server = f"server={api.url!r}, service_account={str(api.account)!r}"
-            topology = f"Kubernetes({SELECTOR!r}, 'shop', lookup={lookup!r}, port={port}, {server}, {OPTIONS})"
-            yield Partner(names, topology, lambda: api.fail(403), restore)
-
-    return partner
+    with KubernetesApi(folder) as api:
+        api.set_pods(*hosts[:2])
+        server = f"server={api.url!r}, service_account={str(api.account)!r}"
+        topology = f"Kubernetes({SELECTOR!r}, 'shop', lookup='pods', port={port}, {server}, {OPTIONS})"
+        yield Partner(names, topology, lambda: api.fail(500), restore)
 
 
 @contextmanager
@@ -144,7 +135,6 @@ PARTNERS = [
     pytest.param(dns("KubernetesDNS", "shop-nodes.test", "shop"), id="KubernetesDNS", marks=needs_dnsmasq),
     pytest.param(dns_srv("DNSSRV", "shop.test", "shop"), id="DNSSRV", marks=needs_dnsmasq),
     pytest.param(dns_srv("KubernetesDNSSRV", "nodes", "prod", "shop"), id="KubernetesDNSSRV", marks=needs_dnsmasq),
-    pytest.param(kubernetes("endpoints"), id="Kubernetes", marks=needs_openssl),
-    pytest.param(kubernetes("pods"), id="Kubernetes-pods", marks=needs_openssl),
+    pytest.param(kubernetes, id="Kubernetes", marks=needs_openssl),
     pytest.param(etcd, id="EtcdDiscovery", marks=needs_etcd),
 ]

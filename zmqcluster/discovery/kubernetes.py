@@ -18,6 +18,7 @@ import os
 import ssl
 from collections.abc import AsyncIterator, Collection
 from contextlib import aclosing, asynccontextmanager
+from contextvars import ContextVar
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Literal, Unpack
@@ -38,7 +39,17 @@ LIST_S_MAX = 15.0  # with all pages
 WATCH_S_MAX = 60.0  # then list again: the connection may have died unnoticed
 WATCH_S_MIN = 1.0  # a watch that ends sooner has failed
 
+# What the first request would import, on the event loop.
+LAZY_MODULES = ("httpcore2", "httpcore2._backends.anyio", "anyio._backends._asyncio", "anyio.streams.tls")
+
 log = logging.getLogger("zmqcluster.discovery")
+
+_is_own_request = ContextVar("is_own_request", default=False)
+
+
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """Filter for httpx, which logs each request at INFO: ours are for debugging, those of the program remain."""
+    return not _is_own_request.get() or record.levelno > logging.INFO or log.isEnabledFor(logging.DEBUG)
 
 
 class _SingleRequest:
@@ -108,10 +119,12 @@ class Kubernetes(Discovery):
         try:
             self._lightkube: Any = import_module("lightkube")
             self._httpx: Any = import_module("httpx2")  # lightkube's
-            import_module("httpcore2")  # else it is loaded while the event loop runs
+            for lazy in LAZY_MODULES:
+                import_module(lazy)
             self._kind = getattr(import_module(module), kind)
         except ImportError as error:
             raise ConfigError("Kubernetes needs lightkube: pip install 'zmqcluster[kubernetes]'") from error
+        logging.getLogger("httpx2").addFilter(_is_worth_logging)
         self._found: dict[str, dict[str, str]] = {}  # by object of the API, the nodes in it, with their addresses
         self._own_name = ""
         self._news = asyncio.Event()
@@ -202,9 +215,11 @@ class Kubernetes(Discovery):
             trust_env=False,  # the server is in the same cluster, not behind a proxy
             transport=_SingleRequest(transport) if is_for_watch else transport,
         )
+        before = _is_own_request.set(True)
         try:
             yield client
         finally:
+            _is_own_request.reset(before)
             await client.close()
 
     def _labels(self) -> dict[str, None]:

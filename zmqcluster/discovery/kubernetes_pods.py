@@ -19,11 +19,12 @@ __all__ = ["HOSTS", "LOOKUPS", "PodAddress"]
 
 @dataclass(frozen=True, slots=True)
 class PodAddress:
-    """Where a pod can be reached. ``hostname`` and ``service`` are the parts of its name in DNS."""
+    """Where a pod can be reached. ``hostname`` and ``service`` are the parts of its name in DNS, if it has one."""
 
     address: str
     namespace: str
-    hostname: str
+    name: str
+    hostname: str | None
     service: str | None
 
 
@@ -33,8 +34,9 @@ def _pods_of_slice(found: Any) -> Iterator[PodAddress]:
     for endpoint in found.endpoints or ():
         conditions, pod = endpoint.conditions, endpoint.targetRef
         if conditions is None or (conditions.ready is not False and not conditions.terminating):
-            hostname = endpoint.hostname or (pod.name if pod else "")
-            yield PodAddress(endpoint.addresses[0], found.metadata.namespace, hostname, service)
+            address = endpoint.addresses[0]
+            name = pod.name if pod else address
+            yield PodAddress(address, found.metadata.namespace, name, endpoint.hostname, service)
 
 
 def _pod(found: Any) -> Iterator[PodAddress]:
@@ -42,7 +44,7 @@ def _pod(found: Any) -> Iterator[PodAddress]:
     status, spec = found.status, found.spec
     is_over = found.metadata.deletionTimestamp or status.phase in ("Succeeded", "Failed")
     if status.podIP and not is_over:
-        yield PodAddress(status.podIP, found.metadata.namespace, spec.hostname or found.metadata.name, spec.subdomain)
+        yield PodAddress(status.podIP, found.metadata.namespace, found.metadata.name, spec.hostname, spec.subdomain)
 
 
 def _ip(pod: PodAddress, domain: str) -> str:
@@ -55,8 +57,10 @@ def _dns(pod: PodAddress, domain: str) -> str:
 
 def _hostname(pod: PodAddress, domain: str) -> str:
     if not pod.hostname or not pod.service:
-        name = pod.hostname or pod.address
-        raise ConfigError(f"pod {name} has no name in DNS, which needs a subdomain in its spec: use another naming")
+        raise ConfigError(
+            f"pod {pod.name} has no name in DNS: naming='hostname' needs a hostname and the service as subdomain in its"
+            " spec, as a StatefulSet sets them; for a Deployment use naming='ip'"
+        )
     return f"{pod.hostname}.{pod.service}.{pod.namespace}.svc.{domain}"
 
 
