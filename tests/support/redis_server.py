@@ -12,37 +12,53 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+import redis
 
 START_S_MAX = 30.0  # a machine may be busy
 DATABASES = 1_000
-_numbers = count()
 
 
-def new_redis() -> str:
-    """Return the URL of an empty database; skip the test where no server can run."""
-    return f"unix://{server()}?db={next(_numbers)}"
+class RedisServer:
+    """``numbers`` are those of its databases that are still empty."""
+
+    def __init__(self, program: str, appendonly: str) -> None:
+        self.numbers = count()
+        self._folder = Path(tempfile.mkdtemp(prefix="redis"))
+        self.socket = str(self._folder / "socket")
+        options = {"port": 0, "unixsocket": self.socket, "dir": self._folder, "databases": DATABASES}
+        options["appendonly"] = appendonly
+        self._command = [program, *(str(each) for name, value in options.items() for each in (f"--{name}", value))]
+        self.start()
+
+    def start(self) -> None:
+        self._process = subprocess.Popen(self._command, stdout=subprocess.DEVNULL)
+        end_s = time.monotonic() + START_S_MAX
+        while not self._answers():
+            assert self._process.poll() is None and time.monotonic() < end_s, "the Redis server does not start"
+            time.sleep(0.01)
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    def remove(self) -> None:
+        self.kill()
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+    def _answers(self) -> bool:
+        try:
+            with redis.from_url(f"unix://{self.socket}") as client:
+                return Path(self.socket).exists() and bool(client.ping())
+        except redis.ConnectionError:
+            return False
 
 
 @cache
-def server() -> Path:
-    """Start the server; return its socket."""
+def redis_server(appendonly: str) -> RedisServer:
+    """Start the server; skip the test where none can run."""
     program = shutil.which("redis-server") or shutil.which("valkey-server")
     if program is None:
         pytest.skip("no Redis server is installed")
-    folder = Path(tempfile.mkdtemp(prefix="redis"))
-    socket = folder / "socket"
-    options = {"port": 0, "unixsocket": socket, "dir": folder, "databases": DATABASES, "appendonly": "yes"}
-    command = [program, *(str(each) for name, value in options.items() for each in (f"--{name}", value))]
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
-
-    def end() -> None:
-        process.kill()
-        process.wait()
-        shutil.rmtree(folder, ignore_errors=True)
-
-    atexit.register(end)
-    end_s = time.monotonic() + START_S_MAX
-    while not socket.exists():
-        assert process.poll() is None and time.monotonic() < end_s, "the Redis server does not start"
-        time.sleep(0.01)
-    return socket
+    server = RedisServer(program, appendonly)
+    atexit.register(server.remove)
+    return server

@@ -1,5 +1,7 @@
 """Test kit: a cluster in virtual time, with partitions, crashes and stalls. See ``Simulation`` and ``plugin``.
 
+``StoreContract`` and ``ServerStoreContract`` are the tests for a store of your own.
+
 The modules are imported at their first use, because pytest imports the plugin in every run.
 """
 
@@ -9,7 +11,9 @@ MODULE_OF = {
     "Conditions": "zmqcluster.testing.simulated_network",
     "Deadlock": "zmqcluster.testing.virtual_loop",
     "Livelock": "zmqcluster.testing.virtual_loop",
+    "ServerStoreContract": "zmqcluster.testing.server_store_contract",
     "Simulation": "zmqcluster.testing.simulation",
+    "StoreContract": "zmqcluster.testing.store_contract",
     "Trace": "zmqcluster.testing.trace",
     "VirtualLoop": "zmqcluster.testing.virtual_loop",
     "checkers": "zmqcluster.testing",

@@ -1,9 +1,22 @@
 """Types of the public names, see ``__init__.py``."""
 
 from zmqcluster.testing import checkers
+from zmqcluster.testing.server_store_contract import ServerStoreContract
 from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation, note
+from zmqcluster.testing.store_contract import StoreContract
 from zmqcluster.testing.trace import Trace
 from zmqcluster.testing.virtual_loop import Deadlock, Livelock, VirtualLoop
 
-__all__ = ["Conditions", "Deadlock", "Livelock", "Simulation", "Trace", "VirtualLoop", "checkers", "note"]
+__all__ = [
+    "Conditions",
+    "Deadlock",
+    "Livelock",
+    "ServerStoreContract",
+    "Simulation",
+    "StoreContract",
+    "Trace",
+    "VirtualLoop",
+    "checkers",
+    "note",
+]

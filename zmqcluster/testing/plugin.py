@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 __all__ = ["cluster", "node"]
 
+pytest.register_assert_rewrite("zmqcluster.testing.store_contract", "zmqcluster.testing.server_store_contract")
+
 T = TypeVar("T")
 
 WITHIN_S = 600.0  # virtual seconds that a test may take

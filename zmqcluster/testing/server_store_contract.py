@@ -1,0 +1,173 @@
+"""Contract tests of a store that talks to a server: outages, late requests and lost answers, made by a proxy.
+
+A ``save`` may take several round trips, so a fault is injected at each of its packets in turn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import Any, TypeVar
+from unittest import SkipTest
+
+from zmqcluster.stores.store import Key, Store
+from zmqcluster.testing.fault_proxy import Direction, FaultProxy, ServerAddress
+from zmqcluster.testing.store_contract import KEY, StoreContract, change, check, due, listed, load, rule, save
+
+__all__ = ["ServerStoreContract"]
+
+POLL_S = 0.005
+LOCKED_S = 1.0  # a request that takes longer is taken to wait for a lock of the interrupted transaction
+
+T = TypeVar("T")
+Saving = asyncio.Task[list[bool | None] | None]  # its result is None if the store could not be reached
+
+
+async def _retry(request: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a request while the store cannot be reached, as a node does."""
+    while True:
+        with suppress(OSError):
+            return await request()
+        await asyncio.sleep(POLL_S)
+
+
+async def _unless_unreachable(request: Awaitable[T]) -> T | None:
+    with suppress(OSError):  # includes TimeoutError
+        return await request
+    return None
+
+
+async def _until(predicate: Callable[[], bool]) -> None:
+    while not predicate():
+        await asyncio.sleep(POLL_S)
+
+
+class ServerStoreContract(StoreContract):
+    """``StoreContract``, and the rules for faults of the network and the server. It needs two more methods::
+
+    def server_address(self, database):
+        return "127.0.0.1", 6379
+
+    def open_store_at(self, database, host, port):
+        return RedisStore(f"redis://{host}:{port}/{database}")
+    """
+
+    def server_address(self, database: Any) -> ServerAddress:
+        """Return where the server of ``database`` listens: host and port, or the path of a Unix socket."""
+        raise NotImplementedError(f"{type(self).__name__} needs the method server_address(database)")
+
+    def open_store_at(self, database: Any, host: str, port: int) -> Store:
+        """Return a store as ``open_store`` does, which connects to ``host`` and ``port``: a proxy of the server."""
+        raise NotImplementedError(f"{type(self).__name__} needs the method open_store_at(database, host, port)")
+
+    def crash_server(self, database: Any) -> None:
+        """Kill the server, so that it loses what is only in its memory, and start it. Without it a test is skipped."""
+        raise SkipTest(f"{type(self).__name__} has no method crash_server(database)")
+
+    def _open_behind_proxy(self) -> tuple[Store, FaultProxy]:
+        proxy = FaultProxy(self.server_address(self._database))
+        self._resources.callback(proxy.close)
+        return self._closing(self.open_store_at(self._database, "127.0.0.1", proxy.port)), proxy
+
+    async def _interrupted_saves(
+        self, direction: Direction
+    ) -> AsyncIterator[tuple[Store, FaultProxy, list[Key], Saving]]:
+        """Yield a save of two servers from b"old" to b"held", with its first packet held, then its second..."""
+        for passed_count in count():
+            store, proxy = self._open_behind_proxy()
+            keys = [Key("donors", f"{name}{passed_count}") for name in "xy"]
+            assert await save(store, *(change("a", 0, b"old", key) for key in keys)) == [True, True]
+            proxy.hold(direction, passed_count)
+            request = save(store, *(change("a", 0, b"held", key) for key in keys))
+            saving = asyncio.create_task(_unless_unreachable(request))
+            self._resources.callback(saving.cancel)
+            while not (proxy.is_holding or saving.done()):
+                await asyncio.sleep(POLL_S)
+            if not proxy.is_holding:
+                proxy.cut()
+                assert await saving == [True, True]
+                assert passed_count > 0, "save has returned before the server has answered, or has bypassed the proxy"
+                return
+            yield store, proxy, keys, saving
+
+    async def _release_after(self, proxy: FaultProxy, request: Awaitable[T]) -> T:
+        """Run ``request``, then deliver what is held; earlier only if ``request`` waits for that."""
+        running = asyncio.ensure_future(request)
+        self._resources.callback(running.cancel)
+        await asyncio.wait([running], timeout=LOCKED_S)
+        await asyncio.to_thread(proxy.release, self.timeout_s)
+        return await running
+
+    @rule
+    async def test_outage_raises_os_error_and_the_store_recovers(self, direct: Store) -> None:
+        """Before the first connection, and after it. Any other error would end the servers that wait."""
+        store, proxy = self._open_behind_proxy()
+        identity = await direct.identity()
+        for state in (b"1", b"2"):
+            proxy.is_down = True
+            proxy.cut()
+            assert await _unless_unreachable(store.identity()) in (None, identity)  # it may be cached
+            for request in (load, listed, due):
+                assert await _unless_unreachable(request(store)) is None, f"{request.__name__} hides the outage"
+            for write in (check, save):
+                assert await _unless_unreachable(write(store, change("a", 0, state))) is None, "it hides the outage"
+            proxy.is_down = False
+            assert await _retry(partial(save, store, change("a", 0, state))) == [True]
+            assert (await load(store)).state == state
+
+    @rule
+    async def test_late_request_does_not_replace_a_later_state(self, direct: Store) -> None:
+        """The store has given a request up, which reaches the server after the next one of the same writer."""
+        async for store, proxy, keys, saving in self._interrupted_saves("request"):
+            proxy.cut()
+
+            async def save_later(store: Store = store, key: Key = keys[0], saving: Saving = saving) -> object:
+                await saving
+                return await _retry(partial(save, store, change("a", 0, b"later", key)))
+
+            assert await self._release_after(proxy, save_later()) == [True]
+            assert (await load(direct, keys[0])).state == b"later"
+
+    @rule
+    async def test_interrupted_batch_is_saved_as_a_whole_or_not_at_all(self, direct: Store) -> None:
+        async for _, proxy, keys, saving in self._interrupted_saves("request"):
+            states = await self._release_after(proxy, direct.load(keys))
+            assert states[0].state == states[1].state
+            proxy.cut()
+            await saving
+
+    @rule
+    async def test_change_that_may_be_saved_is_not_reported_as_refused(self, direct: Store) -> None:
+        """Its answer is lost, and another node builds on it. A store that retries by itself then returns None."""
+
+        async def take_over(key: Key) -> bool:
+            saved = await load(direct, key)
+            return saved.state == b"held" and await save(direct, change("b", saved.revision, b"next", key)) == [True]
+
+        async for _, proxy, keys, saving in self._interrupted_saves("answer"):
+            taking_over = asyncio.create_task(take_over(keys[0]))
+            self._resources.callback(taking_over.cancel)
+            await asyncio.wait([taking_over], timeout=LOCKED_S)
+            proxy.cut()
+            is_taken_over, answers = await self._release_after(proxy, asyncio.gather(taking_over, saving))
+            assert answers is None or False not in answers
+            assert not is_taken_over or (await load(direct, keys[0])).state == b"next"
+
+    @rule
+    async def test_acknowledged_change_survives_a_crash_of_the_server(self, store: Store) -> None:
+        identity = await store.identity()
+        assert await save(store, change("a", 0, b"1")) == [True]
+        await asyncio.to_thread(self.crash_server, self._database)
+        assert (await _retry(partial(load, store, KEY))).state == b"1"
+        assert await _retry(self._open().identity) == identity
+
+    @rule
+    async def test_close_ends_all_connections(self, _: Store) -> None:
+        store, proxy = self._open_behind_proxy()
+        await save(store, change("a", 0, b"1"))
+        await asyncio.gather(listed(store), due(store))
+        await store.close()
+        await _until(lambda: proxy.open_count == 0)
