@@ -6,13 +6,13 @@ A change is accepted if the process that makes it wrote the row last, or if nobo
 So a change may be sent again when its answer was lost, and counts once; and of two copies of one server, which exist in
 a partition, the later writer builds on what the other has saved, or is refused. Two changes are always accepted:
 
-- one of which there is no row: it was deleted by hand, or an old backup was restored. The server that still runs has
-  the state, and brings it back.
+- one of which there is no row: it was deleted with SQL. The server that still runs has the state, and brings it back.
 - one without a state, which forgets the server. Its row stays, so that a copy that still runs is refused. Only if the
   server was forgotten and has begun anew since ``loaded``, an SQL store refuses it: the request has arrived late.
 
 A store of your own needs the methods of ``Store``. They raise OSError or TimeoutError while the store cannot be
-reached: then they are called again. Any other error ends the servers that wait for it.
+reached: then they are called again. One that notices that a backup was restored raises RevisionsWentBack. Any other
+error ends the servers that wait for it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
-__all__ = ["Change", "Key", "Saved", "Store"]
+__all__ = ["Change", "Key", "RevisionsWentBack", "Saved", "Store"]
 
 
 class Key(NamedTuple):
@@ -50,6 +50,13 @@ class Change(NamedTuple):
     version: int
     state: bytes | None  # None: forget the server
     wake_ms: int | None = None  # Unix time of its next alarm
+
+
+class RevisionsWentBack(Exception):
+    """The store has lost a commit, as when a backup is restored. Nothing of the request was saved.
+
+    ``save`` or ``check`` raises it once. All servers of the node then end, and start from what the store has now.
+    """
 
 
 @runtime_checkable

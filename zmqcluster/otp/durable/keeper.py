@@ -37,7 +37,7 @@ from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.node_log import RateLimit
 from zmqcluster.runtime.process import cancel_timer, receive, register, send, send_after, spawn
-from zmqcluster.stores.store import Change, Key, Saved, Store
+from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
 
 __all__ = ["END_S_MAX", "LISTENER", "Keeper", "current_keeper"]
 
@@ -57,6 +57,10 @@ STARTED_BYTES_MAX = 1024 * 1024  # of the states of servers that go on in one tu
 START_BYTES = 8 * 1024  # a server without a state takes as long as one with so much
 COMPARE_S = 0.05  # for the answers of other nodes, before the first state is loaded
 END_PAUSE_S = 0.002
+WENT_BACK = (
+    "%r has gone back in time: %s. A backup was restored, rows were deleted, or a failover has lost commits. The %d "
+    "durable servers of this node end, and start again from what the store has now"
+)
 
 
 class StateReceiver(Protocol):
@@ -353,6 +357,9 @@ class Keeper(ChangeQueue):
                 states = []
                 if unchanged:
                     self._on_answers(unchanged, await self._ask_for_check(checks))
+            except RevisionsWentBack as error:
+                self._end_all(error, [*states, *unchanged])
+                return
             except BaseException:  # the node stops: the answer is lost, so they are saved again
                 for state in states:
                     state.only_checks = False
@@ -376,6 +383,13 @@ class Keeper(ChangeQueue):
 
         answers = await self._requests.ask(save, changes)
         self._on_answers(states, answers, is_unsure=is_unsure)
+
+    def _end_all(self, error: RevisionsWentBack, asked: list[KeptServer]) -> None:
+        """End each server, because its next change would undo the restore of a backup."""
+        log.error(WENT_BACK, self.store, error, len(self._awake))
+        states, self._changed = dict.fromkeys([*asked, *self._changed, *self._awake]), []
+        for state in states:
+            state.on_answer(False)
 
     def _on_answers(
         self, states: list[KeptServer], answers: list[bool | Exception | None], *, is_unsure: bool = False
@@ -446,7 +460,11 @@ class Keeper(ChangeQueue):
                 idle_round.visit(state)
             await asyncio.sleep(0)  # the next await may not wait: copies in memory answer at once
             changes = [state.last_change(Change) for state in states]
-            answers = await self._requests.ask(self.store.check, changes) if changes else []
+            try:
+                answers = await self._requests.ask(self.store.check, changes) if changes else []
+            except RevisionsWentBack as error:
+                self._end_all(error, [])
+                return
             refused = [
                 state for state, answer in zip(states, answers, strict=True) if not answer and state in self._awake
             ]

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.node_log import RateLimit
-from zmqcluster.stores.store import Store
+from zmqcluster.stores.store import RevisionsWentBack, Store
 
 __all__ = ["Request", "StoreRequests"]
 
@@ -66,7 +66,11 @@ class StoreRequests:
         self._heard[node] = self._unix_ms(), problem
 
     async def ask(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
-        """Ask the store until it answers. If it refuses a request, each row gets an answer or an error of its own."""
+        """Ask the store until it answers. If it refuses a request, each row gets an answer or an error of its own.
+
+        Raises:
+            RevisionsWentBack: as the store.
+        """
         pause_s = RETRY_S_MIN
         began_ms = self._unix_ms()
         while True:
@@ -84,6 +88,8 @@ class StoreRequests:
                 self._on_problem(self._failure)
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, RETRY_S_MAX)
+            except RevisionsWentBack:
+                raise
             except Exception as error:
                 refused = error
                 break

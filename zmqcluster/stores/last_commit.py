@@ -1,0 +1,38 @@
+"""Detection of a database that has gone back in time, as after ``pg_restore``.
+
+A restored row may still name a running server as its writer, so the store would accept that server's next change, which
+undoes the restore. One row is enough to notice it: every backup from before a node's last commit has a lower revision
+of the rows in that commit, or lacks them.
+"""
+
+from __future__ import annotations
+
+from zmqcluster.stores.store import Change, Key, RevisionsWentBack
+
+__all__ = ["LastCommit"]
+
+
+class LastCommit:
+    """One row of the last commit of a store object. ``key`` is None until there is one."""
+
+    def __init__(self) -> None:
+        self.key: Key | None = None
+        self.revision = 0
+
+    def key_for(self, changes: list[Change]) -> Key | None:
+        """Return the row to verify before these changes. ``forget`` has none: only the keeper can handle the error."""
+        return self.key if any(change.state is not None for change in changes) else None
+
+    def note(self, key: Key, revision: int) -> None:
+        """A commit has given this row this revision."""
+        self.key, self.revision = key, revision
+
+    def verify(self, revision: int) -> None:
+        """Compare with the revision that the row has now, 0 if it is gone. Raises RevisionsWentBack, once."""
+        key = self.key
+        if key is None:
+            return
+        if revision < self.revision:
+            self.key = None
+            found = f"has revision {revision}" if revision else "is gone"
+            raise RevisionsWentBack(f"{key.kind} {key.name!r} was saved with revision {self.revision}, and {found}")
