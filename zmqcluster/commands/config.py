@@ -19,7 +19,7 @@ from zmqcluster.monitoring.text_table import columns
 from zmqcluster.program.settings import COOKIE_VARIABLES, PARSERS, ProgramSettings, Setting, find_settings
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.timing import Timing
-from zmqcluster.stores.open_store import without_password
+from zmqcluster.stores.store_address import without_password
 from zmqcluster.transport.security.cookie import cookie_path, find_keyring
 
 __all__ = ["CONFIG"]
@@ -35,6 +35,8 @@ def _perform(_: Options) -> None:
     found = find_settings()
     defaults = {**inspect.signature(ProgramSettings).parameters, **inspect.signature(Node).parameters}
     settings = {name: found.get(name) or Setting(defaults[name].default, DEFAULT) for name in PARSERS}
+    if "store" in found:
+        settings["store"] = Setting(without_password(found["store"].value), found["store"].source)
     rows = [(name, _shown(setting.value), setting.source) for name, setting in settings.items()]
     rows.insert(1, ("cookie", *_cookie(found.get("cookie"))))
     print_text("\n".join(columns(("SETTING", "VALUE", "FROM"), rows)))
@@ -55,8 +57,6 @@ def _shown(value: Any) -> str:
     match value:
         case None:
             return "-"
-        case str() if "://" in value:
-            return without_password(value)
         case Timing():
             return f"silence_ms={value.silence_ms} beat_ms={value.beat_ms} ..."
         case list() | tuple():

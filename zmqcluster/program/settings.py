@@ -140,6 +140,12 @@ def _text(value: Any, source: str) -> str:
     return value
 
 
+def _store(value: Any, source: str) -> str:
+    if not isinstance(value, str):  # the value is not shown: a table may have a password
+        raise ConfigError(f'{source} is text in quotes, such as "state.db" or "postgresql://app@db/shop"')
+    return value
+
+
 def _seconds(value: Any, source: str) -> float:
     try:
         seconds = float(value)
@@ -209,7 +215,7 @@ PARSERS: dict[str, Callable[[Any, str], Any]] = {
     "encryption": _text,
     "allow": list_of_texts,
     "spawn_allow": list_of_texts,
-    "store": _text,
+    "store": _store,
     "hidden": flag,
     "connect_all": flag,
     "direct_ipc": flag,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import os
 from importlib import import_module
 from os import PathLike, fspath
 from pathlib import Path
@@ -10,11 +10,15 @@ from typing import cast
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.store import Store
+from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path, without_password
 
-__all__ = ["COPIES", "open_store", "without_password"]
+__all__ = ["COPIES", "open_store"]
 
 COPIES = "copies"
-PASSWORD = re.compile(r"([?&]password=)[^&]*")
+FORMS = (
+    "it is the path of a SQLite file, postgresql://..., 'copies', or an object with the methods of "
+    "zmqcluster.stores.store.Store"
+)
 
 
 def open_store(store: Store | str | PathLike[str] | None) -> Store | None:
@@ -23,22 +27,47 @@ def open_store(store: Store | str | PathLike[str] | None) -> Store | None:
         return store
     if store == COPIES:
         raise ConfigError(f'store="{COPIES}" is the memory of running nodes: it is opened by a node, not by itself')
-    path = fspath(store) if isinstance(store, str | PathLike) else ""
-    if path.startswith(("postgresql://", "postgres://")):
-        try:
-            return cast(Store, import_module("zmqcluster.stores.postgres").PostgresStore(path))
-        except ImportError as error:
-            raise ConfigError(f"a store in PostgreSQL needs the extra zmqcluster[postgres]: {error}") from error
-    if "://" in path or not Path(path).name:
+    if not isinstance(store, str | PathLike):  # such as a dict, or a URL object: it may have a password
+        raise ConfigError(f"store= cannot be of type {type(store).__name__}: {FORMS}")
+    text = fspath(store)
+    if _is_file_name(text):
+        return _sqlite(text)
+    if (path := sqlite_path(text)) is not None:
+        return _sqlite(path)
+    if (conninfo := postgres_conninfo(text)) is not None:
+        return _postgres(conninfo)
+    if ":memory:" in text:
         raise ConfigError(
-            f"store={store!r}: it is the path of a SQLite file, postgresql://..., 'copies', or an object with the "
-            "methods of zmqcluster.stores.store.Store"
+            "store=':memory:' would keep nothing. Name a file, or write store='copies' for the memory of the nodes; "
+            "in tests the fixtures node and cluster bring a store in memory"
         )
+    raise ConfigError(f"store={without_password(text)!r}: {FORMS}")
+
+
+def _is_file_name(text: str) -> bool:
+    """A text that looks like an address is a file's name if the file exists: earlier releases have created it."""
+    if not looks_like_address(text):
+        return True
+    if "://" in text or not os.path.isfile(text):
+        return False
+    if without_password(text) != text:
+        raise ConfigError(
+            f"store={without_password(text)!r} looks like the address of a database, but the working directory has a "
+            "SQLite file with all of this text as its name, in which an earlier release has saved the states. Rename "
+            "it to state.db, and its -wal file to state.db-wal. Then write store='state.db', or move the states to "
+            "PostgreSQL with: python -m zmqcluster restore state.db"
+        )
+    return True
+
+
+def _sqlite(path: str) -> Store:
+    if not Path(path).name:
+        raise ConfigError(f"store={path!r}: {FORMS}")
     return cast(Store, import_module("zmqcluster.stores.sqlite").SqliteStore(path))
 
 
-def without_password(url: str) -> str:
-    """Return the URL of a store as it may be shown."""
-    before, at, after = url.rpartition("@")
-    scheme, slashes, user = before.partition("://")
-    return PASSWORD.sub(r"\1...", f"{scheme}{slashes}{user.partition(':')[0]}{at}{after}")
+def _postgres(conninfo: str) -> Store:
+    try:
+        return cast(Store, import_module("zmqcluster.stores.postgres").PostgresStore(conninfo))
+    except ImportError as error:
+        raise ConfigError(f"a store in PostgreSQL needs the extra zmqcluster[postgres]: {error}") from error
