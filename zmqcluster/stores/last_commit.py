@@ -7,6 +7,7 @@ of the rows in that commit, or lacks them.
 
 from __future__ import annotations
 
+from zmqcluster.stores.sql_rows import FORGET_STEP
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack
 
 __all__ = ["LastCommit"]
@@ -21,7 +22,11 @@ class LastCommit:
 
     def key_for(self, changes: list[Change]) -> Key | None:
         """Return the row to verify before these changes. ``forget`` has none: only the keeper can handle the error."""
-        return self.key if any(change.state is not None for change in changes) else None
+        if any(change.state is not None for change in changes):
+            return self.key
+        if any(change.key == self.key for change in changes):
+            self.key = None
+        return None
 
     def note(self, key: Key, revision: int) -> None:
         """A commit has given this row this revision."""
@@ -32,7 +37,9 @@ class LastCommit:
         key = self.key
         if key is None:
             return
-        if revision < self.revision:
+        if revision >= self.revision + FORGET_STEP:
+            self.key = None  # it was forgotten, and its tombstone will be removed
+        elif revision < self.revision:
             self.key = None
             found = f"has revision {revision}" if revision else "is gone"
             raise RevisionsWentBack(f"{key.kind} {key.name!r} was saved with revision {self.revision}, and {found}")
