@@ -1,4 +1,4 @@
-"""A PostgreSQL server of the tests, on a Unix socket in a folder of its own. It runs until they end."""
+"""PostgreSQL servers of the tests, each on a Unix socket in a folder of its own. The shared one runs until they end."""
 
 from __future__ import annotations
 
@@ -7,23 +7,36 @@ import os
 import shutil
 import subprocess
 import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 import psycopg
 import pytest
 
 USER = "nobody"  # PostgreSQL does not run as root
+AS_USER: dict[str, Any] = {"user": USER} if os.geteuid() == 0 else {}
+PGBOUNCER = shutil.which("pgbouncer", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
+WITHIN_S = 30.0
 _numbers = count()
 
 
-def new_database() -> str:
+def new_database(options: str = "") -> str:
     """Return the URL of an empty database; skip the test where no server can run."""
     folder, name = server(), f"test_{next(_numbers)}"
-    with psycopg.connect(f"postgresql://test@/postgres?host={folder}", autocommit=True) as connection:
-        connection.execute(f"CREATE DATABASE {name}".encode())
+    sql(f"postgresql://test@/postgres?host={folder}", f"CREATE DATABASE {name} {options}")
     return f"postgresql://test@/{name}?host={folder}"
+
+
+def sql(url: str, text: str) -> list[Any]:
+    """Run SQL on a connection of its own, and return its rows."""
+    with psycopg.connect(url, autocommit=True, client_encoding="UTF8") as connection:
+        cursor = connection.execute(text.encode())
+        return cursor.fetchall() if cursor.description else []
 
 
 def postgres_program(name: str) -> Path | None:
@@ -32,33 +45,76 @@ def postgres_program(name: str) -> Path | None:
     return None if found is None else Path(found).resolve()
 
 
+def new_folder() -> Path:
+    """Return a folder for a server, with a path that is short enough for a socket."""
+    folder = Path(tempfile.mkdtemp(prefix="pg"))
+    if AS_USER:
+        shutil.chown(folder, USER)
+    return folder
+
+
+class Server:
+    """A server with the superuser ``test``: a new one, or a standby of ``primary``. Skips the test if none can run."""
+
+    def __init__(self, primary: Server | None = None) -> None:
+        found = postgres_program("initdb")
+        if found is None:
+            pytest.skip("no PostgreSQL server is installed")
+        self._binaries = found.parent
+        self.folder = new_folder()
+        self.url = f"postgresql://test@/postgres?host={self.folder}"
+        if primary is None:
+            self.run("initdb", "-A", "trust", "-U", "test", "-N", "data")
+        else:
+            self.run("pg_basebackup", "-d", primary.url, "-D", "data", "-R", "-N", "-c", "fast")
+
+    def run(self, program: str, *arguments: str, check: bool = True) -> None:
+        command = [self._binaries / program, *arguments]
+        subprocess.run(command, check=check, capture_output=True, cwd=self.folder, **AS_USER)
+
+    def start(self, options: str = "") -> None:
+        options = f"-c listen_addresses= -c unix_socket_directories={self.folder} {options}"
+        self.run("pg_ctl", "-D", "data", "-o", options, "-l", "log", "start")
+
+    def crash(self) -> None:
+        self.run("pg_ctl", "-D", "data", "-m", "immediate", "stop")
+
+    def promote(self) -> None:
+        self.run("pg_ctl", "-D", "data", "promote")
+
+    def close(self) -> None:
+        self.run("pg_ctl", "-D", "data", "-m", "immediate", "stop", check=False)  # it may have crashed already
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+
 @cache
 def server() -> Path:
-    """Start the server; return the folder of its socket."""
-    found = postgres_program("initdb")
-    if found is None:
-        pytest.skip("no PostgreSQL server is installed")
-    binaries = found.parent
-    folder = Path(tempfile.mkdtemp(prefix="pg"))
-    as_user: dict[str, str] = {}
-    if os.geteuid() == 0:
-        shutil.chown(folder, USER)
-        as_user = {"user": USER}
-    data = folder / "data"
-    subprocess.run(
-        [binaries / "initdb", "-A", "trust", "-U", "test", "-N", data],
-        check=True,
-        stdout=subprocess.DEVNULL,
-        cwd=folder,
-        **as_user,
+    """Start the shared server; return the folder of its socket."""
+    shared = Server()
+    atexit.register(shared.close)
+    shared.start()
+    return shared.folder
+
+
+@contextmanager
+def pgbouncer(url: str) -> Iterator[str]:
+    """Run PgBouncer in transaction mode, with one connection to the shared server. Yield ``url`` through it."""
+    if PGBOUNCER is None:
+        pytest.skip("no PgBouncer is installed: apt-get install pgbouncer")
+    folder = new_folder()
+    (folder / "pgbouncer.ini").write_text(
+        f"[databases]\n* = host={server()} user=test\n[pgbouncer]\nunix_socket_dir = {folder}\nlisten_port = 5432\n"
+        "auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
     )
-    options = f"-c listen_addresses= -c unix_socket_directories={folder}"
-    command = [binaries / "pg_ctl", "-D", data, "-o", options, "-l", folder / "log", "-w"]
-    subprocess.run([*command, "start"], check=True, stdout=subprocess.DEVNULL, cwd=folder, **as_user)
-
-    def end() -> None:
-        subprocess.run([*command, "-m", "immediate", "stop"], stdout=subprocess.DEVNULL, cwd=folder, **as_user)
-        shutil.rmtree(folder, ignore_errors=True)
-
-    atexit.register(end)
-    return folder
+    process = subprocess.Popen([PGBOUNCER, "-q", "pgbouncer.ini"], cwd=folder, **AS_USER)
+    pooled = url.replace(str(server()), str(folder))
+    try:
+        deadline_s = time.monotonic() + WITHIN_S
+        while psycopg.pq.PGconn.ping(pooled.encode()) != psycopg.pq.Ping.OK:
+            assert time.monotonic() < deadline_s, "PgBouncer has not started"
+            time.sleep(0.02)
+        yield pooled
+    finally:
+        process.kill()
+        process.wait()
+        shutil.rmtree(folder)
