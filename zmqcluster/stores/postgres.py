@@ -13,11 +13,12 @@ Needs the extra ``zmqcluster[postgres]``. See docs/postgresql.md.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Container, Sequence
 from contextlib import suppress
 
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.postgres_client import PostgresClient
 from zmqcluster.stores.postgres_connection import Rejected, Statement
 from zmqcluster.stores.postgres_schema import IDENTITY, NEW_IDENTITY
@@ -47,20 +48,26 @@ SELECT s.kind, s.name, s.revision, s.version, CASE WHEN octet_length(s.state) <=
     octet_length(s.state)
 FROM zmqcluster_state s JOIN unnest($2, $3) AS k(kind, name) ON s.kind = k.kind AND s.name = k.name
 """
-# Rows are written in the order of their keys, so that two nodes never wait for each other.
+# Rows are written in the order of their keys, so that two nodes never wait for each other. None is written if the row
+# of the last commit has gone back; its revision is returned without a key.
 SAVE = """
-INSERT INTO zmqcluster_state AS saved (kind, name, writer, revision, version, state, wake_ms)
-SELECT kind, name, writer, loaded + 1, version, state, wake_ms
-FROM unnest($1, $2, $3, $4, $5, $6, $7)
-    AS change(kind, name, writer, loaded, version, state, wake_ms)
-ORDER BY kind, name
-ON CONFLICT (kind, name) DO UPDATE
-SET revision = saved.revision + CASE WHEN excluded.state IS NULL THEN $8 ELSE 1 END,
-    writer = excluded.writer, version = excluded.version, state = excluded.state, wake_ms = excluded.wake_ms
-WHERE left(saved.writer, -16) = left(excluded.writer, -16) AND saved.writer <= excluded.writer COLLATE "C"
-    OR saved.revision = excluded.revision - 1
-    OR excluded.state IS NULL AND saved.revision < excluded.revision + $8 - 1
-RETURNING kind, name
+WITH last_commit AS (
+    SELECT coalesce(max(revision), 0) AS revision FROM zmqcluster_state WHERE kind = $9 AND name = $10
+), written AS (
+    INSERT INTO zmqcluster_state AS saved (kind, name, writer, revision, version, state, wake_ms)
+    SELECT kind, name, writer, loaded + 1, version, state, wake_ms
+    FROM unnest($1, $2, $3, $4, $5, $6, $7) AS change(kind, name, writer, loaded, version, state, wake_ms)
+    WHERE (SELECT revision FROM last_commit) >= $11
+    ORDER BY kind, name
+    ON CONFLICT (kind, name) DO UPDATE
+    SET revision = saved.revision + CASE WHEN excluded.state IS NULL THEN $8 ELSE 1 END,
+        writer = excluded.writer, version = excluded.version, state = excluded.state, wake_ms = excluded.wake_ms
+    WHERE left(saved.writer, -16) = left(excluded.writer, -16) AND saved.writer <= excluded.writer COLLATE "C"
+        OR saved.revision = excluded.revision - 1
+        OR excluded.state IS NULL AND saved.revision < excluded.revision + $8 - 1
+    RETURNING kind, name, revision
+)
+SELECT kind, name, revision FROM written UNION ALL SELECT NULL, NULL, revision FROM last_commit
 """
 REMOVE = """
 DELETE FROM zmqcluster_state WHERE kind = $1 AND wake_ms BETWEEN $2 AND $3 AND state IS NULL RETURNING name
@@ -86,6 +93,7 @@ class PostgresStore:
         self._url = PostgresUrl(url)
         self._client = PostgresClient(self._url)
         self._saves_count = 0
+        self._last_commit = LastCommit()
 
     def __repr__(self) -> str:
         return f"PostgresStore({str(self._url)!r})"
@@ -112,10 +120,7 @@ class PostgresStore:
 
     async def save(self, changes: list[Change]) -> list[bool]:
         first = {change.key: change for change in reversed(changes)}
-        self._saves_count += 1
-        number = NUMBER.format(self._saves_count)
-        numbered = [change._replace(writer=change.writer + number) for change in first.values()]
-        found = set(await self._fetch(Statement(SAVE, (*_columns(rows_of(numbered), ROW_TYPES), FORGET_STEP))))
+        found = await self._write(list(first.values()))
         for tombstones in expired_tombstones(changes):
             with suppress(ConfigError):  # the user may have no right to delete rows
                 await self._fetch(Statement(REMOVE, tombstones))
@@ -124,9 +129,27 @@ class PostgresStore:
         accepted = iter(await self.save(others) if others else ())
         return [change.key in found if first[change.key] is change else next(accepted) for change in changes]
 
+    async def _write(self, changes: list[Change]) -> Container[Key]:
+        """Commit changes with distinct keys. Return the keys of those that were accepted."""
+        self._saves_count += 1
+        number = NUMBER.format(self._saves_count)
+        rows = rows_of(change._replace(writer=change.writer + number) for change in changes)
+        last_key = self._last_commit.key_for(changes)
+        last = ("", "", 0) if last_key is None else (*last_key, self._last_commit.revision)
+        written = await self._fetch(Statement(SAVE, (*_columns(rows, ROW_TYPES), FORGET_STEP, *last)))
+        revisions: dict[Any, int] = {(kind, name): revision for kind, name, revision in written}
+        if last_key is not None:
+            self._last_commit.verify(revisions[None, None])
+        if key := next((each.key for each in changes if each.state is not None and each.key in revisions), None):
+            self._last_commit.note(key, revisions[key])
+        return revisions
+
     async def check(self, changes: list[Change]) -> list[bool]:
-        rows = await self._read(Statement(CHECK, _columns([change.key for change in changes], KEY_TYPES)))
+        keys, last_key = [change.key for change in changes], self._last_commit.key
+        rows = await self._read(Statement(CHECK, _columns([*keys, last_key] if last_key else keys, KEY_TYPES)))
         found = {(kind, name): (revision, writer[:-NUMBER_CHARS]) for kind, name, revision, writer in rows}
+        if last_key is not None:
+            self._last_commit.verify(found[last_key][0] if last_key in found else 0)
         return [
             change.key not in found or change.loaded == found[change.key][0] or change.writer == found[change.key][1]
             for change in changes

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import random
+from contextlib import closing
 from pathlib import Path
 from typing import Any, NoReturn
 
 import psycopg
 import pytest
 
-from tests.support.postgres_server import new_database
+from tests.support.postgres_server import Server, new_database, sql
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.postgres import PostgresStore
-from zmqcluster.stores.store import Change, Key
+from zmqcluster.stores.store import Change, Key, RevisionsWentBack
 
 KEY = Key("donors", "aisha")
 WRONG_PASSWORD = b'SFATAL\0C28P01\0Mpassword authentication failed for user "app"\0\0'
@@ -118,7 +119,7 @@ def test_a_database_that_becomes_read_only_delays_changes_and_can_be_read(url: s
     asyncio.run(main())
 
 
-def test_a_table_that_was_dropped_is_created_again_and_a_running_server_brings_its_state_back(url: str) -> None:
+def test_a_table_that_was_dropped_is_created_again_and_the_loss_is_reported(url: str) -> None:
     change = [Change(Key("donors", "dropped"), "a", 0, 1, b"1")]
 
     async def main() -> None:
@@ -128,10 +129,49 @@ def test_a_table_that_was_dropped_is_created_again_and_a_running_server_brings_i
             connection.execute("DROP TABLE zmqcluster_state")
         with pytest.raises(OSError, match="does not exist"):
             await store.save(change)
+        with pytest.raises(RevisionsWentBack, match="is gone"):
+            await store.save(change)
         assert await store.save(change) == [True]
         await store.close()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("request_name", ["save", "check"])
+def test_a_restored_row_is_noticed_once_and_nothing_is_written_over_it(url: str, request_name: str) -> None:
+    change = Change(Key("restored", request_name), "a", 0, 1, b"1")
+    other = Change(Key("restored", f"{request_name} other"), "a", 0, 1, b"1")
+
+    async def main() -> None:
+        store = PostgresStore(url)
+        assert await store.save([change]) == await store.save([change]) == [True]
+        sql(url, f"UPDATE zmqcluster_state SET revision = revision - 1, state = '0' WHERE name = '{request_name}'")
+        with pytest.raises(RevisionsWentBack, match="has revision"):
+            await getattr(store, request_name)([other, change])
+        assert [saved.state for saved in await store.load([change.key, other.key])] == [b"0", None]
+        assert await store.save([other]) == [True]
+        await store.close()
+
+    asyncio.run(main())
+
+
+def test_a_crash_loses_no_acknowledged_change_though_the_server_commits_asynchronously() -> None:
+    options = "-c synchronous_commit=off -c wal_writer_delay=10s -c fsync=off"  # the kernel does not crash
+
+    async def main(server: Server) -> None:
+        store = PostgresStore(server.url)
+        for number in range(20):
+            assert await store.save([Change(KEY, "a", 0, 1, b"%d" % number)]) == [True]
+        server.crash()
+        server.start(options)
+        with pytest.raises(OSError):
+            await store.load([KEY])
+        assert (await store.load([KEY]))[0].state == b"19"
+        await store.close()
+
+    with closing(Server()) as server:
+        server.start(options)
+        asyncio.run(main(server))
 
 
 def test_a_request_that_was_given_up_and_arrives_late_replaces_no_later_state(
@@ -153,7 +193,7 @@ def test_a_request_that_was_given_up_and_arrives_late_replaces_no_later_state(
             await save(b"1")
         await save(b"1")
         await save(b"2")
-        assert await store._fetch(*late[0]) == []
+        assert key not in [row[:2] for row in await store._fetch(*late[0])]
         assert (await store.load([key]))[0].state == b"2"
         await store.close()
 

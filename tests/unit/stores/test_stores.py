@@ -131,4 +131,4 @@ def test_store_is_named_by_a_path_a_url_or_an_object(tmp_path: Path) -> None:
         open_store("copies")
     assert repr(Node(store="copies").store) == "'copies'"
     assert repr(open_store("postgresql://app:secret@db/shop")) == "PostgresStore('postgresql://app@db/shop')"
-    assert "secret" not in repr(open_store("postgresql://db/shop?user=app&password=secret&x=1"))
+    assert "secret" not in repr(open_store("postgresql://db/shop?user=app&password=secret&sslmode=require"))
