@@ -4,32 +4,49 @@
 PYTHON ?=
 INPUT ?=
 ARGS ?=
+BASE ?=
 
 venv := .venv$(if $(PYTHON),-$(notdir $(PYTHON)))
 python := $(venv)/bin/python
 sources := pyproject.toml setup.py $(shell find zmqcluster -name "*.pyx" -o -name "*.px[di]")
 pip := $(python) -m pip install --quiet --disable-pip-version-check
 cores := $(shell getconf _NPROCESSORS_ONLN)
+lowest := build/lowest
 suites := python3.11 python3.12 python3.13 python3.14 python3.15
-requirements = $(python) -c 'import tomllib; all = tomllib.load(open("pyproject.toml", "rb")); project = all["project"]; \
-	print(*all["build-system"]["requires"], *project["dependencies"], *project["optional-dependencies"]["$(1)"], \
-	sep="\n")' >$(venv)/requirements.txt
+requirements = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requirements.txt
 
 # Without bytecode each of the many processes that tests start compiles the package anew, which doubles its start.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help develop demo test bench bench-core bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs docs-tools lint lint-tools build clean
+.PHONY: help develop demo test test-lowest test-kubernetes test-image test-failover bench bench-core bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs docs-tools lint lint-tools build clean
 .DELETE_ON_ERROR:
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1|\2/p' $(firstword $(MAKEFILE_LIST)) \
-		| while IFS='|' read -r name text; do printf '  make %-14s %s\n' "$$name" "$$text"; done
+		| while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
 
 demo: $(venv)/.built  ## 3 nodes process donations, one is killed: make demo [INPUT=my.csv]
 	@$(python) -m zmqcluster demo $(if $(INPUT),"$(INPUT)")
 
 test: $(venv)/.built  ## run all tests: make test [PYTHON=python3.14] [ARGS=tests/unit/otp]
 	@$(python) -m pytest $(ARGS)
+
+# In a copy of this folder, which has its own venv and extension, and on the oldest Python: old releases have wheels for it.
+test-lowest:  ## install the lowest versions that pyproject.toml allows, and run the tests that use them
+	@mkdir -p $(lowest) && find $(lowest) -name '*.py' -not -path '$(lowest)/.venv*' -delete
+	@tar -c --exclude '*.so' --exclude __pycache__ --exclude $(notdir $(development)) \
+		$(filter-out build %.egg-info,$(wildcard *)) .ci | tar -x -C $(lowest)
+	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
+	@cd $(lowest) && .venv-python3.11/bin/python -m pytest $(or $(ARGS),$(partner_tests))
+
+test-kubernetes: $(venv)/.built  ## apply the manifests to a real control plane and run their pods; needs root
+	@$(python) -m pytest -m kubernetes -rs tests/kubernetes $(ARGS)
+
+test-image: $(venv)/.built  ## build the image with buildah, podman or docker, and scrape it: [BASE=python:3.13-slim]
+	@BASE_IMAGE=$(BASE) $(python) -m pytest -m image -rs tests/kubernetes $(ARGS)
+
+test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary under load; needs root, patroni, etcd and pgbouncer
+	@$(python) -m pytest -m soak -s tests/netlab/test_postgres_failover.py $(ARGS)
 
 bench: $(venv)/.built  ## measure against the baselines, write benchmarks/latest.json
 	@$(python) -m benchmarks.run $(ARGS)
