@@ -17,6 +17,12 @@ groups:
         annotations:
           summary: "some node is not connected to {{ $value }} of the nodes that run"
           runbook_url: docs/alerts.md#zmqclusterpartition
+      - alert: ZmqclusterNodeAlone
+        expr: zmqcluster_alone_seconds > 120
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has never found a peer, and runs alone"
+          runbook_url: docs/alerts.md#zmqclusternodealone
       - alert: ZmqclusterLoopBlocked
         expr: zmqcluster_loop_blocked_seconds > 2
         labels: {severity: critical}

@@ -192,6 +192,13 @@ METRICS: tuple[Metric, ...] = (
     Metric("zmqcluster_node_info", "gauge", ("node", "version"), "Always 1; names the node and its version.", _info),
     Metric("zmqcluster_nodes", "gauge", ("state",), "Other nodes that this one knows.", _nodes),
     Metric(
+        "zmqcluster_alone_seconds",
+        "gauge",
+        (),
+        "How long the node has looked for its first peer; 0 once it has had one, or without a topology.",
+        _one(lambda node: node.alone_s),
+    ),
+    Metric(
         "zmqcluster_link_sent_bytes_total",
         "counter",
         ("peer",),

@@ -128,6 +128,16 @@ def test_node_is_lost_then_its_children_are_taken_and_it_is_down(simulation: Sim
     assert "zmqcluster_link_sent_bytes_total" not in here
 
 
+def test_node_without_a_first_peer_then_alone_until_it_has_one() -> None:
+    with Simulation(seed=3, nodes=2) as simulation:
+        simulation.start("a")
+        simulation.run_ms(5_000)
+        assert samples(simulation.node("a"))["zmqcluster_alone_seconds"][()] == pytest.approx(5, abs=0.1)
+        simulation.start("b")
+        simulation.eventually(lambda: simulation.node("a").nodes() != [], within_ms=10_000)
+        assert samples(simulation.node("a"))["zmqcluster_alone_seconds"] == {(): 0}
+
+
 def test_mailboxes_are_summed_and_the_longest_is_shown() -> None:
     async def main() -> None:
         for messages in (1, 4):
