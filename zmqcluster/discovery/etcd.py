@@ -2,7 +2,8 @@
 
     <prefix>nodes/shop@10.0.0.5 = {"incarnation": ..., "endpoints": [...]}     with a lease that the node renews
 
-So a killed node is no longer found after LEASE_S. It needs the extra ``zmqcluster[etcd]``.
+So a killed node is no longer found after LEASE_S. A node puts its entry whenever etcd lacks it or its lease.
+It needs the extra ``zmqcluster[etcd]``.
 """
 
 from __future__ import annotations
@@ -65,11 +66,12 @@ class EtcdDiscovery(Discovery):
     async def find(self) -> Collection[Address]:
         """Raises EtcdUnanswered, EtcdRefusal."""
         assert self._client is not None
-        steps = [read_all(self._prefix)]
         if not self._lease or not await self._client.renew_lease(self._lease):
             self._lease = await self._client.grant_lease(LEASE_S)
-            steps.insert(0, put(self._key, self._entry, self._lease))
-        done = await self._client.transact([], steps, [])
+        everyone = read_all(self._prefix)
+        done = await self._client.transact([], [everyone], [])
+        if not any(record.key == self._key and record.lease == self._lease for record in done.records):
+            done = await self._client.transact([], [put(self._key, self._entry, self._lease), everyone], [])
         return [self._address(record.key, record.value) for record in done.records]
 
     def _address(self, key: str, value: bytes) -> Address:

@@ -41,6 +41,7 @@ LINE_BYTES_MAX = 1 << 22  # of a watch; etcd takes values of 1.5 MB
 BUSY = {4, 13, 14}  # deadline exceeded, internal, unavailable of gRPC: another member may do better
 TOO_BUSY = "too many requests"  # has the code of a full disk, which is no better on another member
 OLD_LOGIN = ("invalid auth token", "revision of auth store is old")
+COMMON_NAME = "CommonName of client"  # begins the gateway's answer, which is no JSON
 
 T = TypeVar("T")
 
@@ -145,7 +146,7 @@ class EtcdClient:
                 self._give_up(endpoint, f"no answer within {answer_s:g} s")
             except (aiohttp.ClientError, OSError, ValueError, KeyError, TypeError) as error:
                 self.lost_count += 1
-                self._give_up(endpoint, _text(error))
+                self._give_up(endpoint, _text(error) + ("" if self.cluster else _likely_cause(endpoint, error)))
             except asyncio.CancelledError:
                 self.lost_count += 1
                 raise
@@ -192,6 +193,11 @@ class EtcdClient:
     ) -> dict[str, Any]:
         async with await self._post(endpoint, path, body, limit) as response:
             text = await response.text()
+        if text.startswith(COMMON_NAME):
+            raise ValueError(
+                "refuses the client certificate, because it has a Common Name and logins are enabled: "
+                "use a certificate without one, and log in with user= and password="
+            )
         try:
             answer: dict[str, Any] = json.loads(text)
             error = _error_in(answer)
@@ -216,13 +222,13 @@ class EtcdClient:
         self, endpoint: str, path: str, body: dict[str, Any], limit: aiohttp.ClientTimeout
     ) -> aiohttp.ClientResponse:
         if self._session is None:
-            connector = aiohttp.TCPConnector(limit=0)
+            # Never ssl=True: before 3.9.2 aiohttp takes it for "do not verify".
+            ssl = self._etcd.ssl
+            connector = aiohttp.TCPConnector(limit=0) if ssl is None else aiohttp.TCPConnector(limit=0, ssl=ssl)
             self._session = aiohttp.ClientSession(connector=connector, read_bufsize=LINE_BYTES_MAX)
         headers = {"Authorization": self._token} if self._token else {}
         url = f"{endpoint}/v3/{path}"
-        return await self._session.post(
-            url, json=body, headers=headers, timeout=limit, ssl=self._etcd.ssl or True, allow_redirects=False
-        )
+        return await self._session.post(url, json=body, headers=headers, timeout=limit, allow_redirects=False)
 
 
 def _error_in(answer: dict[str, Any]) -> tuple[str, int] | None:
@@ -257,8 +263,19 @@ def _revision(answer: dict[str, Any]) -> int:
 
 def _text(error: BaseException) -> str:
     """Return what went wrong, without the long form that aiohttp gives to connection errors."""
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):  # in most releases of aiohttp it has no os_error
+        return str(error.certificate_error)
     if isinstance(error, aiohttp.ClientConnectorError):
         return str(error.os_error.strerror or error.os_error)
     if isinstance(error, KeyError):
         return f"its answer lacks {error}"
     return str(error) or type(error).__name__
+
+
+def _likely_cause(endpoint: str, error: BaseException) -> str:
+    """Return a hint for an etcd that has never answered and closes the connection, with a TLS alert or without."""
+    if not isinstance(error, aiohttp.ClientConnectionError):
+        return ""
+    if endpoint.startswith("https"):
+        return " (does etcd require a client certificate, and trust the one in ssl=?)"
+    return " (does etcd expect https?)"
