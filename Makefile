@@ -12,6 +12,17 @@ sources := pyproject.toml setup.py $(shell find zmqcluster -name "*.pyx" -o -nam
 pip := $(python) -m pip install --quiet --disable-pip-version-check
 cores := $(shell getconf _NPROCESSORS_ONLN)
 lowest := build/lowest
+# The tests that use a library of pyproject.toml, for test-lowest.
+library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cluster/test_zmq_transport.py \
+	tests/conformance/test_wire_format.py tests/conformance/test_transport_security.py tests/cluster/test_node_connections.py \
+	tests/cluster/test_uvloop.py tests/unit/runtime/test_other_loop.py \
+	tests/unit/monitoring tests/cluster/test_top_command.py tests/cluster/test_prometheus_alerts.py \
+	tests/unit/dashboard tests/unit/web tests/cluster/test_mounted_dashboard.py tests/cluster/test_lab_page.py \
+	tests/unit/etcd tests/cluster/test_etcd_access.py tests/cluster/test_strong_registry_etcd.py \
+	tests/unit/discovery tests/cluster/test_discovery.py tests/conformance/test_deploy.py \
+	tests/unit/stores $(wildcard tests/netlab/test_postgres*.py) \
+	tests/unit/testing tests/conformance/test_plugin.py tests/conformance/test_asyncio_interoperability.py \
+	tests/unit/otp/durable/test_fields.py
 suites := python3.11 python3.12 python3.13 python3.14 python3.15
 requirements = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requirements.txt
 
@@ -37,7 +48,7 @@ test-lowest:  ## install the lowest versions that pyproject.toml allows, and run
 	@tar -c --exclude '*.so' --exclude __pycache__ --exclude $(notdir $(development)) \
 		$(filter-out build %.egg-info,$(wildcard *)) .ci | tar -x -C $(lowest)
 	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
-	@cd $(lowest) && .venv-python3.11/bin/python -m pytest $(or $(ARGS),$(partner_tests))
+	@cd $(lowest) && .venv-python3.11/bin/python -m pytest $(or $(ARGS),$(library_tests))
 
 test-kubernetes: $(venv)/.built  ## apply the manifests to a real control plane and run their pods; needs root
 	@$(python) -m pytest -m kubernetes -rs tests/kubernetes $(ARGS)
