@@ -5,6 +5,9 @@ blocked: a reader copies each collection in one step, and calls no process.
 
 Rule: labels are few. Calls are counted for ``CALL_METHODS_MAX`` methods at most. Of more than ``PEERS_MAX`` peers the
 last by name are one, ``other``. Names that users choose are labels only where a program has few: registries, scopes.
+
+Rule: a counter is exported at 0 as soon as its labels are known. A series that appears with its first events has no
+increase in Prometheus, so these would raise no alert.
 """
 
 from __future__ import annotations
@@ -34,6 +37,10 @@ __all__ = ["METRICS", "Histogram", "Metric", "Sample"]
 PEERS_MAX = 100
 OTHER = "other"
 SLOTS_AT_ONCE = 20_000  # of the process table; a millisecond
+REJECTIONS = (  # the keys of ``Node.counters``
+    *("auth_failed", "control_malformed", "datagram_malformed", "gossip_foreign", "gossip_malformed"),
+    *("offer_surplus", "refused"),
+)
 KINDS: dict[type, str] = {UniqueNames: "cluster", Memberships: "groups", Presences: "presence"}
 
 
@@ -95,7 +102,7 @@ def _of_links(read: Callable[[PeerConnection], int]) -> Callable[[Node], Iterabl
 
 
 def _rejected(node: Node) -> Iterable[Sample]:
-    return [Sample((reason,), count) for reason, count in sorted(node.counters.copy().items())]
+    return [Sample((reason,), node.counters[reason]) for reason in REJECTIONS]
 
 
 # --- the event loop, processes and calls
@@ -124,7 +131,6 @@ def _calls(node: Node) -> Iterable[Sample]:
         Sample((method, outcome), count)
         for method, outcomes, _, _ in node.scheduler.call_counts()
         for outcome, count in zip(CALL_OUTCOMES, outcomes, strict=True)
-        if count
     ]
 
 

@@ -105,11 +105,23 @@ def test_two_nodes_then_links_calls_restarts_children_and_registries(simulation:
     assert here["zmqcluster_calls_total"][f"{__name__}:Shop.sell", "ok"] == 3
     assert here["zmqcluster_calls_total"]["handle_call", "noproc"] == 1
     assert here["zmqcluster_call_duration_seconds_count"][f"{__name__}:Shop.sell",] == 3
-    assert here["zmqcluster_child_restarts_total"] == {("Shops",): 1, ("shops",): 0}
+    assert here["zmqcluster_child_restarts_total"] == {("Supervisor",): 0, ("Shops",): 1, ("shops",): 0}
     assert here["zmqcluster_children"]["shops",] + there["zmqcluster_children"]["shops",] == 20
     assert there["zmqcluster_registry_entries"]["cluster", "names"] == 1
     assert there["zmqcluster_registry_missing_changes"] == {("cluster", "names"): 0}
     assert here["zmqcluster_processes"][()] == simulation.node("a").scheduler.process_count
+
+
+def test_counters_exist_before_their_first_event(simulation: Simulation) -> None:
+    async def main() -> None:
+        await Shop.at("shop").sell(1)
+
+    simulation.run_on("a", main)
+    here = samples(simulation.node("a"))
+    sources = "".join(path.read_text("utf-8") for path in (ROOT / "zmqcluster" / "runtime").rglob("*.py"))
+    assert here["zmqcluster_rejected_total"] == {(each,): 0 for each in re.findall(r'counters\["(\w+)"\]', sources)}
+    assert here["zmqcluster_child_restarts_total"]["Shops",] == 0
+    assert here["zmqcluster_calls_total"][f"{__name__}:Shop.sell", "timeout"] == 0
 
 
 def test_node_is_lost_then_its_children_are_taken_and_it_is_down(simulation: Simulation) -> None:

@@ -33,6 +33,7 @@ class RestartIntensity:
             raise ConfigError(f"max_restarts is an int of at least 0, not {self.max_restarts!r}")
         if not is_duration(self.max_seconds) or self.max_seconds == 0:
             raise ConfigError(f"max_seconds is more than 0, not {self.max_seconds!r}")
+        _count_restarts(0)
 
     def add_restart(self, reason: Any = None) -> bool:
         """Count one restart by the running supervisor; return whether it is within the limit.
@@ -40,14 +41,17 @@ class RestartIntensity:
         After ``Superseded`` it is always: a partition may overtake many durable servers at the same time. So it
         is after ``TimerFailed``, whose attempts have pauses of their own.
         """
-        scheduler = _core.current_scheduler()
-        counts: Counter[str] | None = scheduler.node_local.get(RESTARTS)
-        if counts is None:
-            counts = scheduler.node_local[RESTARTS] = Counter()
-        counts[type(scheduler.server_of(_core.self())).__name__] += 1
+        _count_restarts(1)
         if isinstance(reason, Superseded | TimerFailed):
             return True
         self.restarted_s.append(now_s())
         while self.restarted_s[0] < self.restarted_s[-1] - self.max_seconds:
             self.restarted_s.popleft()
         return len(self.restarted_s) <= self.max_restarts
+
+
+def _count_restarts(count: int) -> None:
+    """Add to the metric of the running supervisor. It exists from its start, or the first restarts are no increase."""
+    scheduler = _core.current_scheduler()
+    counts: Counter[str] = scheduler.node_local.setdefault(RESTARTS, Counter())
+    counts[type(scheduler.server_of(_core.self())).__name__] += count
