@@ -10,6 +10,7 @@ Any other text is the path of a SQLite file, unless it looks like the address of
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from urllib.parse import quote, unquote
 
 from zmqcluster.errors import ConfigError
@@ -100,8 +101,6 @@ def _parts(rest: str) -> tuple[str | None, str | None, str]:
 def _encoded(text: str) -> str:
     """Return a user or a password percent-encoded. One that is validly encoded already keeps its meaning."""
     if not re.search("%(?![0-9A-Fa-f]{2})|%00", text):
-        try:
+        with suppress(UnicodeDecodeError):  # then its % are meant literally
             text = unquote(text, errors="strict")
-        except UnicodeDecodeError:
-            pass  # so its % are meant literally
     return quote(text, safe="")

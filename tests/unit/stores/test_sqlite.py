@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores import sqlite
+from zmqcluster.stores import sqlite_file, sqlite_lock, sqlite_place
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.stores.store import Change, Key
 
@@ -136,7 +136,7 @@ def test_a_full_disk_delays_changes_until_there_is_room() -> None:
 def test_the_log_beside_the_file_stays_small_whatever_the_size_of_the_states(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sqlite, "LOG_BYTES_MAX", 100_000)
+    monkeypatch.setattr(sqlite_file, "LOG_BYTES_MAX", 100_000)
 
     async def main() -> None:
         store = SqliteStore(tmp_path / "s.db")
@@ -152,10 +152,10 @@ def test_a_file_that_becomes_read_only_delays_changes(tmp_path: Path) -> None:
     async def main() -> None:
         store = SqliteStore(tmp_path / "s.db")
         assert await store.save([change("a", 0, b"1")]) == [True]
-        store._open().execute("PRAGMA query_only = 1")  # as when the kernel remounts a disk with errors
+        store._reader().execute("PRAGMA query_only = 1")  # as when the kernel remounts a disk with errors
         with pytest.raises(OSError, match="readonly"):
             await store.save([change("a", 0, b"2")])
-        store._open().execute("PRAGMA query_only = 0")
+        store._reader().execute("PRAGMA query_only = 0")
         assert await store.save([change("a", 0, b"2")]) == [True]
         await store.close()
 
@@ -204,7 +204,7 @@ def test_a_lock_that_another_process_keeps_is_named_and_waited_for(
     async def main() -> None:
         store = SqliteStore(tmp_path / "s.db")
         assert await store.save([change("a", 0, b"1")]) == [True]
-        monkeypatch.setattr(sqlite, "LOCK_S_MAX", 0.002)
+        monkeypatch.setattr(sqlite_lock, "LOCK_S_MAX", 0.002)
         with (tmp_path / "s.db-lock").open("ab") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             with pytest.raises(TimeoutError, match=r"held the lock of .*s\.db-lock .* is it stopped"):
@@ -220,10 +220,10 @@ def test_a_network_file_system_is_refused(tmp_path: Path, monkeypatch: pytest.Mo
     mounts.write_text(
         f"22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw\n40 22 0:35 / {tmp_path} rw - nfs4 server:/export rw\n"
     )
-    assert sqlite.file_system(Path("/s.db"), mounts) == "ext4"
-    assert sqlite.file_system(tmp_path / "s.db", mounts) == "nfs4"
-    assert sqlite.file_system(tmp_path / "s.db", tmp_path / "no Linux") == ""
-    monkeypatch.setattr(sqlite, "file_system", lambda _: "nfs4")
+    assert sqlite_place.file_system(Path("/s.db"), mounts) == "ext4"
+    assert sqlite_place.file_system(tmp_path / "s.db", mounts) == "nfs4"
+    assert sqlite_place.file_system(tmp_path / "s.db", tmp_path / "no Linux") == ""
+    monkeypatch.setattr(sqlite_place, "file_system", lambda _: "nfs4")
     with pytest.raises(ConfigError, match=r"network file system \(nfs4\).*PostgreSQL"):
         asyncio.run(SqliteStore(tmp_path / "s.db").load([KEY]))
 
@@ -256,3 +256,18 @@ def test_names_that_json_writes_in_another_way_are_loaded_of_several_kinds_at_on
         return [saved.state for saved in found]
 
     assert asyncio.run(main()) == [None, *(repr(key).encode() for key in keys[1:])]
+
+
+def test_an_old_sqlite_is_refused_at_the_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 22, 0))
+    monkeypatch.setattr(sqlite3, "sqlite_version", "3.22.0")
+    with pytest.raises(ConfigError, match=r"needs SQLite 3\.24\.0 or later .* has 3\.22\.0"):
+        SqliteStore(tmp_path / "s.db")
+
+
+def test_a_commit_flushes_the_cache_of_the_drive_on_macos(tmp_path: Path) -> None:
+    with closing(sqlite_file.SqliteFile(tmp_path / "s.db")) as file:
+        assert [file.reader().execute(f"PRAGMA {name}").fetchone() for name in ("fullfsync", "synchronous")] == [
+            (1,),
+            (2,),
+        ]

@@ -1,0 +1,93 @@
+"""The file ``-lock`` beside a SQLite store: the lock by which its writers take turns, and a note of theirs.
+
+Writers and checkpoints take turns because releases of SQLite before 3.51.3 can corrupt a file in which two connections
+do these at once. Source: https://sqlite.org/wal.html#walresetbug
+
+Nothing in a write-ahead log says which file it belongs to, so SQLite applies it to a backup that was copied over that
+file. The note says it: the log with this salt continues the file with this modification time and size. It counts only
+while the lock file has that time too, so it is void in a copy of the folder that has not kept the times.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+__all__ = ["LOCK_S_MAX", "LockFile", "LogBase", "wait_for_lock"]
+
+LOCK_S_MAX = 10.0
+PAUSE_S_MIN, PAUSE_S_MAX = 0.0005, 0.005
+NOTE_BYTES_MAX = 100
+
+
+class LogBase(NamedTuple):
+    """The file that the write-ahead log with this ``salt`` continues."""
+
+    salt: int
+    modified_ns: int
+    size_bytes: int
+
+
+def wait_for_lock(take: Callable[[], object], name: object) -> None:
+    """Call ``take`` until it has the lock: a thread that waits in the kernel would keep the program from ending."""
+    end_s = time.monotonic() + LOCK_S_MAX
+    pause_s = PAUSE_S_MIN
+    while True:
+        try:
+            take()
+            return
+        except (BlockingIOError, PermissionError):  # POSIX allows both for a lock that is taken
+            if time.monotonic() > end_s:
+                raise TimeoutError(
+                    f"another process has held the lock of {name} for {LOCK_S_MAX:g} s: is it stopped?"
+                ) from None
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+
+class LockFile:
+    """``with`` holds the lock. The kernel releases it when the process is killed."""
+
+    def __init__(self, path: Path) -> None:
+        self._file = path.open("a+b", buffering=0)
+
+    def __enter__(self) -> None:
+        wait_for_lock(self.take, self._file.name)
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def take(self) -> None:
+        """Take the lock, or raise BlockingIOError."""
+        fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+    def release(self) -> None:
+        fcntl.flock(self._file, fcntl.LOCK_UN)
+
+    def close(self) -> None:
+        self._file.close()
+
+    def read_note(self) -> LogBase | None:
+        try:
+            salt, modified_ns, size_bytes = map(int, os.pread(self._file.fileno(), NOTE_BYTES_MAX, 0).split())
+        except ValueError:
+            return None
+        is_void = os.fstat(self._file.fileno()).st_mtime_ns != modified_ns
+        return None if is_void else LogBase(salt, modified_ns, size_bytes)
+
+    def write_note(self, base: LogBase) -> None:
+        """On a full disk, or in the lock file of another user, the note is void. That must not fail a commit."""
+        with suppress(OSError):
+            self._file.truncate(0)
+            self._file.write(b"%d %d %d\n" % base)
+            os.utime(self._file.fileno(), ns=(base.modified_ns, base.modified_ns))
+
+    def erase_note(self) -> None:
+        """Return when the note is gone, also after a power failure."""
+        self._file.truncate(0)
+        os.fsync(self._file.fileno())

@@ -1,0 +1,43 @@
+"""Places in which a SQLite store cannot be: its write-ahead log needs shared memory, and files beside it."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from zmqcluster.errors import ConfigError
+
+__all__ = ["check_place"]
+
+NETWORK_FILE_SYSTEMS = {
+    *("nfs", "nfs4", "cifs", "smb3", "smbfs", "afs", "ceph", "lustre", "gpfs", "beegfs", "gfs2", "ocfs2"),
+    *("fuse.sshfs", "fuse.glusterfs", "fuse.ceph", "fuse.s3fs"),
+}
+
+
+def check_place(path: Path, lock_path: Path) -> None:
+    """Raise ConfigError if no file can be there."""
+    folder = path.parent
+    if not folder.is_dir():
+        raise ConfigError(f"store={str(path)!r}: there is no folder {folder}; create it")
+    if path.is_dir():  # such as a mount of Docker whose source is missing
+        raise ConfigError(f"store={str(path)!r} is a folder, and must be a file")
+    for place in (folder, path, lock_path):
+        if place.exists() and not os.access(place, os.W_OK, effective_ids=True):
+            raise ConfigError(f"store={str(path)!r}: this user cannot write to {place}; change its permissions")
+    found = file_system(path)
+    if found in NETWORK_FILE_SYSTEMS:
+        raise ConfigError(
+            f"store={str(path)!r} is on a network file system ({found}), which can corrupt it: use a disk of "
+            "this host, or PostgreSQL for nodes on several hosts"
+        )
+
+
+def file_system(path: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str:
+    """Return the type of the file system that ``path`` is on, such as "ext4"; "" where Linux does not tell."""
+    try:
+        lines = mounts.read_text(errors="replace").splitlines()
+    except OSError:
+        return ""
+    found = {line.split()[4]: line.partition(" - ")[2].split()[0] for line in lines}
+    return next((found[str(place)] for place in (path, *path.resolve().parents) if str(place) in found), "")
