@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Container, Sequence
 from contextlib import suppress
+from typing import Any
 
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.errors import ConfigError
