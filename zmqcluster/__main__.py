@@ -14,6 +14,7 @@ import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+from zmqcluster.commands.backups import BACKUP, RESTORE
 from zmqcluster.commands.call import CALL
 from zmqcluster.commands.chaos import CHAOS
 from zmqcluster.commands.command import DONE, FAILED, INTERRUPTED, WRONG, Command, Options, writes_utf_8
@@ -31,6 +32,7 @@ from zmqcluster.commands.states import STATES
 from zmqcluster.commands.top import TOP
 from zmqcluster.constants import VERSION
 from zmqcluster.errors import ClusterError, ConfigError
+from zmqcluster.stores.store_address import without_password
 from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 
 __all__ = ["main"]
@@ -44,6 +46,8 @@ COMMANDS: Mapping[str, Command] = {
     "spawn": SPAWN,
     "top": TOP,
     "states": STATES,
+    "backup": BACKUP,
+    "restore": RESTORE,
     "cookie": COOKIE,
     "config": CONFIG,
     "doctor": DOCTOR,
@@ -60,7 +64,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     if not arguments:
         parser.exit(WRONG, parser.format_help())
-    options = parser.parse_args(arguments)
+    options, unknown = parser.parse_known_args(arguments)
+    if unknown:  # such as the address of a store, after a misspelt option
+        parser.error(f"unrecognized arguments: {without_password(' '.join(unknown))}")
     if isinstance(sys.stdout, io.TextIOWrapper) and not writes_utf_8():
         sys.stdout.reconfigure(errors="backslashreplace")
     options.command_line = arguments  # for a command that runs itself again, in other processes

@@ -19,10 +19,13 @@ from zmqcluster.stores.store import Change
 
 __all__ = [
     "FORGET_STEP",
+    "FORGOTTEN_MS",
     "PART_BYTES_MAX",
+    "REVISION_BITS",
     "SMALL_STATE_BYTES",
     "SqlRow",
     "expired_tombstones",
+    "now_ms",
     "parts_of_large",
     "rows_of",
 ]

@@ -1,0 +1,137 @@
+"""``backup`` and ``restore``: all states of a store, with their alarms and kept replies, also while nodes run.
+
+$ python -m zmqcluster backup monday.db --store state.db
+$ python -m zmqcluster restore monday.db --store postgresql://app@db/shop
+
+A backup is a SQLite store, whichever store it was taken of. So a restore also moves states to another kind of store.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from functools import partial
+from importlib import import_module
+from itertools import chain, islice
+from pathlib import Path
+from typing import Any
+
+from zmqcluster.commands.command import DONE, FAILED, Command, Options
+from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.keeper import CHECK_S
+from zmqcluster.program.settings import find_settings
+from zmqcluster.stores.backup_rows import BackupRow
+from zmqcluster.stores.open_store import COPIES, open_store
+from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path
+
+__all__ = ["BACKUP", "RESTORE"]
+
+SQLITE, POSTGRES = "zmqcluster.stores.sqlite_backup", "zmqcluster.stores.postgres_backup"  # slow, and an extra
+SQLITE_START = b"SQLite format 3\0"
+OTHER_FILES = {  # by their first bytes
+    (b"\x1f\x8b", b"PK", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"): "it is compressed: unpack it first",
+    (b"PGDMP", b"--"): "it is a dump of PostgreSQL, for pg_restore or psql",
+    (b"{", b"\xef\xbb\xbf{", b"\xff\xfe{"): "it has exported states, for the command: states --import",
+}
+
+
+def _configure_backup(options: argparse.ArgumentParser) -> None:
+    options.add_argument("file", help="the new file, such as monday.db")
+    options.add_argument("--store", help="as in zc.run(main, store=...); by default that of the settings")
+
+
+def _configure_restore(options: argparse.ArgumentParser) -> None:
+    options.add_argument("file", help="a backup, or a SQLite store")
+    options.add_argument("--store", help="as in zc.run(main, store=...); by default that of the settings")
+    options.add_argument("--replace", action="store_true", help="replace the states that the store has")
+
+
+def _back_up(options: Options) -> None:
+    file, (module, store) = _file_of(options), _store_of(options)
+    if isinstance(store, Path) and not store.is_file():
+        raise ConfigError(f"there is no file {store}: name the one that the program uses")
+    if not file.parent.is_dir():
+        raise ConfigError(f"there is no folder {file.parent}: create it")
+    for taken in (file, Path(f"{file}-wal")):
+        if taken.exists():
+            raise ConfigError(f"{taken} exists, and a backup overwrites nothing: name a new file")
+    counts: Counter[str] = Counter()
+    with closing(module.read_rows(store)) as rows:
+        import_module(SQLITE).write_backup(file, _counted(rows, counts))
+    print(f"{file} has {_described(counts)}")
+
+
+def _restore(options: Options) -> None:
+    file, (module, store) = _file_of(options), _store_of(options)
+    _check_backup(file)
+    if isinstance(store, Path) and store.exists() and store.samefile(file):
+        raise ConfigError(f"{file} is the store itself: name a backup, or another store with --store")
+    counts: Counter[str] = Counter()
+    with closing(import_module(SQLITE).read_rows(file)) as rows:
+        first = list(islice(rows, 1))  # which checks the file, before a new store is created
+        module.restore_rows(store, _counted(chain(first, rows), counts), may_replace=options.replace)
+    print(f"restored {_described(counts)}")
+    if options.replace:
+        print(f"zmqcluster: nodes that run answer from these states within {CHECK_S:g} s", file=sys.stderr)
+    if Path(f"{file}-wal").exists():
+        print(f"zmqcluster: {file} is in use, and its later changes are not in the new store", file=sys.stderr)
+
+
+def _perform(action: Callable[[Options], None], options: Options) -> int:
+    try:
+        action(options)
+    except OSError as problem:
+        print(f"zmqcluster: {options.command} has failed: {problem}", file=sys.stderr)
+        return FAILED
+    return DONE
+
+
+def _file_of(options: Options) -> Path:
+    text: str = sqlite_path(options.file) or options.file
+    if text == "-" or looks_like_address(text):
+        raise ConfigError(f"name a file, then the store: {options.command} monday.db --store ...")
+    return Path(text)
+
+
+def _store_of(options: Options) -> tuple[Any, Any]:
+    """Return the module that reads and restores the store, and what its functions take: a path, or a URL."""
+    setting = find_settings().get("store")
+    name = options.store if options.store is not None else setting.value if setting else None
+    if name is None:
+        raise ConfigError("which store? write --store state.db or --store postgresql://..., or set ZMQCLUSTER_STORE")
+    if name == COPIES:
+        raise ConfigError(
+            "copies in the memory of nodes have no common point in time. Export each kind with: states KIND --node "
+            "NAME, and import it with: states --import FILE --node NAME"
+        )
+    path = getattr(open_store(name), "path", None)
+    return (import_module(POSTGRES), postgres_conninfo(name)) if path is None else (import_module(SQLITE), path)
+
+
+def _check_backup(file: Path) -> None:
+    if not file.is_file():
+        raise ConfigError(f"there is no file {file}")
+    with file.open("rb") as opened:
+        start = opened.read(len(SQLITE_START))
+    if start != SQLITE_START:
+        hints = (hint for starts, hint in OTHER_FILES.items() if start.startswith(starts))
+        raise ConfigError(f"{file} is no backup: {next(hints, 'it is no SQLite file' if start else 'it is empty')}")
+
+
+def _counted(rows: Iterable[BackupRow], counts: Counter[str]) -> Iterator[BackupRow]:
+    for row in rows:
+        if not row[0].startswith("zc."):  # such rows are no servers
+            counts[row[0]] += 1
+        yield row
+
+
+def _described(counts: Counter[str]) -> str:
+    total = "1 state" if counts.total() == 1 else f"{counts.total()} states"
+    return f"{total}: {', '.join(f'{count} {kind}' for kind, count in sorted(counts.items()))}" if counts else total
+
+
+BACKUP = Command("write all saved states of a store to a file", _configure_backup, partial(_perform, _back_up))
+RESTORE = Command("replace all saved states of a store by a backup", _configure_restore, partial(_perform, _restore))
