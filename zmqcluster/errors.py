@@ -545,7 +545,7 @@ class StateTooLarge(ProcessError):
 
 
 class StateUnreachable(ClusterError):
-    """Only {0.nodes} may have the state of {0.kind} {0.name!r}: retry when one is back, or after {0.wait_s:g} s."""
+    """Only {0.nodes} may have the state of {0.kind} {0.name!r}: retry when one is back, or after {0.wait_s} s."""
 
     FIELDS = ("kind", "name", "nodes", "wait_s")
     kind: str

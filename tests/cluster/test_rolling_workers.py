@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -13,61 +12,13 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.cookie import COOKIE
+from tests.support.journal_node import KEYS, WITHIN_S, Journal, journals
 from tests.support.node_process import ROOT, free_name
 from tests.support.running import run_real
 
 pytestmark = pytest.mark.cluster
 
-KEYS = [f"k{number}" for number in range(10)]
-WITHIN_S = 30.0
-
-
-class Journal(zc.GenServer, durable="test rolling journals"):
-    last: dict[str, int] = {}  # by sender
-    gaps: list[tuple[str, int]] = []
-
-    @zc.cast
-    async def note(self, sender: str, number: int) -> None:
-        await Journal.write.function(self, sender, number)
-
-    @zc.call
-    async def write(self, sender: str, number: int) -> None:
-        try:
-            await asyncio.sleep(0.002)
-        except BaseException:
-            print("cut off", file=sys.stderr)
-            raise
-        if number != self.last.get(sender, 0) + 1:
-            self.gaps.append((sender, number))
-        self.last[sender] = number
-
-    @zc.call(read_only=True)
-    def read(self) -> tuple[dict[str, int], list[tuple[str, int]]]:
-        return self.last, self.gaps
-
-
-journals = zc.Workers(Journal)
-
-
-async def cast_until_the_end() -> None:
-    await zc.Supervisor.start_link([journals])
-    await zc.joined(1, WITHIN_S)
-    number = 0
-    try:
-        while True:
-            for _ in range(3):
-                number += 1
-                for key in KEYS:
-                    journals[key].note(str(os.getpid()), number)
-            await asyncio.sleep(0.1)
-            await journals[KEYS[number % len(KEYS)]].read.within(WITHIN_S)()  # a slow machine gets less load
-    finally:
-        print(number)
-
-
-def serve() -> None:
-    store, name, *peers = sys.argv[1:]
-    zc.run(cast_until_the_end, name=name, cookie=COOKIE, topologies=[zc.Static(peers)], store=store)
+SERVE = "from tests.support.journal_node import serve; serve()"
 
 
 def test_no_cast_is_lost_no_call_fails_and_no_handler_is_cut_off(tmp_path: Path) -> None:
@@ -78,7 +29,7 @@ def test_no_cast_is_lost_no_call_fails_and_no_handler_is_cut_off(tmp_path: Path)
     sent: dict[str, int] = {}
 
     async def start(name: str) -> None:
-        command = [sys.executable, "-c", f"from {__name__} import serve; serve()", str(store), name, web, *names]
+        command = [sys.executable, "-c", SERVE, str(store), name, web, *names]
         started.append(subprocess.Popen(command, cwd=ROOT, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE))
         sender, read = str(started[-1].pid), client[KEYS[-1]].read.within(WITHIN_S)
         async with asyncio.timeout(WITHIN_S):
@@ -121,4 +72,4 @@ def test_no_cast_is_lost_no_call_fails_and_no_handler_is_cut_off(tmp_path: Path)
     finally:
         for process in started:
             process.kill()
-            process.communicate()
+            print(process.args[4], process.returncode, process.communicate()[1])  # shown if the test has failed

@@ -22,6 +22,7 @@ import socket
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import SystemRandom
@@ -44,13 +45,18 @@ from zmqcluster.runtime.timing import Timing
 files: list[IO[str]] = []  # opened by ``exhaust_descriptors``
 WITHIN_S = 30.0  # generous for a busy machine; tests of speed pass a limit of their own
 
+_recent_ports: deque[int] = deque(maxlen=500)
+
 
 def free_port() -> int:
-    """Return a free port below the ephemeral range."""
+    """Return a free port below the ephemeral range; none of the last ones, which may not be in use yet."""
     while True:
         port = SystemRandom().randrange(12_000, 19_900)
+        if port in _recent_ports:
+            continue
         with contextlib.suppress(OSError), socket.socket() as probe:
             probe.bind(("127.0.0.1", port))
+            _recent_ports.append(port)
             return port
 
 

@@ -43,6 +43,7 @@ def brief_call(method: str | None, request: Any, keywords: Mapping[str, Any] | N
     try:
         if method == "@once":
             method, request = request[0], request[2:]
+            keywords = {name: value for name, value in (keywords or {}).items() if not name.startswith("@")}
         if method is None:
             text = _brief.repr(request)
         else:
