@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from importlib import import_module
 from os import PathLike, fspath
@@ -13,6 +14,8 @@ from zmqcluster.stores.store import Store
 from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path, without_password
 
 __all__ = ["COPIES", "open_store"]
+
+log = logging.getLogger("zmqcluster.durable")
 
 COPIES = "copies"
 FORMS = (
@@ -57,6 +60,7 @@ def _is_file_name(text: str) -> bool:
             "it to state.db, and its -wal file to state.db-wal. Then write store='state.db', or move the states to "
             "PostgreSQL with: python -m zmqcluster restore state.db"
         )
+    log.warning("store=%r is used as the name of a SQLite file, because that file exists: rename both", text)
     return True
 
 

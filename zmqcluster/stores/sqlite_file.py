@@ -118,9 +118,15 @@ class SqliteFile:
             found = self._log_path.stat()
             if not found.st_size or abs(time.time() - found.st_mtime) < idle_s:
                 return not found.st_size
-        with self._lock:
+        try:
+            self._lock.take()
+        except BlockingIOError:  # queries must not wait for a process that is stopped
+            return False
+        try:
             self._examine()
             return self._checkpoint("TRUNCATE")
+        finally:
+            self._lock.release()
 
     def close(self) -> None:
         try:
@@ -133,6 +139,23 @@ class SqliteFile:
         finally:
             self._disconnect()
             self._lock.close()
+
+    def _is_as_before(self) -> bool:
+        """Whether the files are those that are open. Without the lock, a checkpoint may make this false."""
+        if not self._is_open or not self._has_log():
+            return False
+        status = _status(self._path)
+        if status != self._status:
+            if status[:2] != self._file_id or _is_overwritten(self._path, self._lock, self._pin.index()):
+                return False
+            self._status = status
+        return True
+
+    def _has_log(self) -> bool:
+        """Whether the log that is open is still beside the file. From now on no other connection deletes it."""
+        if not self._pin.is_lasting:
+            self._pin.take()
+        return file_id(self._log_path) == self._log_id
 
     # --- with the lock
 
@@ -177,19 +200,9 @@ class SqliteFile:
             self._database.close()
             self._pin.close()
 
-    def _has_log(self) -> bool:
-        """Whether the log that is open is still beside the file. From now on no other connection deletes it."""
-        if not self._pin.is_lasting:
-            self._pin.take()
-        return file_id(self._log_path) == self._log_id
-
-    def _is_as_before(self) -> bool:
-        return self._is_open and self._has_log() and _status(self._path) == self._status
-
     def _examine(self) -> None:
         """Raise OSError if the file is no longer the one that was opened. Replace a log that was deleted."""
-        status = _status(self._path)
-        if status[:2] != self._file_id:
+        if file_id(self._path) != self._file_id:
             raise OSError(
                 f"{self._path} was removed or replaced while this node has it open: put it back, or restart the node"
             )
@@ -202,7 +215,6 @@ class SqliteFile:
             self._disconnect()
         if not self._is_open:
             self._open()
-        self._status = status
 
     def _try_checkpoint(self, mode: str = "PASSIVE") -> None:
         with suppress(OSError, sqlite3.OperationalError):  # the commits stay in the log, and the next one tries again

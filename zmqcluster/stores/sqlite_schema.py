@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -40,6 +41,8 @@ SELECT sql FROM sqlite_master
 WHERE tbl_name = 'zmqcluster_state' AND name <> 'zmqcluster_alarms' AND sql IS NOT NULL ORDER BY type <> 'table'
 """
 WITHOUT_ROWID = re.compile(r"\s*WITHOUT ROWID\s*$")
+COPIES_COUNT = 3  # of the data in a migration: the new table in the log and in the file, and the erased one in the log
+NOT_MIGRATED = "%s works, but is slow beside large states; its migration is retried at each start: %s"
 
 
 def check_library() -> None:
@@ -85,6 +88,12 @@ def migrate(database: sqlite3.Connection, path: Path) -> None:
     table, *others = (sql for (sql,) in database.execute(DEFINITIONS))
     if not WITHOUT_ROWID.search(table):
         return
+    size_bytes = (
+        database.execute("PRAGMA page_count").fetchone()[0] * database.execute("PRAGMA page_size").fetchone()[0]
+    )
+    if shutil.disk_usage(path).free < COPIES_COUNT * size_bytes:  # else it may commit, and leave the disk full
+        log.warning(NOT_MIGRATED, path, f"it needs {COPIES_COUNT * size_bytes:,} free bytes")
+        return
     database.execute("PRAGMA legacy_alter_table=ON")  # else views would follow the renamed table
     try:
         with database:
@@ -95,9 +104,7 @@ def migrate(database: sqlite3.Connection, path: Path) -> None:
             database.execute("DROP TABLE zmqcluster_migrated")
             for statement in (INDEX, *others):
                 database.execute(statement)
-    except sqlite3.OperationalError as error:  # such as a disk without room for the copy
-        log.warning(
-            "%s works, but is slow beside large states; its migration is retried at each start: %s", path, error
-        )
+    except sqlite3.OperationalError as error:
+        log.warning(NOT_MIGRATED, path, error)
     finally:
         database.execute("PRAGMA legacy_alter_table=OFF")

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.unit.stores.test_sqlite import small_disk
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores import sqlite, sqlite_pin
 from zmqcluster.stores.sqlite import SqliteStore
@@ -159,6 +160,26 @@ def test_a_reader_does_not_make_writers_wait_for_the_idle_checkpoint(path: Path)
         assert not file.complete_if_idle(0)
         reader.execute("COMMIT")
         assert file.complete_if_idle(0)
+
+
+def test_neither_a_query_nor_the_idle_checkpoint_waits_for_a_writer_that_is_stopped(path: Path) -> None:
+    with closing(SqliteFile(path)) as file, closing(SqliteFile(path)) as other:
+        for name in ("in the file", "in the log"):
+            assert other.complete_if_idle(0)
+            with other.transaction() as database:
+                database.execute("UPDATE zmqcluster_store SET id = ?", (name,))
+        with other.transaction():
+            assert not file.complete_if_idle(0)
+            assert file.reader().execute("SELECT id FROM zmqcluster_store").fetchall() == [("in the log",)]
+
+
+def test_a_file_without_room_for_its_migration_still_works(caplog: pytest.LogCaptureFixture) -> None:
+    with small_disk() as folder:
+        path = folder / "s.db"
+        with closing(sqlite3.connect(path)) as old:
+            old.executescript(OLD_TABLES.replace("2000000", "400000"))
+        assert use(path) == b"1" and use(path, b"2") == b"2"
+        assert "migration is retried" in caplog.text
 
 
 def test_an_old_log_is_not_applied_to_a_backup_that_was_copied_over_the_file(path: Path) -> None:
