@@ -210,7 +210,7 @@ class StoreContract:
 
     @rule
     async def test_change_of_a_missing_row_is_accepted(self, store: Store) -> None:
-        """The row was deleted, or an old backup was restored: the server that still runs brings its state back."""
+        """The row was deleted: the server that still runs brings its state back."""
         assert await check(store, change("a", 7, b"1")) == [True]
         assert await save(store, change("a", 7, b"1")) == [True]
         assert (await load(store)).state == b"1"
