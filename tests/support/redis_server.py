@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import shutil
+import socket
 import subprocess
 import tempfile
 import time
@@ -12,7 +13,6 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-import redis
 
 START_S_MAX = 30.0  # a machine may be busy
 DATABASES = 1_000
@@ -46,11 +46,8 @@ class RedisServer:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def _answers(self) -> bool:
-        try:
-            with redis.from_url(f"unix://{self.socket}") as client:
-                return Path(self.socket).exists() and bool(client.ping())
-        except redis.ConnectionError:
-            return False
+        with socket.socket(socket.AF_UNIX) as client:
+            return client.connect_ex(self.socket) == 0 and client.send(b"PING\r\n") > 0 and b"PONG" in client.recv(100)
 
 
 @cache

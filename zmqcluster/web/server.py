@@ -69,7 +69,8 @@ async def _serve_until_rest(config: uvicorn.Config, listener: socket.socket) -> 
     server = uvicorn.Server(config)
     rest = asyncio.create_task(_wait_for_rest(server))
     try:
-        await server.serve([listener.dup()])
+        with listener.dup() as duplicate:  # an older uvicorn leaves it open if it is stopped while it starts
+            await server.serve([duplicate])
         return rest.done()
     finally:
         rest.cancel()
