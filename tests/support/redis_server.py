@@ -26,7 +26,7 @@ class RedisServer:
         self._folder = Path(tempfile.mkdtemp(prefix="redis"))
         self.socket = str(self._folder / "socket")
         options = {"port": 0, "unixsocket": self.socket, "dir": self._folder, "databases": DATABASES}
-        options["appendonly"] = appendonly
+        options |= {"appendonly": appendonly, "appendfsync": "always"}  # with everysec even a kill may lose changes
         self._command = [program, *(str(each) for name, value in options.items() for each in (f"--{name}", value))]
         self.start()
 
