@@ -11,14 +11,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from importlib import import_module
 
 import dns.asyncbackend
 import dns.name
-import dns.rdata
 from dns.asyncresolver import Resolver
 from dns.exception import DNSException
-from dns.rdataclass import RdataClass
-from dns.rdatatype import RdataType
 from dns.resolver import NXDOMAIN, NoAnswer
 
 __all__ = ["look_up"]
@@ -27,8 +25,8 @@ LOOKUP_S_MAX = 5.0  # of one name, with all name servers and retries
 
 # dnspython would import these at their first use, on the event loop.
 dns.asyncbackend.get_backend("asyncio")
-for _type in ("A", "AAAA", "SRV", "CNAME", "NS", "SOA", "OPT"):
-    dns.rdata.get_rdata_class(RdataClass.IN, RdataType.from_text(_type))
+for _type in ("IN.A", "IN.AAAA", "IN.SRV", "ANY.CNAME", "ANY.NS", "ANY.SOA", "ANY.OPT"):
+    import_module(f"dns.rdtypes.{_type}")
 
 
 async def look_up(resolver: Resolver | None, query: str, record_types: tuple[str, ...]) -> list[str]:
