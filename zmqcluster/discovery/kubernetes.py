@@ -40,7 +40,10 @@ WATCH_S_MAX = 60.0  # then list again: the connection may have died unnoticed
 WATCH_S_MIN = 1.0  # a watch that ends sooner has failed
 
 # What the first request would import, on the event loop.
-LAZY_MODULES = ("httpcore2", "httpcore2._backends.anyio", "anyio._backends._asyncio", "anyio.streams.tls")
+LAZY_MODULES = (
+    *("httpcore2", "httpcore2._backends.anyio"),
+    *("anyio._backends._asyncio", "anyio.streams.tls", "encodings.idna"),
+)
 
 log = logging.getLogger("zmqcluster.discovery")
 
