@@ -76,6 +76,7 @@ class SqliteFile:
         self._is_open = False
         self._log_id: FileId | None = None
         self._noted_salt = 0
+        self._status: tuple[int, ...] = ()  # of the file, when it was last found to be the one that is open
         self._lock = LockFile(lock_path)
         try:
             with self._lock:
@@ -186,7 +187,7 @@ class SqliteFile:
             raise
         self._database, self._is_open = database, True
         self._file_id, self._log_id = file_id(self._path), file_id(self._log_path)
-        self._status: tuple[int, ...] = ()
+        self._status = ()
         try:
             self._pin.take()
         except BaseException:
