@@ -49,6 +49,7 @@ test-lowest:  ## install the lowest versions that pyproject.toml allows, and run
 		$(filter-out build %.egg-info,$(wildcard *)) .ci | tar -x -C $(lowest)
 	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
 	@cd $(lowest) && .venv-python3.11/bin/python -m pytest $(or $(ARGS),$(library_tests))
+	@$(if $(ARGS),,cd $(lowest) && PYTHONPATH=. .venv-python3.11/bin/python docs/site/build.py build/docs)
 
 test-kubernetes: $(venv)/.built  ## apply the manifests to a real control plane and run their pods; needs root
 	@$(python) -m pytest -m kubernetes -rs tests/kubernetes $(ARGS)
