@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 
 import pytest
@@ -40,7 +39,6 @@ FAULTS: dict[str, Callable[[PatroniCluster, Host], None]] = {
     # The nodes still reach it, so it applies commits that its standby never gets.
     "cut_from_standby_and_etcd": lambda cluster, primary: cluster.lab.cut(primary.name, "bcd"),
 }
-_numbers = count()
 
 
 @dataclass
@@ -67,12 +65,6 @@ def running_cluster(*, is_synchronous: bool) -> Iterator[PatroniCluster]:
     with Lab(4) as lab, closing(PatroniCluster(lab, is_synchronous=is_synchronous)) as cluster:
         cluster.start()
         yield cluster
-
-
-@pytest.fixture(scope="class")
-def cluster() -> Iterator[PatroniCluster]:
-    with running_cluster(is_synchronous=True) as running:
-        yield running
 
 
 @contextmanager
@@ -110,20 +102,17 @@ def logs_in(folder: Path) -> str:
 
 
 def fail_over(cluster: PatroniCluster, fault: str, folder: Path, *, is_pooled: bool) -> Outcome:
-    """Cause the fault under load, bring the old primary back, and compare the replies with the new primary's rows."""
-    (primary, standby), database = cluster.roles(), f"test_{next(_numbers)}"
-    sql(cluster.socket_url(primary), f"CREATE DATABASE {database}")
-    with running_nodes(cluster.lab, cluster.url(database, is_pooled=is_pooled), folder) as nodes:
+    """Cause the fault under load, undo it after the failover, and compare the replies with the new primary's rows."""
+    primary, standby = cluster.roles()
+    with running_nodes(cluster.lab, cluster.url(is_pooled=is_pooled), folder) as nodes:
         time.sleep(LOAD_S)
-        try:
-            FAULTS[fault](cluster, primary)
-            failed_s = time.monotonic()
-            promoted_s = cluster.await_promotion(standby)
-            time.sleep(RECOVERY_S_MAX)  # the nodes have to recover without the old primary
-        finally:
-            cluster.recover()
+        FAULTS[fault](cluster, primary)
+        failed_s = time.monotonic()
+        promoted_s = cluster.await_promotion(standby)
+        time.sleep(RECOVERY_S_MAX)  # the nodes have to recover without the old primary
+        cluster.heal(primary)
         reports = reports_of(nodes)
-    rows = sql(cluster.socket_url(standby, database), f"SELECT name, state FROM zmqcluster_state WHERE kind = '{KIND}'")
+    rows = sql(cluster.socket_url(standby), f"SELECT name, state FROM zmqcluster_state WHERE kind = '{KIND}'")
     saved = {name: zc.decode(state)["counts"] for name, state in rows}
     counts = [
         (least, saved.get(key, {}).get(node, 0), most)
@@ -143,18 +132,16 @@ def fail_over(cluster: PatroniCluster, fault: str, folder: Path, *, is_pooled: b
     )
 
 
-class TestSynchronousStandby:
-    @pytest.mark.parametrize("way", ["direct", "pgbouncer"])
-    @pytest.mark.parametrize("fault", FAULTS)
-    def test_each_acknowledged_change_counts_once_and_calls_resume(
-        self, cluster: PatroniCluster, fault: str, way: str, tmp_path: Path
-    ) -> None:
+@pytest.mark.parametrize("way", ["direct", "pgbouncer"])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_each_acknowledged_change_counts_once_and_calls_resume(fault: str, way: str, tmp_path: Path) -> None:
+    with running_cluster(is_synchronous=True) as cluster:
         outcome = fail_over(cluster, fault, tmp_path, is_pooled=way == "pgbouncer")
-        print(f"\n{fault}, {way}: {outcome}")
-        assert (outcome.lost_count, outcome.doubled_count, outcome.wrong_replies) == (0, 0, []), outcome.logs
-        assert "gone back in time" not in outcome.logs
-        assert outcome.recovery_s < RECOVERY_S_MAX, outcome.logs
-        assert outcome.loop_lag_s < LOOP_LAG_S_MAX
+    print(f"\n{fault}, {way}: {outcome}")
+    assert (outcome.lost_count, outcome.doubled_count, outcome.wrong_replies) == (0, 0, []), outcome.logs
+    assert "gone back in time" not in outcome.logs
+    assert outcome.recovery_s < RECOVERY_S_MAX, outcome.logs
+    assert outcome.loop_lag_s < LOOP_LAG_S_MAX
 
 
 def test_an_asynchronous_standby_loses_changes_and_the_nodes_log_it(tmp_path: Path) -> None:
@@ -162,5 +149,5 @@ def test_an_asynchronous_standby_loses_changes_and_the_nodes_log_it(tmp_path: Pa
     with running_cluster(is_synchronous=False) as cluster:
         outcome = fail_over(cluster, "cut_from_standby_and_etcd", tmp_path, is_pooled=False)
     print(f"\nasynchronous standby: {outcome}")
-    assert outcome.lost_count > 0
+    assert outcome.lost_count > 0 == outcome.doubled_count
     assert "gone back in time" in outcome.logs

@@ -50,7 +50,7 @@ async def keep_calling(style: str, caller: str, report: Report, stopped: asyncio
     while not stopped.is_set() or has_failed:
         key = f"{caller} {here} {len(replies_s)}" if style == "fresh" else caller
         least, most = report.counts.get(key, (0, 0))
-        add = LEDGERS[key].add if style == "plain" else LEDGERS[key].add.once(f"{here} {least}")
+        add = LEDGERS[key].add if style == "plain" else LEDGERS[key].add.once(f"{here} {len(replies_s)}")
         most = most + 1 if style == "plain" else least + 1  # a plain call that has failed may have counted
         report.counts[key] = least, most
         try:

@@ -63,7 +63,9 @@ class PatroniCluster:
         for host in self._members:
             subprocess.run(["mkdir", f"{host.name}.sockets"], check=True, cwd=self.folder, **AS_USER)
             (self.folder / f"{host.name}.yml").write_text(json.dumps(self._configuration(host)))
-        self.recover()
+            self._run(host, PATRONI, f"{host.name}.yml")
+        self._until(self._has_standby, "a standby follows the primary")
+        self._point_pooler_to(self.roles()[0])
 
     def close(self) -> None:
         for host in self._members:
@@ -78,14 +80,14 @@ class PatroniCluster:
 
     # --- the way to the database
 
-    def url(self, database: str, *, is_pooled: bool) -> str:
+    def url(self, *, is_pooled: bool) -> str:
         """Return the URL for the nodes on host a."""
         hosts = "127.0.0.1:6432" if is_pooled else ",".join(host.address for host in self._members)
-        return f"postgresql://test@{hosts}/{database}"
+        return f"postgresql://test@{hosts}/postgres"
 
-    def socket_url(self, host: Host, database: str = "postgres") -> str:
+    def socket_url(self, host: Host) -> str:
         """Return a URL that no cut affects."""
-        return f"postgresql://test@/{database}?host={self.folder / host.name}.sockets&connect_timeout=2"
+        return f"postgresql://test@/postgres?host={self.folder / host.name}.sockets&connect_timeout=2"
 
     def roles(self) -> tuple[Host, Host]:
         """Return the primary and the standby."""
@@ -110,15 +112,11 @@ class PatroniCluster:
                     os.kill(pid, number)
             signalled |= pids
 
-    def recover(self) -> None:
-        """Undo all faults, and wait until a failover is possible again."""
+    def heal(self, old_primary: Host) -> None:
+        """Undo the cuts and the freeze, and wait until the old primary no longer takes itself for one."""
         self.lab.heal()
-        for host in self._members:
-            self.send_signal(host, signal.SIGCONT)
-            if host.name not in self._processes or self._processes[host.name].poll() is not None:
-                self._run(host, PATRONI, f"{host.name}.yml")
-        self._until(self._has_standby, "a standby follows the primary")
-        self._point_pooler_to(self.roles()[0])
+        self.send_signal(old_primary, signal.SIGCONT)
+        self._until(lambda: not self._is_primary(old_primary), f"{old_primary.name} is demoted")
 
     def _has_standby(self) -> bool:
         primary, standby = self.roles()
@@ -168,7 +166,7 @@ class PatroniCluster:
             "etcd3": {"host": f"{self.lab['d'].address}:2379"},
             "restapi": {"listen": f"{host.address}:8008", "connect_address": f"{host.address}:8008"},
             "bootstrap": {
-                "dcs": {**settings, "postgresql": {"use_pg_rewind": True, "parameters": {"wal_keep_size": "1GB"}}},
+                "dcs": settings,
                 "initdb": ["no-sync", {"encoding": "UTF8"}],
             },
             "postgresql": {
@@ -180,6 +178,6 @@ class PatroniCluster:
                 "authentication": {"superuser": {"username": "test"}, "replication": {"username": "replicator"}},
                 "parameters": {"unix_socket_directories": f"{data}.sockets"},
                 "pg_hba": ["local all all trust", "host all all samenet trust", "host replication all samenet trust"],
-                "basebackup": {"checkpoint": "fast"},
+                "basebackup": [{"checkpoint": "fast"}, "no-sync"],
             },
         }

@@ -60,7 +60,6 @@ class Connection:
     def __init__(self, parameters: Mapping[str, str], *, needs_primary: bool) -> None:
         self.server = 0  # start time of the server that has answered last, which tells servers apart behind a pooler
         self._needs_primary = needs_primary
-        self._loop = asyncio.get_running_loop()
         self._waiting: tuple[int, asyncio.Future[None]] | None = None  # for this socket
         self._closed_because = ""
         self._pq = pq.PGconn.connect_start(make_conninfo("", **parameters).encode())
@@ -131,12 +130,13 @@ class Connection:
 
     async def _wait(self, *, reads: bool, writes: bool) -> None:
         """Wait until the socket is ready. The loop watches it only meanwhile, because libpq may close or replace it."""
-        socket, ready = self._waiting = self._pq.socket, self._loop.create_future()
+        loop = asyncio.get_running_loop()
+        socket, ready = self._waiting = self._pq.socket, loop.create_future()
         try:
             if reads:
-                self._loop.add_reader(socket, self._end_wait)
+                loop.add_reader(socket, self._end_wait)
             if writes:
-                self._loop.add_writer(socket, self._end_wait)
+                loop.add_writer(socket, self._end_wait)
             await ready
         finally:
             self._end_wait()
@@ -146,8 +146,8 @@ class Connection:
     def _end_wait(self) -> None:
         if self._waiting is not None:
             (socket, ready), self._waiting = self._waiting, None
-            self._loop.remove_reader(socket)
-            self._loop.remove_writer(socket)
+            ready.get_loop().remove_reader(socket)
+            ready.get_loop().remove_writer(socket)
             if not ready.done():
                 ready.set_result(None)
 
