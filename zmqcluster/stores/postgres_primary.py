@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import itertools
 import socket
 from contextlib import suppress
 from typing import Any
@@ -55,14 +54,15 @@ class PrimarySearch:
         raise OSError("; ".join(f"{host}: {problem}" if len(problems) > 1 else problem for host, problem in problems))
 
     async def _search(self) -> Connection | None:
-        for round_number in itertools.count():
+        round_number = 0
+        while True:
             for host in self._url.hosts:
                 self._attempts.add(asyncio.create_task(self._attempt(host, round_number)))
                 if found := await self._first_success(STAGGER_S):
                     return found
             if (found := await self._first_success(ROUND_S)) or not self._attempts:
-                break
-        return found
+                return found
+            round_number += 1
 
     async def _first_success(self, within_s: float) -> Connection | None:
         """Return None after ``within_s``, or as soon as all attempts have failed."""
