@@ -1,4 +1,4 @@
-"""One connection to PostgreSQL. A transaction is one round trip, and leaves nothing in the session, for poolers.
+"""One connection to PostgreSQL. A transaction is one round trip. Behind a pooler it leaves nothing in the session.
 
     BEGIN, SETTINGS, the statements, COMMIT ──> server ──> their rows
 
@@ -33,7 +33,7 @@ class Statement(NamedTuple):
 BEGIN = Statement("BEGIN ISOLATION LEVEL READ COMMITTED")
 # Without lock_timeout each request that was given up would keep a server process waiting for the lock.
 SETTINGS = Statement("""
-SELECT pg_postmaster_start_time(), pg_is_in_recovery(),
+SELECT pg_postmaster_start_time(), pg_is_in_recovery(), pg_backend_pid(),
     set_config('client_min_messages', 'warning', true), set_config('lock_timeout', '8s', true),
     CASE WHEN current_setting('synchronous_commit') <> 'remote_apply'
         THEN set_config('synchronous_commit', 'on', true) END
@@ -62,6 +62,8 @@ class Connection:
         self._needs_primary = needs_primary
         self._waiting: tuple[int, asyncio.Future[None]] | None = None  # for this socket
         self._closed_because = ""
+        self._is_direct = False  # a pooler announces a process id of its own
+        self._prepared: dict[str, bytes] = {}  # names by SQL; planning takes longer than saving one state
         self._pq = pq.PGconn.connect_start(make_conninfo("", **parameters).encode())
         sources: set[str] = set()  # functions of the server that have sent a warning: its text depends on the locale
         self._pq.notice_handler = lambda notice: sources.add(_field(notice, pq.DiagnosticField.SOURCE_FUNCTION))
@@ -85,16 +87,19 @@ class Connection:
             OSError: another try may succeed. The transaction may have been committed.
             Rejected: it was not.
         """
+        if self._is_direct:
+            await self._prepare([SETTINGS, *(each for each in statements if each.values)])
         self._warning_sources.clear()
         results = await self._exchange([BEGIN, SETTINGS, *statements, COMMIT])
-        if failed := next((each for each in results if each.status == pq.ExecStatus.FATAL_ERROR), None):
+        if failed := _failed(results):
             error = _error_of(failed)
             if isinstance(error, Rejected):
                 await self._exchange([ROLLBACK])
             raise error
         if "SyncRepWaitForLSN" in self._warning_sources:  # PostgreSQL reports such a commit as a success
             raise OSError(UNREPLICATED)
-        ((self.server, is_standby, *_),) = rows_in(results[1])
+        ((self.server, is_standby, process_id, *_),) = rows_in(results[1])
+        self._is_direct = process_id == self._pq.backend_pid
         if is_standby and self._needs_primary:
             raise OSError(STANDBY)
         return [rows_in(result) for result in results[2:-1]]
@@ -105,13 +110,29 @@ class Connection:
         self._end_wait()
         self._pq.finish()
 
-    async def _exchange(self, statements: list[Statement]) -> list[PGresult]:
+    async def _prepare(self, statements: list[Statement]) -> None:
+        for statement in statements:
+            if statement.text not in self._prepared:
+                name = b"zmqcluster_%d" % len(self._prepared)
+                results = await self._exchange([SETTINGS, statement], last_as=name)  # it may wait for a lock
+                if failed := _failed(results):
+                    raise _error_of(failed)
+                self._prepared[statement.text] = name
+
+    async def _exchange(self, statements: list[Statement], last_as: bytes = b"") -> list[PGresult]:
+        """Return the result of each statement. With ``last_as`` the last one is only prepared, under that name."""
         results: list[PGresult] = []
         try:
-            for text, values in statements:
+            for number, (text, values) in enumerate(statements, 1):
                 encoded = [encode(value) for value in values]
                 types, fields = [each[0] for each in encoded], [each[1] for each in encoded]
-                self._pq.send_query_params(text.encode(), fields, types, [pq.Format.BINARY] * len(fields), 1)
+                formats = [pq.Format.BINARY] * len(fields)
+                if last_as and number == len(statements):
+                    self._pq.send_prepare(last_as, text.encode(), types)
+                elif text in self._prepared:
+                    self._pq.send_query_prepared(self._prepared[text], fields, formats, pq.Format.BINARY)
+                else:
+                    self._pq.send_query_params(text.encode(), fields, types, formats, pq.Format.BINARY)
             self._pq.pipeline_sync()
             for _ in range(2 * len(statements) + 1):  # None follows each result
                 while (has_unsent := bool(self._pq.flush())) or self._pq.is_busy():
@@ -154,6 +175,10 @@ class Connection:
 
 def _field(result: PGresult, field: pq.DiagnosticField) -> str:
     return (result.error_field(field) or b"").decode(errors="replace")
+
+
+def _failed(results: list[PGresult]) -> PGresult | None:
+    return next((each for each in results if each.status == pq.ExecStatus.FATAL_ERROR), None)
 
 
 def _error_of(result: PGresult) -> OSError | Rejected:
