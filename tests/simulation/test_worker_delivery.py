@@ -19,6 +19,7 @@ from zmqcluster.protocol.session.handshake import HOSTS
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
 from zmqcluster.testing import Simulation
 
+KIND = "test deliveries"
 KEYS = [f"k{number}" for number in range(6)]
 begun: list[Any] = []
 rings: list[str] = []
@@ -37,7 +38,7 @@ class Receipts(zc.GenServer, durable="test receipts"):
         return self.count
 
 
-class Ledger(zc.GenServer, durable="test ledgers"):
+class Ledger(zc.GenServer, durable=KIND):
     entries: list[Any] = []
 
     @zc.cast
@@ -92,7 +93,7 @@ class Ledger(zc.GenServer, durable="test ledgers"):
         rings.append(zc.node().name)
 
 
-ledgers = zc.Workers(Ledger, supervisor=zc.ClusterSupervisor("test ledgers", redistribute=True))
+ledgers = zc.Workers(Ledger, supervisor=zc.ClusterSupervisor(KIND, redistribute=True))
 receipts = zc.Workers(Receipts)
 
 
@@ -189,7 +190,7 @@ def test_all_nodes_stop_at_once_then_handlers_that_call_other_workers_finish(clu
     cluster.run_ms(3_000)
     assert cluster.pids_by_id(Ledger, repr) == {} and "lost" not in caplog.text
     for name in cluster.names:
-        assert saved_fields(cluster.store, "test ledgers", f"from {name}") == {"entries": list(range(20))}
+        assert saved_fields(cluster.store, KIND, f"from {name}") == {"entries": list(range(20))}
 
 
 @pytest.mark.parametrize("end", ["crash", "stop"])
@@ -234,7 +235,7 @@ def test_casts_to_a_node_that_is_killed_are_not_repeated_and_are_logged(cluster:
     cluster.run_ms(10)
     cluster.crash(home)
     cluster.run_ms(1_000)
-    assert begun == [0] and "10 casts to test ledgers 'x' may be lost" in caplog.text
+    assert begun == [0] and f"10 casts to {KIND} 'x' may be lost" in caplog.text
     assert cluster.node(caller).scheduler.dropped_messages >= 10
 
 
@@ -258,7 +259,7 @@ def test_forget_ends_the_instance_on_another_node(cluster: Simulation) -> None:
     async def forget_and_read() -> list[Any]:
         await ledgers["x"].add("old")
         await ledgers["x"].remind(0.5)
-        assert await zc.forget("test ledgers", "x")
+        assert await zc.forget(KIND, "x")
         return await ledgers["x"].read()
 
     assert cluster.run_on(caller, forget_and_read) == []
@@ -284,7 +285,7 @@ def lose_the_reply(cluster: Simulation, call, others_count: int = 0) -> Any:
     cluster.eventually(lambda: "1" in cluster.pids_by_id(Ledger, lambda each: str(len(each.entries))), 50, step_ms=0.05)
     cluster.cut([home], [caller])
     cluster.run_ms(50)
-    assert not outcomes and saved_fields(cluster.store, "test ledgers", "x") == {"entries": ["paid"]}
+    assert not outcomes and saved_fields(cluster.store, KIND, "x") == {"entries": ["paid"]}
     cluster.run_on(third, others)
     cluster.crash(home)
     cluster.eventually(lambda: outcomes, 6_000)
