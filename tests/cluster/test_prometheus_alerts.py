@@ -26,7 +26,7 @@ pytestmark = [
 ]
 
 ALERTS = Path(__file__).parents[2] / "deploy" / "prometheus" / "alerts.yaml"
-OF_COUNTERS = {"ZmqclusterChildrenRestart", "ZmqclusterCallsFail", "ZmqclusterPeersRejected"}
+OF_COUNTERS = {"ZmqclusterChildrenRestart", "ZmqclusterPeersRejected"}
 WITHIN_S = 45.0
 
 
@@ -82,8 +82,6 @@ def test_the_first_burst_of_each_counter_raises_its_alert(prometheus: Prometheus
         await prometheus.wait_for('zmqcluster_calls_total{method=~".*ping"}')
         for worker in workers:
             zc.exit(worker, zc.Kill())
-            with pytest.raises((zc.NoProcessError, zc.ServerExited)):
-                await Worker.at(worker).ping()
         zc.node().counters["auth_failed"] += 30
         for alert in sorted(OF_COUNTERS):
             await prometheus.wait_for(f'ALERTS{{alertname="{alert}"}}')

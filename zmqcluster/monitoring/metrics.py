@@ -7,7 +7,7 @@ Rule: labels are few. Calls are counted for ``CALL_METHODS_MAX`` methods at most
 last by name are one, ``other``. Names that users choose are labels only where a program has few: registries, scopes.
 
 Rule: a counter is exported at 0 as soon as its labels are known. A series that appears with its first events has no
-increase in Prometheus, so these would raise no alert.
+increase in Prometheus, so these would raise no alert. Not the outcomes of calls: their alert is for failures that last.
 """
 
 from __future__ import annotations
@@ -131,6 +131,7 @@ def _calls(node: Node) -> Iterable[Sample]:
         Sample((method, outcome), count)
         for method, outcomes, _, _ in node.scheduler.call_counts()
         for outcome, count in zip(CALL_OUTCOMES, outcomes, strict=True)
+        if count
     ]
 
 

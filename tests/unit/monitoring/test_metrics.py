@@ -121,7 +121,6 @@ def test_counters_exist_before_their_first_event(simulation: Simulation) -> None
     sources = "".join(path.read_text("utf-8") for path in (ROOT / "zmqcluster" / "runtime").rglob("*.py"))
     assert here["zmqcluster_rejected_total"] == {(each,): 0 for each in re.findall(r'counters\["(\w+)"\]', sources)}
     assert here["zmqcluster_child_restarts_total"]["Shops",] == 0
-    assert here["zmqcluster_calls_total"][f"{__name__}:Shop.sell", "timeout"] == 0
 
 
 def test_node_is_lost_then_its_children_are_taken_and_it_is_down(simulation: Simulation) -> None:
