@@ -163,6 +163,16 @@ async def test_casts_and_calls_behind_a_crash_are_handled_in_order(tree) -> None
     assert await diaries["x"].read() == ["first", *range(20)]
 
 
+async def test_a_cast_that_comes_back_late_stays_before_one_that_waits(tree, store) -> None:
+    await diaries["x"].write("old")
+    await store.save([Change(Key(KIND, "x"), "another program", 1, 1, None)])
+    diaries["x"].note(0)
+    await asyncio.sleep(0.005)  # it is handled, and the store has not refused its change yet
+    zc.exit(diaries.names.whereis("x"), zc.Kill())
+    diaries["x"].note(1)
+    assert await diaries["x"].read() == [0, 1]
+
+
 async def test_casts_between_more_crashes_than_max_restarts_all_count(node, tree) -> None:
     for number in range(10):
         diaries["x"].fail_quietly()
