@@ -124,7 +124,7 @@ class ChangeQueue:
     def take_changes(
         self, count_max: int, bytes_max: int, change_type: type[R]
     ) -> tuple[list[Any], list[R], list[Any], list[R]]: ...
-    def put_back(self, states: list[Any], unchanged: list[Any]) -> None: ...
+    def put_back(self, unchanged: list[Any]) -> None: ...
     def discard(self, states: Collection[Any]) -> None: ...
     def queued(self) -> list[Any]: ...
     @property
@@ -154,6 +154,8 @@ class CommitTracker:
     pid: Pid
     writer: Any
     extra_fields: dict[str, Any]
+    rows: Any
+    loaded_revision: Final[int]
     encoded: bytes
     change_number: int
     used_s: float

@@ -45,19 +45,20 @@ cdef class ChangeQueue:
                 checks.append(CommitTracker.last_change(state, change_type))
                 continue
             states.append(state)
-            changes.append(CommitTracker.last_change(state, change_type))
+            change = CommitTracker.last_change(state, change_type)
+            if state.rows is not None:
+                change = state.rows.attach(change)
+                bytes_max -= state.rows.sent_bytes
+            changes.append(change)
             bytes_max -= len(state.encoded)
             if bytes_max < 0:
                 break
         del self.queue[:len(states) + len(unchanged)]
         return states, changes, unchanged, checks
 
-    def put_back(self, list states, list unchanged):
-        """Undo ``take_changes`` for a request whose answer is lost: these servers are first in the queue again."""
-        cdef CommitTracker state
-        for state in states:
-            state.only_checks = 0
-        self.queue = list(dict.fromkeys(states + unchanged + self.queue))
+    def put_back(self, list unchanged):
+        """Undo ``take_changes`` for revision checks whose answer is lost: these servers are queued first."""
+        self.queue = list(dict.fromkeys(unchanged + self.queue))
 
     def discard(self, states):
         """Remove these servers from the queue, so that their changes are not saved."""

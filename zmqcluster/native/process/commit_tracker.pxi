@@ -17,9 +17,10 @@ cdef class CommitTracker:
     cdef readonly object store_key
     cdef readonly Pid pid
     cdef str instance_name              # identifies this instance in the store; None until its first request
-    cdef object loaded_revision
+    cdef readonly object loaded_revision
     cdef readonly ChangeQueue writer
     cdef public dict extra_fields       # saved with the fields: alarms, stored replies, unknown attributes
+    cdef public object rows             # the PendingRows of otp/durable/pending_rows.py; None until it has any
     cdef readonly bytes encoded         # the last settled state
     cdef object wake_ms                 # when the server must be started if it sleeps, or None
     cdef readonly uint64_t change_number
@@ -89,20 +90,28 @@ cdef class CommitTracker:
         return call is not None and self.hold(call, reply)
 
     cpdef take_state(self, server):
-        """Queue the current state for the next commit, if it differs from the last one."""
+        """Queue the current state for the next commit, if it differs from the last one or has rows or mail."""
+        cdef bint has_writes = self.has_writes()
+        cdef Py_ssize_t size_bytes
         encoded = self.encode_fields(server.__dict__)
-        if encoded == self.encoded:
+        if not has_writes and encoded == self.encoded:
             return
         if len(encoded) > LARGE_STATE_BYTES:
             self.fields.check_size(self.store_key.name, len(encoded))
-        if len(encoded) != len(self.encoded) and self.sent_number != NEVER_SENT:
-            self.set_grown(max(0, self.grown_bytes + 2 * (len(encoded) - len(self.encoded))))
+        size_bytes = 2 * (len(encoded) - len(self.encoded))
+        if has_writes:
+            size_bytes += self.rows.settle()
+        if size_bytes != 0 and self.sent_number != NEVER_SENT:
+            self.set_grown(max(0, self.grown_bytes + size_bytes))
         self.encoded = encoded
         self.wake_ms = self.next_wake_ms() if self.extra_fields else None
         self.only_checks = 0
         self.change_number += 1
         if self.change_number == self.sent_number + 1:         # else it waits for the next transaction already
             self.writer.save(self)
+
+    cdef inline bint has_writes(self) except -1:
+        return self.rows is not None and self.rows.unsettled is not None
 
     cdef inline void count_held(self, Py_ssize_t size_bytes) noexcept:
         self.held_bytes += size_bytes
@@ -114,7 +123,7 @@ cdef class CommitTracker:
 
     cpdef bint has_changed(self, server) except -1:
         """Whether the state differs from the last one that was settled."""
-        return self.encode_fields(server.__dict__) != self.encoded
+        return self.has_writes() or self.encode_fields(server.__dict__) != self.encoded
 
     def has_unsaved(self):
         """Whether a change or a revision check waits for the store."""
@@ -212,6 +221,8 @@ cdef class CommitTracker:
         self.saved_number = self.sent_number
         self.confirmed_s = max(self.confirmed_s, self.writer.asked_s)
         self.set_grown(0)
+        if self.rows is not None:
+            self.rows.on_saved()
         if self.paused is not None:
             end_store_pause(self)
         if held is not None:

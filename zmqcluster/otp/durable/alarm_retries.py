@@ -56,6 +56,8 @@ def retry_later(server: Any, reason: Any) -> Any:
     extra_fields.setdefault(RETRIES[table], {})[name] = [retry_ms, at_ms, failures + 1]
     state.extra_fields.clear()
     state.extra_fields.update(extra_fields)
+    if state.rows is not None:
+        state.rows.discard()
     state.settle(settled, None, None)
     state.has_crashed = True
     if type(reason) is not Crashed or (failures == 0 and alarms.may_loop):

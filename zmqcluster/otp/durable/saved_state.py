@@ -31,6 +31,7 @@ from zmqcluster.otp.durable.alarm_tables import TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.lost_casts import lost_casts
+from zmqcluster.otp.durable.pending_rows import PendingRows
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -86,6 +87,13 @@ class SavedState(CommitTracker):
         """The name under which the state is saved, unique within its kind."""
         name: str = self.store_key.name
         return name
+
+    def pending_rows(self) -> PendingRows:
+        """Return the rows and mail that wait for a commit. Only a server that calls this pays for them."""
+        if self.rows is None:
+            self.rows = PendingRows(self)
+        rows: PendingRows = self.rows
+        return rows
 
     async def load(self, server: Any) -> None:
         """Give ``server`` the state that was saved last, or its defaults."""

@@ -40,6 +40,7 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
 from zmqcluster.otp.durable.staleness import Staleness
+from zmqcluster.otp.durable.store_queries import StoreQueries
 from zmqcluster.otp.durable.store_requests import StoreRequests
 from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
@@ -48,6 +49,7 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.process import cancel_timer, receive, register, send, send_after, spawn
 from zmqcluster.stores.copies.store import CopiesStore
+from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
 
 __all__ = ["END_S_MAX", "LISTENER", "StateWriter", "current_writer"]
@@ -136,6 +138,9 @@ class StateWriter(ChangeQueue):
         self._is_woken = False  # whether a Wake is in the mailbox
         self._awake: dict[TrackedState, None] = {}
         self._loads: list[tuple[Key, StateReceiver]] = []
+        self.queries = StoreQueries(self._requests, self.wake, ROWS_MAX)
+        self.stage = Stage.NO_ROWS  # of the store; it is read before the first load
+        self._unanswered: tuple[list[TrackedState], list[Change]] = ([], [])  # see ``_save_last_changes``
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
         self._identity = ""
         self._other_stores: dict[str, str] = {}  # nodes with another store, and what it is
@@ -268,31 +273,39 @@ class StateWriter(ChangeQueue):
             await self.store.close()
 
     async def _save_last_changes(self) -> None:
+        """Repeat an interrupted request unchanged, because the store may have committed it; then save the rest."""
         self.discard({state for state in self.queued() if state.only_checks and state not in self._awake})
         try:
+            if self._unanswered[0]:
+                await self._save_and_check(*self._unanswered, [], [])
             while self._awake or self.queued_count or self.backlogs:
+                self.queries.take()
                 await self._save_changes()
+                await self.queries.answer()
                 await asyncio.sleep(END_PAUSE_S)
         finally:
             if self._staleness is not None:
                 self._staleness.close()
             self.orphaned_casts.close()
-            if unsaved_count := sum(not state.only_checks for state in self.queued()):
+            unsaved = {*self._unanswered[0], *(state for state in self.queued() if not state.only_checks)}
+            if unsaved_count := len(unsaved):
                 text = "%r: the node ends before it has saved the last changes of %d servers"
                 log.error(text, self.store, unsaved_count)
 
     async def _save_and_load(self) -> None:
         """Process the current queue only. Under load it never empties, so later work waits behind other messages."""
-        if not (self.queued_count or self._loads):
+        if not (self.queued_count or self._loads or self.queries.has_waiting):
             return
         if not self._identity:
             await self._identify()  # the problem may have been fixed
         loads, self._loads = self._loads, []  # first: changes that were made before them are saved below
         self._is_loading = bool(loads)
+        self.queries.take()
         await self._save_changes()
         await self._load(loads)
         self._is_loading = False
-        if self.queued_count or self._loads:
+        await self.queries.answer()
+        if self.queued_count or self._loads or self.queries.has_waiting:
             self.wake()
 
     # --- the stores of other nodes
@@ -301,7 +314,10 @@ class StateWriter(ChangeQueue):
         """Read the store's identity and compare it with those of other nodes. If that fails, every load fails too."""
 
         async def identity(_: list[None]) -> list[str]:
-            return [await self.store.identity()]
+            identity = await self.store.identity()
+            if isinstance(self.store, RowStore):
+                self.stage = await self.store.stage()
+            return [identity]
 
         (found,) = await self._requests.ask(identity, [None])
         if isinstance(found, Exception):
@@ -374,19 +390,28 @@ class StateWriter(ChangeQueue):
         while left_count > 0:
             states, changes, unchanged, checks = self.take_changes(min(left_count, ROWS_MAX), SAVED_BYTES_MAX, Change)
             left_count -= len(states) + len(unchanged)
-            self.asked_s = self.now_s()
-            try:
-                if states:
-                    await self._save(states, changes)
-                states = []
-                if unchanged:
-                    self._on_answers(unchanged, await self._ask_for_check(checks))
-            except RevisionsWentBack as error:
-                self._end_all(error, [*states, *unchanged])
+            if not await self._save_and_check(states, changes, unchanged, checks):
                 return
-            except BaseException:  # the node stops: the answer is lost, so they are saved again
-                self.put_back(states, unchanged)
-                raise
+
+    async def _save_and_check(
+        self, states: list[TrackedState], changes: list[Change], unchanged: list[TrackedState], checks: list[Change]
+    ) -> bool:
+        """Return False if the store has gone back in time, so that all servers stop."""
+        self.asked_s, self._unanswered = self.now_s(), (states, changes)
+        try:
+            if states:
+                await self._save(states, changes)
+            self._unanswered = ([], [])
+            if unchanged:
+                self._on_answers(unchanged, await self._ask_for_check(checks))
+        except RevisionsWentBack as error:
+            self._unanswered = ([], [])
+            self._end_all(error, [*states, *unchanged])
+            return False
+        except BaseException:  # the node stops
+            self.put_back(unchanged)
+            raise
+        return True
 
     async def _ask_for_check(self, checks: list[Change]) -> list[bool | Exception | None]:
         answers = await self._requests.ask(self.store.check, checks)

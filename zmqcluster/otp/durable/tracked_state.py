@@ -18,12 +18,16 @@ class TrackedState(Protocol):
     pid: Pid
     writer: Any
     extra_fields: dict[str, Any]
+    rows: Any
     encoded: bytes
     used_s: float
     alarms: Any
     has_begun: bool
     has_crashed: bool
     only_checks: bool
+
+    @property
+    def loaded_revision(self) -> int: ...
 
     def last_change(self, change_type: type[Change]) -> Change: ...
 

@@ -1,0 +1,93 @@
+"""Uncommitted rows and mail of one durable server. They take the same steps as its attributes:
+
+    a handler writes ──> unsettled ──its state is settled──> settled ──a request begins──> sent ──> committed
+                             └──it raises: they end with the server
+
+The core makes these steps: see native/process/commit_tracker.pxi.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from zmqcluster.core import hash64
+from zmqcluster.otp.durable.store_requests import Request
+from zmqcluster.otp.durable.tracked_state import TrackedState
+from zmqcluster.otp.durable.write_set import WriteSet
+from zmqcluster.stores.row_store import RowChange
+from zmqcluster.stores.store import Change
+
+__all__ = ["LIFE", "PendingRows"]
+
+LIFE = "zc.life"  # entry of the state: which rows are its own, see stores/row_store.py
+
+R = TypeVar("R")
+T = TypeVar("T")
+
+
+class PendingRows:
+    """``unsettled`` is None while the running handler has written nothing."""
+
+    __slots__ = ("_life", "_number", "_sent", "_settled", "_state", "sent_bytes", "unsettled")
+
+    def __init__(self, state: TrackedState) -> None:
+        self._state = state
+        self.unsettled: WriteSet | None = None
+        self._settled: WriteSet | None = None
+        self._sent: WriteSet | None = None
+        self.sent_bytes = 0
+        self._number = 0
+        self._life: int = state.extra_fields.get(LIFE) or _new_life(state)
+
+    @property
+    def life(self) -> int:
+        """The number of this life of the server. It is saved with the first write."""
+        return self._life
+
+    def writes(self) -> WriteSet:
+        """Return the write set of the running handler, which from now on counts as a change."""
+        if self.unsettled is None:
+            self.unsettled = WriteSet()
+            self._state.extra_fields[LIFE] = self._life
+        return self.unsettled
+
+    def discard(self) -> None:
+        """Drop what the running handler has written."""
+        self.unsettled = None
+
+    async def query(self, request: Request[R, T], query: R) -> T:
+        """Ask the store, after the commit of all settled writes. The answer may come from a later instance's rows."""
+        answer: T = await self._state.writer.queries.ask(request, query)
+        return answer
+
+    # --- called by the core
+
+    def settle(self) -> int:
+        """Include the handler's writes in the next commit; return their size in bytes."""
+        writes, self.unsettled = self.unsettled, None
+        assert writes is not None
+        if self._settled is None:
+            self._settled = writes
+        else:
+            self._settled.extend(self._state.store_key, writes)
+        return writes.size_bytes
+
+    def attach(self, change: Change) -> Change:
+        """Return the change for the next request, with the settled writes."""
+        self._sent, self._settled = self._settled, None
+        self.sent_bytes = 0 if self._sent is None else self._sent.size_bytes
+        if self._sent is None:
+            return change
+        self._number += 1
+        return RowChange.of(change, self._sent.for_store(self._number, self._life))
+
+    def on_saved(self) -> None:
+        sent, self._sent = self._sent, None
+        for callback in () if sent is None else sent.callbacks:
+            callback()
+
+
+def _new_life(state: TrackedState) -> int:
+    """Return a number that no other life of the key has. It is not random, so that a simulation can be replayed."""
+    origin = f"{state.last_change(Change).writer} {state.loaded_revision} {state.writer.unix_ms()}"
+    return hash64(origin.encode()) >> 1 or 1
