@@ -85,7 +85,7 @@ class MemoryStore:
             if key.kind == kind and name in (None, key.name):
                 yield key.name, life
 
-    async def remove_life(self, key: Key, life: int, count_max: int) -> int:
+    async def remove_life(self, key: Key, life: int, count_max: int, loaded: int | None = None) -> int:
         await asyncio.sleep(self._delay_s)
         return self.row_table.remove_life(key, life, count_max)
 

@@ -63,7 +63,7 @@ class RowWrites(NamedTuple):
     deleted: Sequence[tuple[str, bytes, bytes]] = ()  # collection, first key, and the key after the last
     written: Sequence[tuple[str, bytes, bytes | None]] = ()  # collection, key, value or None to delete; no key twice
     consumed: Sequence[bytes] = ()  # ids of letters in the server's own inbox
-    sent: Sequence[Letter] = ()  # may have the id of a consumed letter, to replace it
+    sent: Sequence[Letter] = ()  # each replaces a letter with the same inbox and id, also a consumed one
 
 
 class RowChange(Change):
@@ -156,8 +156,12 @@ class RowStore(Store, Protocol):
         """Iterate over the names and lives that have rows, without reading the rows; only ``name``, if it is given."""
         ...
 
-    async def remove_life(self, key: Key, life: int, count_max: int) -> int:
-        """Delete at most ``count_max`` rows of a life that has ended; return how many."""
+    async def remove_life(self, key: Key, life: int, count_max: int, loaded: int | None = None) -> int:
+        """Delete at most ``count_max`` rows of a life that has ended; return how many.
+
+        ``loaded`` is the revision at which the caller saw that, 0 without a row. A store that can be restored deletes
+        nothing if the server was restored or forgotten since: a restore may have brought this life back.
+        """
         ...
 
     async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:

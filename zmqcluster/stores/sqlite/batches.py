@@ -10,12 +10,9 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Iterator, Sequence
-from functools import cache
-from itertools import chain
-from typing import Any
 
 from zmqcluster.stores.sql_rows import FORGET_STEP, PART_BYTES_MAX, SMALL_STATE_BYTES, parts_of_large, rows_of
+from zmqcluster.stores.sqlite.statements import filled_up, prepared, read, write
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["check", "load", "save"]
@@ -49,12 +46,11 @@ CHECKED_ROW = "({position}, ?, ?, ?, ?)"
 
 def save(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
     """Save changes; return which were accepted."""
-    # For bytes and None the driver first looks for an adapter, which takes longer than saving the row.
     rows = [
         (kind, name, writer, loaded, version, state and bytearray(state), -1 if wake_ms is None else wake_ms)
         for kind, name, writer, loaded, version, state, wake_ms in rows_of(changes)
     ]
-    saved_count = _write(database, SAVE, SAVED_ROW, rows)
+    saved_count = write(database, SAVE, SAVED_ROW, rows)
     if saved_count == len(changes):
         return [True] * saved_count
     return [database.execute(WRITER, change.key).fetchone() == (change.writer,) for change in changes]
@@ -87,9 +83,9 @@ def load(database: sqlite3.Connection, keys: list[Key]) -> list[Saved]:
 
 def _load_large(database: sqlite3.Connection, keys: list[Key]) -> list[Saved]:
     """Return what is saved of each key, with one statement and as blobs: hex text would take ten times as long."""
-    count = _filled_up(len(keys))
+    count = filled_up(len(keys))
     values = [*(value for key in keys for value in key * 3), *[None] * 6 * (count - len(keys))]
-    row = database.execute(_prepared(LOAD_LARGE, LARGE_ROW, count), values).fetchone()
+    row = database.execute(prepared(LOAD_LARGE, LARGE_ROW, count), values).fetchone()
     return [Saved(row[first] or 0, row[first + 1] or 0, row[first + 2]) for first in range(0, 3 * len(keys), 3)]
 
 
@@ -97,47 +93,7 @@ def check(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
     """Return which changes would be accepted."""
     answers = [True] * len(changes)
     claims = [(*change.key, change.writer, change.loaded) for change in changes]
-    for first, refused in _read(database, CHECK, CHECKED_ROW, claims):
+    for first, refused in read(database, CHECK, CHECKED_ROW, claims):
         for position in refused:
             answers[first + position] = False
     return answers
-
-
-def _read(
-    database: sqlite3.Connection, statement: str, row: str, rows: Sequence[tuple[Any, ...]]
-) -> Iterator[tuple[int, Any]]:
-    """Execute a query about all rows, most often at once. Yield the position of a part's first row, and the answer."""
-    rows_max = _rows_max(database, len(rows[0]))
-    for first in range(0, len(rows), rows_max):
-        part = rows[first : first + rows_max]
-        count = _filled_up(len(part))
-        values = [*chain.from_iterable(part), *[None] * len(rows[0]) * (count - len(part))]
-        yield first, json.loads(database.execute(_prepared(statement, row, count), values).fetchone()[0])
-
-
-def _filled_up(count: int) -> int:
-    """Return how many rows a query gets. The padding matches nothing, and keeps the prepared statements few."""
-    return 1 << (count - 1).bit_length()
-
-
-def _write(database: sqlite3.Connection, statement: str, row: str, rows: Sequence[tuple[Any, ...]]) -> int:
-    """Execute a statement with all rows, in parts of 1, 2, 4, 8 ... rows. Return how many it has written."""
-    rows_max = _rows_max(database, len(rows[0]))
-    first = written_count = 0
-    while first < len(rows):
-        count = 1 << min(len(rows) - first, rows_max).bit_length() - 1
-        values = [*chain.from_iterable(rows[first : first + count])]
-        written_count += database.execute(_prepared(statement, row, count), values).rowcount
-        first += count
-    return written_count
-
-
-def _rows_max(database: sqlite3.Connection, values_count: int) -> int:
-    """Return how many rows of so many values a statement may have: a power of two."""
-    values_max = database.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER) - 1  # 999 before SQLite 3.32
-    return 1 << (values_max // values_count).bit_length() - 1
-
-
-@cache
-def _prepared(statement: str, row: str, count: int) -> str:
-    return statement.format(rows=", ".join(row.format(position=position) for position in range(count)))

@@ -21,7 +21,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LogBase
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id, read_index
 from zmqcluster.stores.sqlite.place import check_place
-from zmqcluster.stores.sqlite.schema import create_tables, migrate
+from zmqcluster.stores.sqlite.schema import allow_writes, create_tables, migrate
 
 __all__ = ["SqliteFile", "check_log", "explained_errors"]
 
@@ -29,6 +29,7 @@ log = logging.getLogger("zmqcluster.durable")
 
 LOG_BYTES_MAX = 16 * 1024 * 1024  # the size of the write-ahead log that triggers a checkpoint
 PAGE_BYTES = 4096
+STATEMENTS_MAX = 256  # that stay prepared: a dozen, each in eleven sizes, and the single ones
 TRANSIENT_ERRORS = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR}
 ACCESS_ERRORS = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN}  # transient if the file was usable before
 CORRUPTION = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
@@ -173,8 +174,15 @@ class SqliteFile:
             raise
 
     def _connect(self) -> None:
-        database = sqlite3.connect(self._path, isolation_level=None, timeout=LOCK_S_MAX, check_same_thread=False)
+        database = sqlite3.connect(
+            self._path,
+            isolation_level=None,
+            timeout=LOCK_S_MAX,
+            check_same_thread=False,
+            cached_statements=STATEMENTS_MAX,
+        )
         try:
+            allow_writes(database)
             database.execute("PRAGMA synchronous=FULL")
             database.execute("PRAGMA fullfsync=ON")  # fsync of macOS leaves the data in the cache of the drive
             database.execute("PRAGMA journal_mode=WAL")

@@ -1,4 +1,4 @@
-"""Tables of a SQLite store, their migration, and the oldest SQLite that has the features we use."""
+"""Tables of a SQLite store, their migration and stage, and the oldest SQLite that has the features we use."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from pathlib import Path
 from secrets import token_hex
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.row_store import Stage
 
-__all__ = ["check_format", "check_library", "create_tables", "migrate"]
+__all__ = ["allow_writes", "change_stage", "check_format", "check_library", "create_tables", "migrate", "read_stage"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-FORMAT = 1  # the format of our tables; the file may have other tables, and its own version
+FIRST_FORMAT, FORMAT = 1, 2  # of our tables, see Stage; the file may have other tables, and its own version
 OLDEST_VERSION = (3, 24, 0)  # which has INSERT ... ON CONFLICT DO UPDATE
 
 # With row ids, the keys have an index of their own. Without, a search reads each state that it passes, however large.
@@ -35,6 +36,45 @@ CREATE TABLE IF NOT EXISTS zmqcluster_state (
 STORE = "CREATE TABLE IF NOT EXISTS zmqcluster_store (id TEXT NOT NULL, format INTEGER NOT NULL)"
 INDEX = """
 CREATE INDEX IF NOT EXISTS zmqcluster_alarms ON zmqcluster_state (kind, wake_ms, name) WHERE wake_ms IS NOT NULL
+"""
+ROW_TABLES = """
+CREATE TABLE IF NOT EXISTS zmqcluster_rows (
+    kind TEXT NOT NULL,
+    name TEXT NOT NULL,
+    life INTEGER NOT NULL,
+    collection TEXT NOT NULL,
+    key BLOB NOT NULL,
+    value BLOB NOT NULL,
+    PRIMARY KEY (kind, name, life, collection, key)
+);
+CREATE TABLE IF NOT EXISTS zmqcluster_mail (
+    kind TEXT NOT NULL,
+    name TEXT NOT NULL,
+    id BLOB NOT NULL,
+    sender_kind TEXT NOT NULL,
+    sender_name TEXT NOT NULL,
+    due_ms INTEGER,
+    body BLOB NOT NULL
+);
+CREATE UNIQUE INDEX IF NOT EXISTS zmqcluster_mail_ids ON zmqcluster_mail (kind, name, id);
+CREATE INDEX IF NOT EXISTS zmqcluster_mail_due ON zmqcluster_mail (kind, due_ms, name, id);
+CREATE INDEX IF NOT EXISTS zmqcluster_mail_delayed ON zmqcluster_mail (kind, name, due_ms) WHERE due_ms <> 0;
+CREATE TABLE IF NOT EXISTS zmqcluster_numbers (
+    kind TEXT NOT NULL,
+    name TEXT NOT NULL,
+    writer TEXT NOT NULL,
+    number INTEGER NOT NULL,
+    PRIMARY KEY (kind, name)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS zmqcluster_stage (is_new INTEGER NOT NULL)
+""".split(";")
+STAGE = "SELECT format, (SELECT max(is_new) FROM zmqcluster_stage) FROM zmqcluster_store"
+# A node of 0.1.0 reads the format only when it opens the file. Without this collation it cannot prepare its INSERT,
+# and the name is in its error. The body never runs. UPDATE and DELETE, as from a shell, need no collation.
+FENCE_COLLATION = "the store was upgraded, and this node needs a later release of zmqcluster"
+FENCE = f"""
+CREATE TRIGGER IF NOT EXISTS zmqcluster_upgraded BEFORE INSERT ON zmqcluster_state WHEN NEW.kind IS NULL
+BEGIN SELECT NEW.kind < NEW.name COLLATE "{FENCE_COLLATION}"; END
 """
 DEFINITIONS = """
 SELECT sql FROM sqlite_master
@@ -73,11 +113,34 @@ def create_tables(database: sqlite3.Connection, path: Path) -> None:
         database.execute(STORE)
         found = database.execute("SELECT format FROM zmqcluster_store").fetchone()
         if found is None:
-            database.execute("INSERT INTO zmqcluster_store VALUES (?, ?)", (token_hex(16), FORMAT))
+            database.execute("INSERT INTO zmqcluster_store VALUES (?, ?)", (token_hex(16), FIRST_FORMAT))
         else:
             check_format(path, found[0])
-        database.execute(TABLE)
-        database.execute(INDEX)
+        for statement in (TABLE, INDEX, *ROW_TABLES):
+            database.execute(statement)
+        if found is None:
+            database.execute("INSERT INTO zmqcluster_stage VALUES (1)")
+
+
+def allow_writes(database: sqlite3.Connection) -> None:
+    """Let this connection write states also after the upgrade, see FENCE."""
+    database.create_collation(FENCE_COLLATION, lambda _one, _other: 0)
+
+
+def read_stage(database: sqlite3.Connection) -> Stage:
+    """Return the stage of a store that has all tables."""
+    found, is_new = database.execute(STAGE).fetchone()
+    return Stage.UPGRADED if found > FIRST_FORMAT else Stage.NEW if is_new else Stage.SHARED
+
+
+def change_stage(database: sqlite3.Connection, old: Stage, new: Stage) -> Stage:
+    """See ``RowStore.change_stage``. Call it in a transaction."""
+    if read_stage(database) is old:
+        database.execute("UPDATE zmqcluster_stage SET is_new = 0")
+        if new is Stage.UPGRADED:
+            database.execute("UPDATE zmqcluster_store SET format = max(format, ?)", (FORMAT,))
+            database.execute(FENCE)
+    return read_stage(database)
 
 
 def migrate(database: sqlite3.Connection, path: Path) -> None:

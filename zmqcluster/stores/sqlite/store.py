@@ -15,10 +15,12 @@ from typing import Any, TypeVar
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
+from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import expired_tombstones
 from zmqcluster.stores.sqlite import batches as sqlite_batches
+from zmqcluster.stores.sqlite import row_reads, row_writes
 from zmqcluster.stores.sqlite.file import SqliteFile, explained_errors
-from zmqcluster.stores.sqlite.schema import check_library
+from zmqcluster.stores.sqlite.schema import change_stage, check_library, read_stage
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["SqliteStore"]
@@ -27,7 +29,9 @@ IDLE_S = 0.5  # idle time before a checkpoint, which runs at most twice this lon
 PAGE_ROWS = 500  # rows per page of a listing
 
 REVISION = "SELECT revision FROM zmqcluster_state WHERE kind = ? AND name = ?"
-REMOVE = "DELETE FROM zmqcluster_state WHERE kind = ? AND wake_ms BETWEEN ? AND ? AND state IS NULL"
+TOMBSTONES = "FROM zmqcluster_state WHERE kind = ? AND wake_ms BETWEEN ? AND ? AND state IS NULL"
+REMOVE = f"DELETE {TOMBSTONES}"
+REMOVE_NUMBERS = f"DELETE FROM zmqcluster_numbers WHERE kind = ? AND name IN (SELECT name {TOMBSTONES})"
 DUE = """
 SELECT wake_ms, name FROM zmqcluster_state
 WHERE kind = ? AND wake_ms <= ? AND (wake_ms, name) > (?, ?) ORDER BY wake_ms, name LIMIT ?
@@ -92,6 +96,55 @@ class SqliteStore:
         await self._run(self._close)
         self._thread.shutdown(wait=False)
 
+    # --- rows and mail
+
+    async def stage(self) -> Stage:
+        return await self._run(self._read, read_stage)
+
+    async def change_stage(self, old: Stage, new: Stage) -> Stage:
+        return await self._run(self._write, change_stage, old, new)
+
+    async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
+        return await self._run(self._read, row_reads.read_rows, ranges)
+
+    async def count_rows(self, ranges: list[RowRange]) -> list[int]:
+        return await self._run(self._read, row_reads.count_rows, ranges)
+
+    def rows_of(self, key: Key, life: int) -> AsyncIterator[StoredRow]:
+        return self._listing(row_reads.rows_of, key, life)
+
+    def lives(self, kind: str, name: str | None = None) -> AsyncIterator[tuple[str, int]]:
+        return self._listing(row_reads.lives, kind, name)
+
+    async def remove_life(self, key: Key, life: int, count_max: int, loaded: int | None = None) -> int:
+        return await self._run(self._write, row_writes.remove_life, key, life, count_max, loaded)
+
+    async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
+        return await self._run(self._read, row_reads.read_mail, ranges)
+
+    async def inboxes(self, kind: str, until_ms: int) -> AsyncIterator[tuple[str, int]]:
+        for inbox in await self._run(lambda: row_reads.inboxes(self._reader(), kind, until_ms)):
+            yield inbox
+
+    def letters(self, kind: str | None = None, name: str | None = None) -> AsyncIterator[Letter]:
+        return self._listing(row_reads.letters, kind, name)
+
+    async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
+        return await self._run(self._write, row_writes.replace_letter, old, new)
+
+    async def _listing(self, page_after: Callable[..., Page[T]], *arguments: Any) -> AsyncIterator[T]:
+        """Iterate over pages. The last argument of ``page_after`` is the last item so far, or None."""
+        last: T | None = None
+        while True:
+            page = await self._run(lambda after: self._read(page_after, *arguments, after), last)
+            for item in page.items:
+                yield item
+            if not page.may_have_more:
+                return
+            last = page.items[-1]
+
+    # --- the thread
+
     async def _run(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call ``function`` in the thread of the file. Raises OSError if a retry may succeed."""
         self._complete_later()  # also after a query: the node that has written last may have been killed
@@ -123,6 +176,15 @@ class SqliteStore:
     def _reader(self) -> sqlite3.Connection:
         return self._open().reader()
 
+    def _read(self, query: Callable[..., T], *arguments: Any) -> T:
+        with self._reader() as database:
+            database.execute("BEGIN")
+            return query(database, *arguments)
+
+    def _write(self, change: Callable[..., T], *arguments: Any) -> T:
+        with self._open().transaction() as database:
+            return change(database, *arguments)
+
     def _close(self) -> None:
         file, self._file = self._file, None
         if file is not None:
@@ -137,8 +199,9 @@ class SqliteStore:
     def _save(self, changes: list[Change]) -> list[bool]:
         with self._open().transaction() as database:
             self._verify(database, changes)
-            accepted = sqlite_batches.save(database, changes)
+            accepted = row_writes.save(database, changes)
             if tombstones := expired_tombstones(changes):
+                database.executemany(REMOVE_NUMBERS, [(each[0], *each) for each in tombstones])
                 database.executemany(REMOVE, tombstones)
             saved = (
                 change.key for change, is_saved in zip(changes, accepted, strict=True) if is_saved and change.state

@@ -1,0 +1,220 @@
+"""Queries for rows and mail, for SQLite. The caller has begun a transaction, so that they see one commit.
+
+A query has two steps, each with few statements and JSON for a result (see batches.py). The first finds the row ids and
+sizes for all ranges, which says where each page ends. The second loads just these rows.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowRange, StoredRow
+from zmqcluster.stores.sql_rows import PART_BYTES_MAX
+from zmqcluster.stores.sqlite.statements import read
+from zmqcluster.stores.store import Key
+
+__all__ = ["count_rows", "inboxes", "letters", "lives", "read_mail", "read_rows", "rows_of"]
+
+Found = Sequence[Sequence[int]]  # the row id and the size of each result
+
+LISTED_COUNT = 500  # in a page of a listing
+HEX_BYTES_MAX = 32 * 1024  # a larger value is loaded as a blob, with a statement of its own
+ROW_BYTES = 256  # what a row counts in a part beside its value
+SORTED_MAX = 500  # delayed letters that are due, see FIND_LETTERS
+
+FOUND = "SELECT json_group_array(json_array(place, size)) FROM"
+FOR_EACH_RANGE = """
+WITH wanted AS (VALUES {{rows}})
+SELECT json_group_array(json_array(column1, json({}))) FROM wanted WHERE column1 IS NOT NULL
+"""
+IN_RANGE = """
+FROM zmqcluster_rows
+WHERE kind = column2 AND name = column3 AND life = column4 AND collection = column5 AND key >= column6 AND key < column7
+"""
+RANGE = "(?, ?, ?, ?, ?, ?, ?)"
+COUNT_ROWS = FOR_EACH_RANGE.format(f"(SELECT count(*) {IN_RANGE})")
+FIND_ROWS, FIND_ROWS_REVERSED = (
+    FOR_EACH_RANGE.format(f"({FOUND} (SELECT rowid AS place, length(value) AS size {IN_RANGE} ORDER BY {by} LIMIT ?))")
+    for by in ("key", "key DESC")
+)
+LETTERS = "SELECT id, rowid AS place, length(body) AS size FROM zmqcluster_mail"
+IN_INBOX = """
+kind = column2 AND name = column3 AND id > column5
+AND (column6 = '' OR NOT instr(column6, ' ' || hex(sender_kind) || '.' || hex(sender_name) || ' '))
+"""
+# In the order of the ids, a search passes all letters that are not due. So it merges the immediate letters with the
+# delayed ones that are due, unless these are too many to sort.
+FIND_LETTERS = FOR_EACH_RANGE.format(f"""
+CASE WHEN NOT EXISTS (
+    SELECT 1 FROM zmqcluster_mail INDEXED BY zmqcluster_mail_delayed
+    WHERE kind = column2 AND name = column3 AND due_ms <> 0 AND due_ms <= column4 LIMIT 1 OFFSET {SORTED_MAX})
+THEN ({FOUND} (
+    {LETTERS} INDEXED BY zmqcluster_mail_due WHERE {IN_INBOX} AND due_ms = 0 AND 0 <= column4
+    UNION ALL
+    {LETTERS} INDEXED BY zmqcluster_mail_delayed WHERE {IN_INBOX} AND due_ms <> 0 AND due_ms <= column4
+    ORDER BY id LIMIT ?))
+ELSE ({FOUND} (
+    {LETTERS} INDEXED BY zmqcluster_mail_ids WHERE {IN_INBOX} AND due_ms <= column4 ORDER BY id LIMIT ?))
+END
+""")
+LIST_ROWS = f"""
+{FOUND} (SELECT rowid AS place, length(value) AS size FROM zmqcluster_rows
+    WHERE kind = ? AND name = ? AND life = ? AND (collection, key) >= (?, ?) ORDER BY collection, key LIMIT ?)
+"""
+LIST_LETTERS = f"{FOUND} ({LETTERS} WHERE {{}} ORDER BY kind, name, id LIMIT ?)"
+LOAD = """
+SELECT json_group_array(json_array({columns}, CASE WHEN length({value}) <= {size_max} THEN hex({value}) END))
+FROM json_each(?) AS wanted CROSS JOIN {table} AS stored ON stored.rowid = wanted.value
+"""
+NEXT_LIFE = """
+coalesce(
+    (SELECT rowid FROM zmqcluster_rows WHERE kind = :kind AND name = {0} AND life > {1} ORDER BY life LIMIT 1),
+    (SELECT rowid FROM zmqcluster_rows WHERE kind = :kind AND name > {0} AND :is_any_name ORDER BY name, life LIMIT 1))
+"""
+LIVES = f"""
+WITH RECURSIVE found (place) AS (
+    SELECT {NEXT_LIFE.format(":name", ":life")}
+    UNION ALL
+    SELECT {NEXT_LIFE.format("last.name", "last.life")}
+    FROM found CROSS JOIN zmqcluster_rows AS last ON last.rowid = place
+    LIMIT {LISTED_COUNT})
+SELECT json_group_array(json_array(name, life)) FROM found CROSS JOIN zmqcluster_rows AS stored ON stored.rowid = place
+"""  # a loose index scan: two searches for each life, however many rows it has
+INBOXES = """
+SELECT json_group_array(json_array(name, count)) FROM (
+    SELECT name, count(*) AS count FROM zmqcluster_mail INDEXED BY zmqcluster_mail_due
+    WHERE kind = ? AND due_ms <= ? GROUP BY name ORDER BY name)
+"""
+
+
+def read_rows(database: sqlite3.Connection, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
+    """See ``RowStore.read_rows``."""
+    groups: dict[tuple[bool, int], list[tuple[Any, ...]]] = {}  # LIMIT cannot differ within a statement
+    for position, wanted in enumerate(ranges):
+        groups.setdefault((wanted.is_reversed, wanted.count_max), []).append(_values_of(position, wanted))
+    found: dict[int, Found] = {}
+    for (is_reversed, count_max), rows in groups.items():
+        for _, part in read(database, FIND_ROWS_REVERSED if is_reversed else FIND_ROWS, RANGE, rows, count_max):
+            found.update(part)
+    pages = [_page_of(found[position], wanted.count_max) for position, wanted in enumerate(ranges)]
+    return [Page([row[1:] for row in items], may_have_more) for items, may_have_more in _load_rows(database, pages)]
+
+
+def count_rows(database: sqlite3.Connection, ranges: list[RowRange]) -> list[int]:
+    """See ``RowStore.count_rows``."""
+    rows = [_values_of(position, wanted) for position, wanted in enumerate(ranges)]
+    counts = {position: count for _, part in read(database, COUNT_ROWS, RANGE, rows) for position, count in part}
+    return [counts[position] for position in range(len(ranges))]
+
+
+def rows_of(database: sqlite3.Connection, key: Key, life: int, last: StoredRow | None) -> Page[StoredRow]:
+    """Return the rows of a life that follow ``last``."""
+    start = ("", b"") if last is None else (last.collection, last.key + b"\0")
+    found = _answer(database, LIST_ROWS, (*key, life, *start, LISTED_COUNT))
+    return _load_rows(database, [_page_of(found, LISTED_COUNT)])[0]
+
+
+def lives(
+    database: sqlite3.Connection, kind: str, name: str | None, last: tuple[str, int] | None
+) -> Page[tuple[str, int]]:
+    """Return the names and lives that follow ``last``."""
+    last_name, last_life = last or (name or "", 0)
+    found = _answer(database, LIVES, {"kind": kind, "name": last_name, "life": last_life, "is_any_name": name is None})
+    return Page([(each, life) for each, life in found], len(found) == LISTED_COUNT)
+
+
+def read_mail(database: sqlite3.Connection, ranges: list[InboxRange]) -> list[Page[Letter]]:
+    """See ``RowStore.read_mail``."""
+    encoding = database.execute("PRAGMA encoding").fetchone()[0] if any(each.skipped for each in ranges) else ""
+    groups: dict[int, list[tuple[Any, ...]]] = {}
+    for position, (key, until_ms, count_max, after, skipped) in enumerate(ranges):
+        senders = "".join(f" {kind.encode(encoding).hex()}.{name.encode(encoding).hex()} " for kind, name in skipped)
+        groups.setdefault(count_max, []).append((position, *key, until_ms, bytearray(after), senders.upper()))
+    found: dict[int, Found] = {}
+    for count_max, rows in groups.items():
+        for _, part in read(database, FIND_LETTERS, "(?, ?, ?, ?, ?, ?)", rows, count_max, count_max):
+            found.update(part)
+    return _load_letters(database, [_page_of(found[position], each.count_max) for position, each in enumerate(ranges)])
+
+
+def inboxes(database: sqlite3.Connection, kind: str, until_ms: int) -> list[tuple[str, int]]:
+    """See ``RowStore.inboxes``. It is one query, because the index has the order of the times."""
+    return [(name, count) for name, count in _answer(database, INBOXES, (kind, until_ms))]
+
+
+def letters(database: sqlite3.Connection, kind: str | None, name: str | None, last: Letter | None) -> Page[Letter]:
+    """Return the letters that follow ``last``."""
+    start = (kind or "", name or "", b"") if last is None else (*last.to, last.id + b"\0")
+    if kind is None:
+        condition, values = "(kind, name, id) >= (?, ?, ?) AND name = coalesce(?, name)", (*start, name)
+    elif name is None:
+        condition, values = "kind = ? AND (name, id) >= (?, ?)", (*start,)
+    else:
+        condition, values = "kind = ? AND name = ? AND id >= ?", (*start,)
+    found = _answer(database, LIST_LETTERS.format(condition), (*values, LISTED_COUNT))
+    return _load_letters(database, [_page_of(found, LISTED_COUNT)])[0]
+
+
+def _answer(database: sqlite3.Connection, statement: str, values: tuple[object, ...] | dict[str, object]) -> Any:
+    return json.loads(database.execute(statement, values).fetchone()[0])
+
+
+def _values_of(position: int, wanted: RowRange) -> tuple[Any, ...]:
+    return position, *wanted.key, wanted.life, wanted.collection, bytearray(wanted.start), bytearray(wanted.end)
+
+
+def _page_of(found: Found, count_max: int) -> tuple[Found, bool]:
+    page_bytes = 0
+    for count, (_, size_bytes) in enumerate(found, 1):
+        page_bytes += size_bytes
+        if page_bytes > PAGE_BYTES_MAX:
+            return found[:count], True
+    return found, len(found) == count_max
+
+
+def _load_rows(database: sqlite3.Connection, pages: list[tuple[Found, bool]]) -> list[Page[StoredRow]]:
+    loaded = _load(database, "zmqcluster_rows", "collection, hex(stored.key)", "value", pages)
+    rows = (StoredRow(collection, bytes.fromhex(key), value) for collection, key, value in loaded)
+    return [Page([next(rows) for _ in found], may_have_more) for found, may_have_more in pages]
+
+
+def _load_letters(database: sqlite3.Connection, pages: list[tuple[Found, bool]]) -> list[Page[Letter]]:
+    columns = "kind, name, hex(stored.id), sender_kind, sender_name, due_ms"
+    loaded = _load(database, "zmqcluster_mail", columns, "body", pages)
+    made = (
+        Letter(Key(kind, name), bytes.fromhex(letter_id), Key(sender_kind, sender_name), due_ms, body)
+        for kind, name, letter_id, sender_kind, sender_name, due_ms, body in loaded
+    )
+    return [Page([next(made) for _ in found], may_have_more) for found, may_have_more in pages]
+
+
+def _load(
+    database: sqlite3.Connection, table: str, columns: str, value: str, pages: list[tuple[Found, bool]]
+) -> Iterator[list[Any]]:
+    """Yield the columns and then the value of each row of the pages."""
+    statement = LOAD.format(table=table, columns=columns, value=f"stored.{value}", size_max=HEX_BYTES_MAX)
+    for places in _parts_of(pages):
+        for place, row in zip(places, _answer(database, statement, (json.dumps(places),)), strict=True):
+            if row[-1] is None:
+                (row[-1],) = database.execute(f"SELECT {value} FROM {table} WHERE rowid = ?", (place,)).fetchone()
+            else:
+                row[-1] = bytes.fromhex(row[-1])
+            yield row
+
+
+def _parts_of(pages: list[tuple[Found, bool]]) -> Iterator[list[int]]:
+    """Yield the row ids in parts whose JSON blocks the event loop for a few milliseconds at most."""
+    part: list[int] = []
+    part_bytes = 0
+    for found, _ in pages:
+        for place, size_bytes in found:
+            part.append(place)
+            part_bytes += ROW_BYTES + size_bytes
+            if part_bytes > PART_BYTES_MAX:
+                yield part
+                part, part_bytes = [], 0
+    if part:
+        yield part
