@@ -23,12 +23,14 @@ import logging
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
 
 from zmqcluster.core import Addressed, Behaviour, Call, call, caller, cast, check_reason, current_scheduler
-from zmqcluster.errors import ConfigError, NotRegistered, ServerExited, UsageError
+from zmqcluster.errors import ConfigError, NotRegistered, Refusal, ServerExited, UsageError
 from zmqcluster.exits import Normal
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp.durable.annotations_in_init import warn_of_annotations_in_init
 from zmqcluster.otp.durable.field_defaults import OF_HANDLES
 from zmqcluster.otp.durable.fields import DurableFields, durable_fields
+from zmqcluster.otp.durable.mail.inbox import find_inbox
+from zmqcluster.otp.durable.mail.undelivered import Undelivered
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
 from zmqcluster.otp.server.maybe_await import maybe_await
@@ -97,6 +99,7 @@ class GenServer(Starter):
     mailbox_bound: ClassVar[int | None] = None  # the most messages that can be queued
     mailbox_policy: ClassVar[str] = "drop_new"  # what a full mailbox does; or "drop_old", "refuse"
     hibernate_after_s: ClassVar[float | None] = None  # idle time after which the memory of the mailbox is freed
+    max_delivery_attempts: ClassVar[int] = 10  # for a message of ``on_commit`` or ``enqueue``: about nine minutes
 
     _dest: Destination
     _behaviour: ClassVar[Behaviour | None] = None
@@ -128,6 +131,8 @@ class GenServer(Starter):
         """Return the class's table of handlers for the core. It is built at the first start."""
         if cls._behaviour is None:
             check_settings(cls, GenServer)
+            if cls._durable is not None and (type(count := cls.max_delivery_attempts) is not int or count < 1):
+                raise ConfigError(f"{cls.__qualname__}.max_delivery_attempts is an int of at least 1, not {count!r}")
             cls._behaviour = behaviour_of(cls)
             if cls._durable is not None:
                 warn_of_annotations_in_init(cls, cls._durable.names_set)
@@ -162,6 +167,14 @@ class GenServer(Starter):
         """Called after a handler returned ``Continue(value)``, before any message is handled."""
         raise UsageError(f"{type(self).__name__} has no handle_continue, but got Continue with {value!r}")
 
+    def handle_undelivered(self, undelivered: Undelivered) -> Any:
+        """Take back a message that this worker has sent with ``on_commit``, and that has had no effect.
+
+        It runs once, like the handler of such a message. If it raises or is not overridden, the message is parked.
+        """
+        hint = misspelt(self, "handle_undelivered", GenServer)
+        raise Refusal(UsageError(f"{type(self).__name__} has no handle_undelivered for {undelivered.error!r}{hint}"))
+
     def terminate(self, reason: Any) -> Any:
         """Called before the server exits: after Stop or a crash, or after its parent's exit if it traps exits."""
 
@@ -177,8 +190,9 @@ class GenServer(Starter):
         await maybe_await(self.code_change(old_version, extra))
 
     def _may_sleep(self) -> bool:
-        """Whether an idle durable server may stop until its next call; false while it has postponed events."""
-        return True
+        """Whether an idle durable server may stop until its next call; false while it has letters or events."""
+        inbox = find_inbox(self._saved)
+        return inbox is None or not inbox.is_busy
 
     def _count_postponed_casts(self) -> int:
         """Return how many casts a StateMachine has received and not handled. They are lost when it exits."""

@@ -165,7 +165,7 @@ class StateMachine(GenServer):
             raise UsageError(f"{name} has no state {self._state!r}: return Next(state) from code_change{version}")
 
     def _may_sleep(self) -> bool:
-        return not self.__postponed.events
+        return not self.__postponed.events and super()._may_sleep()
 
     def _count_postponed_casts(self) -> int:
         return sum(isinstance(event, Told) for event in self.__postponed.events)

@@ -20,7 +20,7 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.alarm_tables import ALARMS, RETRIES, attempts_of
 from zmqcluster.otp.durable.tracked_state import TrackedState
 
-__all__ = ["pause_ms", "retry_later"]
+__all__ = ["last_settled", "pause_ms", "retry_later", "roll_back"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -38,6 +38,20 @@ def pause_ms(failures: int) -> int:
     return 0 if failures == 1 else min(1_000 << min(failures - 1, 20), PAUSE_MS_MAX)
 
 
+def last_settled(server: Any) -> tuple[Any, dict[str, Any]]:
+    """Return a stand-in for a server with its last settled attributes, and the extra fields of that state."""
+    settled = SimpleNamespace(_durable=server._durable)  # leaves the server's attributes to ``terminate``
+    return settled, server._durable.load(settled, server._saved.encoded)
+
+
+def roll_back(state: TrackedState, extra_fields: dict[str, Any]) -> None:
+    """Drop what the failed handler has written beside the attributes."""
+    state.extra_fields.clear()
+    state.extra_fields.update(extra_fields)
+    if state.rows is not None:
+        state.rows.discard()
+
+
 def retry_later(server: Any, reason: Any) -> Any:
     """Called when a durable server crashes. If a timer is the cause, save its next attempt. Return the exit reason."""
     state = server._saved
@@ -45,8 +59,7 @@ def retry_later(server: Any, reason: Any) -> Any:
     if alarms is None or alarms.last_fired is None or is_expected(reason) or isinstance(reason, Superseded | Killed):
         return reason
     (table, name, due_ms), alarms.last_fired = alarms.last_fired, None
-    settled = SimpleNamespace(_durable=server._durable)  # leaves the server's attributes to ``terminate``
-    extra_fields = server._durable.load(settled, state.encoded)
+    settled, extra_fields = last_settled(server)
     entry = extra_fields.get(table, {}).get(name)
     if entry is None or (entry if table == ALARMS else entry[0]) != due_ms:
         return reason  # the timer was handled; the crash has another cause
@@ -54,10 +67,7 @@ def retry_later(server: Any, reason: Any) -> Any:
     retry_ms = state.writer.unix_ms() + pause_ms(failures + 1)
     extra_fields[table][name] = retry_ms if table == ALARMS else (retry_ms, entry[1])
     extra_fields.setdefault(RETRIES[table], {})[name] = [retry_ms, at_ms, failures + 1]
-    state.extra_fields.clear()
-    state.extra_fields.update(extra_fields)
-    if state.rows is not None:
-        state.rows.discard()
+    roll_back(state, extra_fields)
     state.settle(settled, None, None)
     state.has_crashed = True
     if type(reason) is not Crashed or (failures == 0 and alarms.may_loop):

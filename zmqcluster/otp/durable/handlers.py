@@ -6,11 +6,13 @@ import inspect
 from typing import Any
 
 from zmqcluster.core import Exit, Stop
-from zmqcluster.exits import NameConflict, Shutdown, Superseded, is_expected
+from zmqcluster.exits import Crashed, NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.durable.alarm_retries import retry_later
 from zmqcluster.otp.durable.alarm_timers import AlarmDue, ring
 from zmqcluster.otp.durable.lost_casts import lost_casts
+from zmqcluster.otp.durable.mail.inbox import LetterDue, find_inbox, inbox_of
+from zmqcluster.otp.durable.mail.posting import MailHint
 from zmqcluster.otp.durable.saved_state import DUPLICATE, Forgotten, SavedState
 
 __all__ = ["begin_to_end", "handle_info", "wait_until_saved"]
@@ -21,6 +23,10 @@ def handle_info(server: Any, message: Any) -> Any:
     state: SavedState = server._saved
     if isinstance(message, AlarmDue):
         return _ring_if_current(server, message) if state.may_be_stale() else ring(server, message)
+    if isinstance(message, LetterDue):
+        return inbox_of(state).on_turn(server, message)
+    if isinstance(message, MailHint):
+        return inbox_of(state).on_hint()
     if isinstance(message, Exit) and state.is_kept_by(message.pid):
         return Stop(message.reason)  # also if it traps exits
     if isinstance(message, Forgotten):
@@ -39,11 +45,14 @@ async def _ring_if_current(server: Any, due: AlarmDue) -> Any:
 def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
     """Called before ``terminate``, with the message that has ended the server. Return its exit reason."""
     state: SavedState = server._saved
+    if (inbox := find_inbox(state)) is not None:
+        reason = inbox.on_crash(server, reason)
     if not is_expected(reason):
         reason = retry_later(server, reason)
         state.has_crashed = True
     is_ordered = isinstance(reason, Shutdown | Superseded)
-    state.ends_by_itself = not (is_ordered or isinstance(reason, TimerFailed) or isinstance(message, AlarmDue))
+    is_own_message = isinstance(message, AlarmDue | LetterDue)
+    state.ends_by_itself = not (is_ordered or isinstance(reason, TimerFailed) or is_own_message)
     return reason
 
 
@@ -55,6 +64,8 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
     if state.has_begun and (count := server._count_postponed_casts()):
         why = f"it had postponed them, and has exited with {reason!r}"
         lost_casts().report(state.store_key.kind, state.key, count, why)
+    if isinstance(reason, Crashed) and (inbox := find_inbox(state)) is not None:
+        inbox.on_crash(server, reason)  # an exit signal has ended the handler, such as that of a linked task
     if is_expected(reason):  # a crash leaves the last good state
         state.check_init(server)  # which may have returned Ignore or Stop
         state.settle(server, None, None)

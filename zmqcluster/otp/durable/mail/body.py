@@ -1,0 +1,96 @@
+"""Stored format of a letter: its id and its body.
+
+    id      Unix time in ms | sequence number | life of the sender          three big-endian numbers of 8 bytes
+    body    {"method": "credit", "arguments": bytes, "life": 7, ...}        the fields of ``Body``, without defaults
+
+The arguments are encoded apart, with their notes, so a release that lacks one of their classes still reads the rest.
+Unknown entries are kept and written back. A later release that must not be misread raises ``format``.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, NamedTuple
+
+from zmqcluster.constants import STATE_BYTES_MAX
+from zmqcluster.core import decode, encode
+from zmqcluster.errors import DecodeError, EncodeError
+from zmqcluster.native.codec import encode_noted
+from zmqcluster.stores.row_store import Letter
+
+__all__ = ["FORMAT", "Body", "body_of", "encode_arguments", "letter_id", "time_of", "with_body"]
+
+FORMAT = 1
+ID = struct.Struct(">QQQ")
+
+
+class Body(NamedTuple):
+    """The contents of a letter. That of an ``Undelivered`` has the method and the arguments of the returned letter."""
+
+    method: str
+    arguments: bytes
+    life: int = 0  # of the worker that gets an Undelivered for it; 0: any. See ``error``
+    once_key: str = ""
+    has_once_key: bool = False  # the empty string is a key too
+    attempts: int = 0  # that are known to have begun
+    is_running: bool = False  # the last attempt has committed its beginning, and no result
+    retry_ms: int = 0  # Unix time before which there is no further attempt
+    problem: str = ""  # why it waits or is parked
+    error: bytes = b""  # only of an Undelivered: the encoded result of ``failure_code``
+    format: int = FORMAT
+    unknown: tuple[tuple[str, Any], ...] = ()
+
+    def encoded(self) -> bytes:
+        entries = {name: value for name, value, default in zip(NAMES, self, DEFAULTS, strict=False) if value != default}
+        entries.update(self.unknown)
+        return encode(entries)
+
+    def decoded_arguments(self) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Return the arguments and the keywords. Raises DecodeError, for example if this release lacks a class."""
+        match decode(self.arguments):
+            case (tuple(arguments), dict(keywords), *_):
+                return arguments, keywords
+            case _:
+                raise DecodeError(0, "a letter has malformed arguments")
+
+
+NAMES = Body._fields[:-1]
+DEFAULTS = tuple(Body._field_defaults.get(name) for name in NAMES)
+TYPES = {name: type(value) for name, value in zip(NAMES, Body("", b""), strict=False)}
+
+
+def body_of(letter: Letter) -> Body:
+    """Return the body of a stored letter. Raises DecodeError."""
+    entries: Any = decode(letter.body)
+    if type(entries) is not dict or "method" not in entries or "arguments" not in entries:
+        raise DecodeError(0, "a letter has no method or no arguments")
+    others = [name for name, value in entries.items() if TYPES.get(name) is not type(value)]
+    if not others:
+        return Body(**entries)
+    if any(name in TYPES for name in others):
+        raise DecodeError(0, "an entry of a letter has the wrong type")
+    unknown = tuple((name, entries.pop(name)) for name in others)
+    return Body(**entries, unknown=unknown)
+
+
+def with_body(letter: Letter, body: Body, due_ms: int | None = 0) -> Letter:
+    """Return the replacement of a letter. It keeps the id, and so its place in the order."""
+    return letter._replace(due_ms=due_ms, body=body.encoded())
+
+
+def encode_arguments(method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> bytes:
+    """Raises EncodeError for a value that cannot be stored, and for more than STATE_BYTES_MAX."""
+    encoded = encode_noted((arguments, keywords))[0]
+    if len(encoded) > STATE_BYTES_MAX:
+        problem = f"{len(encoded)} bytes are more than the limit of {STATE_BYTES_MAX}"
+        raise EncodeError(f"the arguments of {method}", problem)
+    return encoded
+
+
+def letter_id(time_ms: int, sequence: int, life: int) -> bytes:
+    return ID.pack(time_ms, sequence, life)
+
+
+def time_of(letter: Letter) -> int:
+    """Return the Unix time in ms at which a letter was sent or became due, by its sender's clock."""
+    return int.from_bytes(letter.id[:8])

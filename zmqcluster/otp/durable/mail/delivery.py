@@ -1,0 +1,157 @@
+"""Delivery of one letter: the call of its handler, and the writes for each outcome.
+
+    the handler returns ───────────────> consumed, in the commit of its change
+    it raises ─────────────────────────> replaced by a copy with the time of its retry
+    it refuses, or raises a last time ─> consumed, in the commit that sends Undelivered; or parked, if nobody gets that
+    this release cannot call it ───────> it waits
+
+Rule: only the first outcome commits anything that the handler has done.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from zmqcluster.core import CallMethod, CastMethod, decode, encode, failure_code, failure_error
+from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal, UsageError
+from zmqcluster.otp.durable.alarm_retries import pause_ms
+from zmqcluster.otp.durable.mail.body import FORMAT, Body, body_of, with_body
+from zmqcluster.otp.durable.mail.posting import post_body, ring_bell
+from zmqcluster.otp.durable.mail.undelivered import Undelivered
+from zmqcluster.otp.durable.once import call_once
+from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.stores.row_store import Letter
+
+__all__ = ["Delivery"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+PROBLEM_LENGTH_MAX = 1_000
+INTERRUPTED = "the worker or its node ended during the attempt"
+FORGOTTEN = "the worker that sent it has been forgotten"
+ABOUT = "%s %r: the message %s from %s %r "
+FAILED = ABOUT + "has failed at attempt %d of %d. Such errors are not logged again for a minute: %s\n%s"
+WAITS = ABOUT + "waits, with later ones of that sender, for a release that can handle it: %s"
+PARKED = ABOUT + "is parked until it is retried or dropped from the command line: %s"
+
+
+class Delivery:
+    """A letter in the inbox of the running server ``state``. Raises DecodeError if its body is malformed."""
+
+    __slots__ = ("_state", "body", "is_counted", "letter", "refusal")
+
+    def __init__(self, state: SavedState, letter: Letter) -> None:
+        self._state = state
+        self.letter = letter
+        self.body: Body = body_of(letter)
+        self.is_counted = False  # whether ``body.attempts`` includes the present attempt
+        self.refusal: Refusal | None = None
+
+    def handler(self, server: Any) -> Callable[[], Any]:
+        """Return the call that handles the letter. Raises NoSuchMethod or DecodeError if this release has none."""
+        body = self.body
+        if body.format > FORMAT:
+            raise DecodeError(0, "a later release of zmqcluster has written the message")
+        arguments, keywords = body.decoded_arguments()
+        if body.error:
+            undelivered = Undelivered(*self.letter.sender, body.method, arguments, keywords, self._returned_error())
+            return partial(self._return_to, server, undelivered)
+        method = getattr(type(server), body.method, None)
+        if not isinstance(method, CallMethod | CastMethod):
+            raise NoSuchMethod(type(server).__qualname__, "call or cast", body.method)
+        function = method.handler if isinstance(method, CallMethod) else method.function
+        if body.has_once_key:
+            return partial(
+                call_once, {body.method: function}, server, body.method, body.once_key, *arguments, **keywords
+            )
+        return partial(_call, function, server, arguments, keywords)
+
+    def _returned_error(self) -> Exception:
+        try:
+            failure: Any = decode(self.body.error)
+            error: Exception = failure_error(failure[0], failure[1], self.letter.sender.name)
+        except (TypeError, ValueError, LookupError):  # such as a field whose class this release lacks
+            return CallRefused(self.letter.sender.name, "Exception", "an error that this release cannot read")
+        return error
+
+    def _return_to(self, server: Any, undelivered: Undelivered) -> Any:
+        if self.body.life not in (0, self._state.extra_fields.get(LIFE)):
+            raise Refusal(UsageError(FORGOTTEN))
+        return server.handle_undelivered(undelivered)
+
+    # --- outcomes
+
+    def consume(self) -> None:
+        self._state.pending_rows().writes().consume(self.letter.to, self.letter.id)
+
+    def count_attempt(self) -> None:
+        """Write that an attempt begins. If no other outcome follows, its node was killed, perhaps by this letter."""
+        self.is_counted = True
+        attempts = self.body.attempts + 1
+        self._replace(attempts=attempts, is_running=True, retry_ms=self._retry_ms(attempts), problem=INTERRUPTED)
+
+    def wait(self, error: Exception) -> None:
+        if self._state.writer.may_log((self.letter.to.kind, self.body.method, WAITS)):
+            log.warning(WAITS, *self._about(), error)
+        if (problem := _text_of(error)) != self.body.problem:
+            self._replace(problem=problem)
+
+    def fail(self, error: Exception, trace: str, attempts_max: int) -> None:
+        """Schedule the retry of a letter whose handler has raised, or give up."""
+        attempts, problem = self.body.attempts + (not self.is_counted), _text_of(error)
+        self.body = self.body._replace(attempts=attempts)
+        if self._state.writer.may_log((self.letter.to.kind, self.body.method, type(error))):
+            log.error(FAILED, *self._about(), attempts, 1 if self.body.error else attempts_max, problem, trace)
+        if attempts >= attempts_max or self.body.error:
+            self.give_up(error)
+            return
+        self._replace(is_running=False, retry_ms=self._retry_ms(attempts), problem=problem)
+        self._after_commit(ring_bell, self.letter.to, self.body.retry_ms)
+
+    def give_up(self, error: Exception, is_declared: bool = False) -> None:
+        """Return the letter to its sender. Park an ``Undelivered``, and a letter whose sender is no worker."""
+        body, sender = self.body, self.letter.sender
+        if body.error or sender.kind.startswith("zc."):
+            self._replace(None, is_running=False, retry_ms=0, problem=_text_of(error))
+            self._after_commit(log.error, PARKED, *self._about(), self.body.problem)
+            self._after_commit(ring_bell, self.letter.to, None)
+        else:
+            self.consume()
+            failure = encode(failure_code(error, True, True, is_declared))
+            post_body(self._state, sender, Body(body.method, body.arguments, body.life, error=failure))
+
+    def _replace(self, due_ms: int | None = 0, **fields: Any) -> None:
+        self.body = self.body._replace(**fields)
+        self.consume()
+        self._state.pending_rows().writes().send(with_body(self.letter, self.body, due_ms))
+
+    def _after_commit(self, function: Callable[..., object], *arguments: Any) -> None:
+        self._state.pending_rows().writes().callbacks.append(partial(function, *arguments))
+
+    def _retry_ms(self, attempts: int) -> int:
+        now_ms: int = self._state.writer.unix_ms()
+        return max(1, now_ms + pause_ms(attempts))
+
+    def _about(self) -> tuple[str, ...]:
+        method = self.body.method
+        return (*self.letter.to, f"Undelivered({method})" if self.body.error else method, *self.letter.sender)
+
+
+def _call(function: Callable[..., Any], server: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
+    try:
+        return function(server, *arguments, **keywords)
+    except TypeError as error:
+        if error.__traceback__ is not None and error.__traceback__.tb_next is None:  # the arguments do not fit
+            raise Refusal(error.with_traceback(None)) from None
+        raise
+
+
+def _text_of(error: Exception) -> str:
+    """Return the class and the text of an error, even if its ``__str__`` raises or has lone surrogates."""
+    code, detail = failure_code(error, True, False)
+    text = detail[1] if code == "refused" else str(error).encode(errors="replace").decode()
+    return f"{type(error).__name__}: {text}"[:PROBLEM_LENGTH_MAX]

@@ -1,0 +1,93 @@
+"""Transactional outbox: a letter is a write of its sender's commit, after which a hint goes to its receiver.
+
+The ids of one sender grow through restarts, moves and clock skew, because its state holds a hybrid logical clock: the
+highest time that it has seen, and a count of its letters. A delayed letter has the time at which it is due.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from zmqcluster.core import UndroppableMessage, current_scheduler
+from zmqcluster.errors import ConfigError
+from zmqcluster.ids import Pid
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.mail.body import Body, encode_arguments, letter_id
+from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.runtime.process import send
+from zmqcluster.stores.row_store import Letter, Stage
+from zmqcluster.stores.store import Key
+
+__all__ = ["BELL", "MailHint", "new_body", "new_letter", "post", "post_body", "ring", "ring_bell"]
+
+CLOCK = "zc.clock"  # entry of the state: [Unix time in ms, letters sent]
+# Sends a hint to the worker with this key at this Unix time (0: now), and starts it if need be. None reports that
+# one of its letters was parked. It never raises.
+BELL: NodeKey[Callable[[Key, int | None], object]] = NodeKey("durable.mail_bell")
+
+
+class MailHint(UndroppableMessage):
+    """Message to a durable server: its inbox may have letters. It may be lost or repeated."""
+
+
+HINT = MailHint()
+
+
+def ring(pid: Pid) -> None:
+    """Make a durable server of this node read its inbox."""
+    send(pid, HINT)
+
+
+def ring_bell(to: Key, due_ms: int | None) -> None:
+    """Call the node's BELL. A node without ``Workers`` has none, and leaves the letter to the scan of another."""
+    bell = current_scheduler().node_local.get(BELL)
+    if bell is not None:
+        bell(to, due_ms)
+
+
+def new_body(
+    method: str, arguments: tuple[Any, ...], keywords: dict[str, Any], once_key: str | None = None, life: int = 0
+) -> Body:
+    """Return the body of a new letter. Raises EncodeError."""
+    return Body(method, encode_arguments(method, arguments, keywords), life, once_key or "", once_key is not None)
+
+
+def new_letter(sender: Key, life: int, clock: list[int], to: Key, body: Body, now_ms: int, due_ms: int = 0) -> Letter:
+    """Return a letter with the sender's next id, and advance its ``clock``, which begins as ``[0, 0]``.
+
+    A sender whose kind begins with "zc." is no worker: its undeliverable letters are parked.
+    """
+    clock[:2] = max(clock[0], now_ms), clock[1] + 1
+    return Letter(to, letter_id(max(clock[0], due_ms), clock[1], life), sender, due_ms, body.encoded())
+
+
+def post(
+    state: SavedState,
+    to: Key,
+    method: str,
+    arguments: tuple[Any, ...],
+    keywords: dict[str, Any],
+    *,
+    delay_s: float = 0.0,
+    once_key: str | None = None,
+) -> None:
+    """Add a letter to the writes of the running handler.
+
+    Raises:
+        ConfigError: the store has no mail. EncodeError: an argument cannot be stored. Nothing was added.
+    """
+    writer: Any = state.writer
+    if writer.stage is Stage.NO_ROWS:
+        raise ConfigError(f"{writer.store!r} cannot hold messages between workers: use SQLite or PostgreSQL")
+    body = new_body(method, arguments, keywords, once_key, state.pending_rows().life)
+    post_body(state, to, body, writer.unix_ms_after(delay_s) if delay_s > 0 else 0)
+
+
+def post_body(state: SavedState, to: Key, body: Body, due_ms: int = 0) -> None:
+    rows = state.pending_rows()
+    writes = rows.writes()
+    clock = state.extra_fields.setdefault(CLOCK, [0, 0])
+    writes.send(new_letter(state.store_key, rows.life, clock, to, body, state.writer.unix_ms(), due_ms))
+    writes.callbacks.append(partial(ring_bell, to, due_ms))
