@@ -69,6 +69,7 @@ NAMES_OF_MODULES = {
     "otp.durable.alarms": "Alarm cancel_alarm get_alarm set_alarm",
     "otp.durable.forgetting": "forget",
     "otp.durable.functions": "own_key saved states",
+    "otp.durable.mail.undelivered": "Undelivered",
     "otp.gen_server": "GenServer call caller cast reply stop",
     "otp.partition_supervisor": "PartitionSupervisor",
     "otp.registry": "Registered Registry Unregistered",

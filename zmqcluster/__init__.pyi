@@ -77,6 +77,7 @@ from zmqcluster.otp.child_spec import Child, ChildSpec
 from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.forgetting import forget
 from zmqcluster.otp.durable.functions import own_key, saved, states
+from zmqcluster.otp.durable.mail.undelivered import Undelivered
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
 from zmqcluster.otp.partition_supervisor import PartitionSupervisor
@@ -236,6 +237,7 @@ __all__ = [
     "Timing",
     "Topology",
     "Tracked",
+    "Undelivered",
     "Uniform",
     "UniformQuorum",
     "UniformRandom",

@@ -66,6 +66,7 @@ class PostOffice:
         self.cls: Any = Account
         self.is_open = True
         self.parked_count = 0
+        self._timers: list[zc.Ref] = []
         self._pid = zc.spawn(self._run)
         current_scheduler().node_local[BELL] = self._on_bell
 
@@ -73,14 +74,17 @@ class PostOffice:
         if due_ms is None:
             self.parked_count += 1
         else:
-            zc.send_after(max(0, due_ms - current_writer().unix_ms()) / 1000, self._pid, to.name)
+            self._after(max(0, due_ms - current_writer().unix_ms()) / 1000, to.name)
+
+    def _after(self, delay_s: float, name: str | None) -> None:
+        self._timers.append(zc.send_after(delay_s, self._pid, name))
 
     async def _run(self) -> None:
-        zc.send_after(SCAN_S, zc.self(), None)
+        self._after(SCAN_S, None)
         while True:
             names = [await zc.receive()]
             if names == [None]:
-                zc.send_after(SCAN_S, zc.self(), None)
+                self._after(SCAN_S, None)
                 due = self.store.mail_table.inboxes(self.cls._durable.kind, current_writer().unix_ms())
                 names = [name for name, _ in due]
             for name in names if self.is_open else ():
@@ -112,3 +116,5 @@ class PostOffice:
 
     def close(self) -> None:
         zc.exit(self._pid, zc.Kill())
+        for timer in self._timers:
+            zc.cancel_timer(timer)
