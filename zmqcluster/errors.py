@@ -29,6 +29,7 @@ __all__ = [
     "EncodeError",
     "EtcdUnavailable",
     "FrameTooLarge",
+    "InboxFull",
     "InternalError",
     "LinkBusy",
     "LocalProtocolError",
@@ -569,6 +570,15 @@ class NotSaved(ProcessError):
     FIELDS = ("kind", "name")
     kind: str
     name: str
+
+
+class InboxFull(ProcessError):
+    """About {0.bound} messages wait in the store for {0.kind} {0.name!r}; this message was not sent."""
+
+    FIELDS = ("kind", "name", "bound")
+    kind: str
+    name: str
+    bound: int
 
 
 class StateTooLarge(ProcessError):

@@ -6,7 +6,17 @@ import time
 from random import SystemRandom
 
 from zmqcluster.ids import NodeName
-from zmqcluster.protocol.session.handshake import DEADLINES, ERRORS, HIDDEN, MESH, NOTES, PRESSURE, RECEIPTS, REQUIRED
+from zmqcluster.protocol.session.handshake import (
+    DEADLINES,
+    ERRORS,
+    HIDDEN,
+    MAIL,
+    MESH,
+    NOTES,
+    PRESSURE,
+    RECEIPTS,
+    REQUIRED,
+)
 
 __all__ = ["INCARNATION_RANDOM_BITS", "NO_NAME", "capabilities_of", "new_incarnation"]
 
@@ -21,7 +31,7 @@ def new_incarnation() -> int:
 
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
-    common = (*REQUIRED, ERRORS, RECEIPTS, NOTES, DEADLINES, PRESSURE)
+    common = (*REQUIRED, ERRORS, RECEIPTS, NOTES, DEADLINES, PRESSURE, MAIL)
     if hidden:
         return (HIDDEN, *common)
     return (MESH, *common) if connect_all else common

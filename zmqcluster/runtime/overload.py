@@ -73,6 +73,11 @@ REASONS = {
         "refused, too much waits for the store",
         "Check that the store is reachable and fast enough",
     ),
+    "inbox_full": Wording(
+        "send",
+        "refused, the inbox of a worker is full",
+        "Make the worker faster, or look in the log for a message that it cannot handle",
+    ),
     "mailbox_full": Wording(
         "message",
         "dropped or refused by a full mailbox",

@@ -2,6 +2,7 @@
 
     donors = zc.Workers(Donor)                 # a durable class; in the children of a supervisor on each node
     await donors["aisha"].give(10)             # starts the worker on its node, unless it is running
+    donors["aisha"].give.on_commit(10)         # in a handler of a worker: exactly once, see mail/
 
 A worker stops after it has been idle for ``sleep_after_s`` of its class, and the next message starts it again from its
 committed state. Messages that did not reach it are retried: see call.py and route.py.
@@ -20,6 +21,9 @@ from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.workers.alarm_clock import AlarmClock
 from zmqcluster.cluster.workers.call import WorkerCall
+from zmqcluster.cluster.workers.mail.bell import PREFIX, Host
+from zmqcluster.cluster.workers.mail.bell_server import BellServer
+from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
@@ -27,6 +31,7 @@ from zmqcluster.core import CallMethod, CastMethod
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.stores.store import Key
 
 __all__ = ["Workers"]
 
@@ -70,7 +75,9 @@ class Workers(Generic[S]):
         self._handle_class = _handle_class(server)
 
     def child_spec(self) -> ChildSpec:
-        children = [self.names, self.supervisor.child_spec(revives=True), (AlarmClock, self, WOKEN_MAX)]
+        host = Host(self.names, self.supervisor, self._starter)
+        bell = ChildSpec("BellServer", BellServer, (host,), name=PREFIX + self.names.scope)
+        children = [self.names, self.supervisor.child_spec(revives=True), (AlarmClock, self, WOKEN_MAX), bell]
         arguments = (children, self.names.scope, self.supervisor.scope, self._starter.shutdown_s)
         return ChildSpec(f"workers:{self.names.scope}", WorkersSupervisor, arguments)
 
@@ -148,6 +155,26 @@ class WorkerHandle:
         return f"{self._workers!r}[{self._key!r}]"
 
 
+class WorkerCast(partial[None]):
+    """A cast method of one worker. It is a ``partial``, which is faster to make and to call than an object of ours."""
+
+    __slots__ = ()
+
+    @property
+    def on_commit(self) -> OnCommit:
+        """The same message, sent exactly once if the running handler's change is committed."""
+        return OnCommit(*self._address())
+
+    @property
+    def enqueue(self) -> Enqueue:
+        """The same message, committed to the worker's inbox from outside a durable server."""
+        return Enqueue(*self._address())
+
+    def _address(self) -> tuple[Key, CastMethod[...]]:
+        handle, method = self.args
+        return Key(handle._workers.names.scope, handle._key), method
+
+
 def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:
     """Return a class with a property for each typed method: ``__getattr__`` costs an AttributeError for each call."""
     members = {name: getattr(server, name, None) for name in dir(server) if not hasattr(WorkerHandle, name)}
@@ -158,7 +185,7 @@ def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:
 def _binder(method: CallMethod[..., Any] | CastMethod[...]) -> Callable[[WorkerHandle], object]:
     """Return a function that binds ``method`` to the worker of a handle."""
     if isinstance(method, CastMethod):
-        return lambda handle: partial(WorkerHandle._cast, handle, method)
+        return lambda handle: WorkerCast(WorkerHandle._cast, handle, method)
 
     def bind(handle: WorkerHandle) -> WorkerCall:
         workers = handle._workers

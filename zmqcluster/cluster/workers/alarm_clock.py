@@ -1,4 +1,4 @@
-"""AlarmClock: starts the workers whose alarm rings while they sleep.
+"""AlarmClock: starts the workers whose alarm rings while they sleep, and the scan for letters that are due.
 
 It polls the store every 5 s, because any node may have written to it. The in-memory store of tests reports its commits,
 so there the clock skips polls that would find nothing, and a virtual year passes quickly.
@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
+from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.other_clusters import OtherClusters
 from zmqcluster.cluster.workers.stalled_alarms import StalledAlarms
 from zmqcluster.core import LocalMessage, current_scheduler
@@ -71,6 +72,7 @@ class AlarmClock(GenServer):
     async def handle_info(self, message: Any) -> None:
         if isinstance(message, AlarmsDue):
             self._watch_store()
+            bell_of(self._workers.names.scope).scan.start()
             await self._check()
             self._checked_s = current_scheduler().loop.time()
             self._timer = None
@@ -97,7 +99,7 @@ class AlarmClock(GenServer):
             self._timer = send_after(BUSY_CHECK_S, current_pid(), AlarmsDue())
         elif self._is_store_lost or self._unrepaired or not (self._is_watching and isinstance(store, MemoryStore)):
             self._check_in(0.0)
-        elif (wake_ms := store.first_wake_ms(self._workers.names.scope)) is not None:
+        elif (wake_ms := _first_due_ms(store, self._workers.names.scope)) is not None:
             self._check_in((wake_ms - current_writer().unix_ms()) / 1000)
 
     def _check_in(self, delay_s: float) -> None:
@@ -163,3 +165,9 @@ class AlarmClock(GenServer):
         except ExceptionGroup as group:
             return group.exceptions
         return []
+
+
+def _first_due_ms(store: MemoryStore, kind: str) -> int | None:
+    """Return when the first alarm or letter of a kind is due."""
+    times = [store.first_wake_ms(kind), *(each.due_ms for each in store.mail_table.letters() if each.to.kind == kind)]
+    return min((each for each in times if each is not None), default=None)

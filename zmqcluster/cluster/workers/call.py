@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.outbox import current_outbox, gives_receipts
 from zmqcluster.cluster.workers.outbox_budget import CALL_BYTES, bytes_of
 from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S, Outgoing
@@ -35,6 +36,7 @@ from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.once import TOO_LATE, TRY
 from zmqcluster.runtime.fairness import let_others_run
+from zmqcluster.stores.store import Key
 
 __all__ = ["WorkerCall"]
 
@@ -58,6 +60,20 @@ class WorkerCall:
     def once(self, key: str) -> WorkerCall:
         """Return the same method with an idempotency key: see ``BoundCall.once``."""
         return WorkerCall(self._starter, self._method.once(key))
+
+    @property
+    def on_commit(self) -> OnCommit:
+        """The same message without a reply, sent exactly once if the running handler's change is committed."""
+        method = self._method
+        to = Key(method.dest.scope, method.dest.key)
+        return OnCommit(to, getattr(self._starter.server, method.name), once_key=method.once_key)
+
+    @property
+    def enqueue(self) -> Enqueue:
+        """The same message without a reply, committed to the worker's inbox from outside a durable server."""
+        method = self._method
+        to = Key(method.dest.scope, method.dest.key)
+        return Enqueue(to, getattr(self._starter.server, method.name), 0.0, method.once_key, method.timeout_s)
 
     async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Call the method. If the worker has stopped, start it and retry, unless the call could then run twice."""

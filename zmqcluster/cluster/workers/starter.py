@@ -23,7 +23,7 @@ class WorkerStarter:
     def __init__(
         self, server: type[Any], names: ClusterRegistry, supervisor: ClusterSupervisor, options: ManyOptions
     ) -> None:
-        self._server = server
+        self.server = server
         self._names = names
         self._supervisor = supervisor
         self._options: ManyOptions = {"restart": "transient", **options}
@@ -35,10 +35,10 @@ class WorkerStarter:
         if isinstance(store := node().store, CopiesStore):
             await store.check_reachable(Key(self._names.scope, key), timeout_s)
         options: Any = {"timeout_s": timeout_s, **self._options, "name": self._names.via(key)}
-        await self._supervisor.ensure(key, self._server, **options)
+        await self._supervisor.ensure(key, self.server, **options)
 
     async def start_many(self, keys: Iterable[str]) -> None:
-        await self._supervisor.start_many(self._server, dict.fromkeys(keys, ()), name=self._names.via, **self._options)
+        await self._supervisor.start_many(self.server, dict.fromkeys(keys, ()), name=self._names.via, **self._options)
 
     def limit_of_wait(self, timeout_s: float | None) -> float | None:
         """Return how long a call with this timeout may wait for its worker to start."""

@@ -20,6 +20,7 @@ from zmqcluster.cluster.registry import server as registry_server
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.supervisor import server as supervisor_server
 from zmqcluster.cluster.supervisor.server import SupervisorServer
+from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.patience import Patience
 from zmqcluster.core import STATE_WRITER, Stop, current_scheduler
@@ -40,7 +41,7 @@ RUNNING: NodeKey[dict[str, WorkersSupervisor]] = NodeKey("workers.running")
 
 
 class WorkersSupervisor(Supervisor):
-    """Its children are the registry, the cluster supervisor and the alarm clock."""
+    """Its children are the registry, the cluster supervisor, the alarm clock and the server of the bell."""
 
     async def init(  # type: ignore[override]
         self, children: list[Any], kind: str, scope: str, shutdown_s: float
@@ -48,6 +49,7 @@ class WorkersSupervisor(Supervisor):
         """``scope`` is that of the cluster supervisor, ``shutdown_s`` the time that a worker gets to stop."""
         self._kind, self._scope, self._limit_s = kind, scope, shutdown_s
         self._has_given_up = False  # whether a wait for its casts has failed already
+        bell_of(kind).has_workers = True  # before the first worker starts
         stop = await super().init(children)
         if stop is None:
             current_outbox().closed.discard(kind)

@@ -42,9 +42,17 @@ cdef class BoundCall:
     def once(self, str key not None):
         """Return the same method with an idempotency key: a durable server runs it once, and stores the reply.
 
-        A caller that got no reply can safely retry with the same ``key``. A server stores its last 1,000 such replies.
+        A caller that got no reply can safely retry with the same ``key``. A server stores such replies for a day.
         """
         return bound_call(self.dest, self.name, self.timeout_s, self.number, self.read_only, key)
+
+    @property
+    def on_commit(self):
+        raise only_of_workers(self.name, "on_commit")
+
+    @property
+    def enqueue(self):
+        raise only_of_workers(self.name, "enqueue")
 
 
 @cython.final
@@ -60,6 +68,19 @@ cdef class BoundCast:
 
     cdef inline int send(self, tuple arguments, dict keywords) except -1:
         return cast_to(require_scheduler("a cast"), self.dest, arguments, self.name, keywords)
+
+    @property
+    def on_commit(self):
+        raise only_of_workers(self.name, "on_commit")
+
+    @property
+    def enqueue(self):
+        raise only_of_workers(self.name, "enqueue")
+
+
+cdef object only_of_workers(str method, str attribute):
+    return AttributeError(f"{method}.{attribute} needs a worker, which has an inbox and is started for its messages, "
+                          f"and this is a plain server: write zc.Workers(TheClass)[key].{method}.{attribute}(...)")
 
 
 cdef inline BoundCall bound_call(object dest, str name, object timeout_s, uint32_t number, bint read_only,

@@ -56,6 +56,7 @@ NOTES = "notes"  # reads the notes of values, which have the names of fields and
 RECEIPTS = "receipts"  # its durable servers confirm casts, accept marked retries, and stop when forgotten
 DEADLINES = "deadlines"  # reads calls that carry their remaining time, and the error ``Overloaded``
 PRESSURE = "pressure"  # pauses its senders when a mailbox of the peer is full
+MAIL = "mail"  # its workers read their inboxes, and it takes the hints for them: see cluster/workers/mail/bell.py
 
 # Reasons of REFUSED for a node that is misconfigured or can't be reached. Both nodes log them.
 WRONG_CLUSTER = "cluster"

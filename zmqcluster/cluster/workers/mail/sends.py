@@ -1,0 +1,154 @@
+"""``worker.method.on_commit`` and ``worker.method.enqueue``. Whatever can be wrong with a letter raises at its send."""
+
+from __future__ import annotations
+
+import inspect
+import math
+import sys
+from collections.abc import Callable
+from functools import lru_cache
+from opcode import opmap
+from types import FrameType
+from typing import Any
+
+from zmqcluster.cluster.workers.mail.bell import BELLS, bell_of
+from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
+from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, current_scheduler, is_in_durable
+from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.otp.durable.mail.posting import new_body, post
+from zmqcluster.otp.durable.own_state import own_state
+from zmqcluster.stores.store import Key
+
+__all__ = ["Enqueue", "OnCommit"]
+
+OUTSIDE = (
+    "{0}.on_commit() sends with the commit of a worker's handler, and this code runs in none (a task that a handler "
+    "starts is outside it). Write: await worker.{0}.enqueue(...)"
+)
+NO_WORKER = (
+    "{0}.on_commit() is for workers, which are started when a message comes back as Undelivered, and no Workers of "
+    "{1!r} run on this node. Run the class with zc.Workers(...)"
+)
+INSIDE = (
+    "{0}.enqueue() would commit apart from the state of this durable server, so a crash could lose one of the two, or "
+    "send twice. Write worker.{0}.on_commit(...), without await"
+)
+AWAITED = "{0}.on_commit() has no reply, because the message is sent after this handler has returned: remove the await"
+ONCE = "{0}.on_commit() takes effect exactly once without an idempotency key: remove once(...)"
+
+
+class OnCommit:
+    """A method of one worker, as a message that is committed with the running handler's change."""
+
+    __slots__ = ("_delay_s", "_method", "_to")
+
+    def __init__(
+        self,
+        to: Key,
+        method: CallMethod[..., Any] | CastMethod[...],
+        delay_s: float = 0.0,
+        once_key: str | None = None,
+    ) -> None:
+        if once_key is not None:
+            raise UsageError(ONCE.format(method.name))
+        self._to, self._method, self._delay_s = to, method, delay_s
+
+    def after(self, delay_s: float) -> OnCommit:
+        """Return the same method with a delay in seconds, which counts from the send."""
+        return OnCommit(self._to, self._method, _checked_delay(delay_s))
+
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> None:
+        """Send the message if, and only if, the handler's change is committed. It takes effect exactly once.
+
+        Raises:
+            UsageError: this is not the handler of a worker, or the arguments do not fit the method.
+            EncodeError: an argument cannot be stored. InboxFull: the receiver is too far behind.
+            ConfigError: the store cannot hold messages. After any of these nothing is sent.
+        """
+        to, name = self._to, self._method.name
+        if not is_in_durable():
+            raise UsageError(OUTSIDE.format(name))
+        if _is_awaited(sys._getframe(1)):
+            raise UsageError(AWAITED.format(name))
+        state = own_state("on_commit()")
+        own_bell = current_scheduler().node_local.get(BELLS[state.store_key.kind])
+        if own_bell is None or not own_bell.has_workers:
+            raise UsageError(NO_WORKER.format(name, state.store_key.kind))
+        _check_arguments(self._method.function, len(arguments), *keywords)
+        bell = bell_of(to.kind)
+        bell.scan.admit(to.name)
+        post(state, to, name, arguments, keywords, delay_s=self._delay_s)
+        state.pending_rows().writes().callbacks.append(bell.on_sent)
+
+
+class Enqueue:
+    """A method of one worker, as a message that is committed to its inbox from outside a durable server."""
+
+    __slots__ = ("_delay_s", "_method", "_once_key", "_timeout_s", "_to")
+
+    def __init__(
+        self,
+        to: Key,
+        method: CallMethod[..., Any] | CastMethod[...],
+        delay_s: float = 0.0,
+        once_key: str | None = None,
+        timeout_s: float | None = DEFAULT_TIMEOUT_S,
+    ) -> None:
+        if is_in_durable():  # here, so that it is also raised if the await is missing
+            raise UsageError(INSIDE.format(method.name))
+        self._to, self._method, self._delay_s = to, method, delay_s
+        self._once_key, self._timeout_s = once_key, timeout_s
+
+    def after(self, delay_s: float) -> Enqueue:
+        """Return the same method with a delay in seconds, which counts from the send."""
+        return Enqueue(self._to, self._method, _checked_delay(delay_s), self._once_key, self._timeout_s)
+
+    def once(self, key: str) -> Enqueue:
+        """Return the same method with an idempotency key, so that the caller can retry: see ``BoundCall.once``."""
+        if not isinstance(key, str):
+            raise ConfigError(f"an idempotency key is a string, not {key!r}")
+        return Enqueue(self._to, self._method, self._delay_s, key, self._timeout_s)
+
+    def within(self, timeout_s: float | None) -> Enqueue:
+        """Return the same method with another timeout for the commit, in seconds; None waits forever."""
+        return Enqueue(self._to, self._method, self._delay_s, self._once_key, timeout_s)
+
+    async def __call__(self, /, *arguments: Any, **keywords: Any) -> None:
+        """Return when the message is committed. From then on it takes effect exactly once.
+
+        Raises:
+            CallTimeout: the store has not answered in time; the message may be committed.
+            Overloaded: too many messages wait for the store. Nothing is sent, as after the errors of ``OnCommit``.
+        """
+        to, name = self._to, self._method.name
+        if is_in_durable():
+            raise UsageError(INSIDE.format(name))
+        _check_arguments(self._method.function, len(arguments), *keywords)
+        enqueuer = current_enqueuer()
+        body = new_body(name, arguments, keywords, self._once_key)
+        bell_of(to.kind).scan.admit(to.name)
+        await enqueuer.commit(to, body, self._delay_s, self._timeout_s)
+
+
+def _checked_delay(delay_s: object) -> float:
+    if isinstance(delay_s, bool) or not isinstance(delay_s, int | float) or not 0 <= delay_s < math.inf:
+        raise ConfigError(f"a delay is a finite number of seconds, 0 or more, not {delay_s!r}")
+    return delay_s
+
+
+@lru_cache(maxsize=1024)
+def _check_arguments(function: Callable[..., Any], count: int, /, *keywords: str) -> None:
+    try:
+        inspect.signature(function).bind(*range(1 + count), **dict.fromkeys(keywords))
+    except TypeError as error:
+        raise UsageError(f"{function.__qualname__}: {error}. Nothing was sent") from None
+
+
+def _is_awaited(caller: FrameType) -> bool:
+    """Whether the caller's next instruction is an await. Python's own error for awaiting None names no remedy."""
+    if not caller.f_code.co_flags & inspect.CO_COROUTINE:
+        return False
+    code, position = caller.f_code.co_code, caller.f_lasti + 2
+    while code[position] == opmap["CACHE"]:
+        position += 2
+    return code[position] == opmap["GET_AWAITABLE"]
