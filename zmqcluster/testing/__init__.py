@@ -1,6 +1,6 @@
 """Test kit: a cluster in virtual time, with partitions, crashes and stalls. See ``Simulation`` and ``plugin``.
 
-``StoreContract`` and ``ServerStoreContract`` are the tests for a store of your own.
+``StoreContract``, ``RowStoreContract`` and their variants for servers are the tests for a store of your own.
 
 The modules are imported at their first use, because pytest imports the plugin in every run.
 """
@@ -11,6 +11,8 @@ MODULE_OF = {
     "Conditions": "zmqcluster.testing.seeded_faults",
     "Deadlock": "zmqcluster.testing.virtual_loop",
     "Livelock": "zmqcluster.testing.virtual_loop",
+    "RowStoreContract": "zmqcluster.testing.row_store_contract",
+    "ServerRowStoreContract": "zmqcluster.testing.server_row_store_contract",
     "ServerStoreContract": "zmqcluster.testing.server_store_contract",
     "Simulation": "zmqcluster.testing.simulation",
     "StoreContract": "zmqcluster.testing.store_contract",

@@ -1,7 +1,9 @@
 """Types of the public names, see ``__init__.py``."""
 
 from zmqcluster.testing import checkers
+from zmqcluster.testing.row_store_contract import RowStoreContract
 from zmqcluster.testing.seeded_faults import Conditions
+from zmqcluster.testing.server_row_store_contract import ServerRowStoreContract
 from zmqcluster.testing.server_store_contract import ServerStoreContract
 from zmqcluster.testing.simulation import Simulation, note
 from zmqcluster.testing.store_contract import StoreContract
@@ -12,6 +14,8 @@ __all__ = [
     "Conditions",
     "Deadlock",
     "Livelock",
+    "RowStoreContract",
+    "ServerRowStoreContract",
     "ServerStoreContract",
     "Simulation",
     "StoreContract",

@@ -33,7 +33,9 @@ if TYPE_CHECKING:
 
 __all__ = ["cluster", "node"]
 
-pytest.register_assert_rewrite("zmqcluster.testing.store_contract", "zmqcluster.testing.server_store_contract")
+pytest.register_assert_rewrite(
+    *(f"zmqcluster.testing.{prefix}store_contract" for prefix in ("", "server_", "row_", "server_row_"))
+)
 
 T = TypeVar("T")
 

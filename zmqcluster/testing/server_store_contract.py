@@ -13,9 +13,20 @@ from itertools import count
 from typing import Any, TypeVar
 from unittest import SkipTest
 
-from zmqcluster.stores.store import Key, Store
+from zmqcluster.stores.store import Change, Key, Store
 from zmqcluster.testing.fault_proxy import Direction, FaultProxy, ServerAddress
-from zmqcluster.testing.store_contract import KEY, StoreContract, change, check, due, listed, load, rule, save
+from zmqcluster.testing.store_contract import (
+    KEY,
+    ContractBase,
+    StoreContract,
+    change,
+    check,
+    due,
+    listed,
+    load,
+    rule,
+    save,
+)
 
 __all__ = ["ServerStoreContract"]
 
@@ -26,7 +37,7 @@ T = TypeVar("T")
 Saving = asyncio.Task[list[bool | None] | None]  # its result is None if the store could not be reached
 
 
-async def _retry(request: Callable[[], Awaitable[T]]) -> T:
+async def retry(request: Callable[[], Awaitable[T]]) -> T:
     """Retry a request while the store is unreachable, as a node does."""
     while True:
         with suppress(OSError):
@@ -45,15 +56,8 @@ async def _until(predicate: Callable[[], bool]) -> None:
         await asyncio.sleep(POLL_S)
 
 
-class ServerStoreContract(StoreContract):
-    """``StoreContract``, and the rules for faults of the network and the server. It needs two more methods::
-
-    def server_address(self, database):
-        return "127.0.0.1", 6379
-
-    def open_store_at(self, database, host, port):
-        return RedisStore(f"redis://{host}:{port}/{database}")
-    """
+class ServerContractBase(ContractBase):
+    """How the tests of a contract put a proxy between a store and its server."""
 
     def server_address(self, database: Any) -> ServerAddress:
         """Return where the server of ``database`` listens: host and port, or the path of a Unix socket."""
@@ -63,25 +67,24 @@ class ServerStoreContract(StoreContract):
         """Return a store as ``open_store`` does, which connects to ``host`` and ``port``: a proxy of the server."""
         raise NotImplementedError(f"{type(self).__name__} needs the method open_store_at(database, host, port)")
 
-    def crash_server(self, database: Any) -> None:
-        """Kill the server, so that it loses what is only in its memory, and start it. Without it a test is skipped."""
-        raise SkipTest(f"{type(self).__name__} has no method crash_server(database)")
-
     def _open_behind_proxy(self) -> tuple[Store, FaultProxy]:
         proxy = FaultProxy(self.server_address(self._database))
         self._resources.callback(proxy.close)
         return self._closing(self.open_store_at(self._database, "127.0.0.1", proxy.port)), proxy
 
     async def _interrupted_saves(
-        self, direction: Direction
+        self,
+        direction: Direction,
+        before: Callable[[Key], Change] = lambda key: change("a", 0, b"old", key),
+        held: Callable[[Key], Change] = lambda key: change("a", 0, b"held", key),
     ) -> AsyncIterator[tuple[Store, FaultProxy, list[Key], Saving]]:
-        """Yield a save of two servers from b"old" to b"held", with its first packet held, then its second..."""
+        """Yield a save of two servers that follows ``before``, with its first packet held, then its second..."""
         for passed_count in count():
             store, proxy = self._open_behind_proxy()
             keys = [Key("donors", f"{name}{passed_count}") for name in "xy"]
-            assert await save(store, *(change("a", 0, b"old", key) for key in keys)) == [True, True]
+            assert await save(store, *map(before, keys)) == [True, True]
             proxy.hold(direction, passed_count)
-            request = save(store, *(change("a", 0, b"held", key) for key in keys))
+            request = save(store, *map(held, keys))
             saving = asyncio.create_task(_unless_unreachable(request))
             self._resources.callback(saving.cancel)
             while not (proxy.is_holding or saving.done()):
@@ -101,6 +104,30 @@ class ServerStoreContract(StoreContract):
         await asyncio.to_thread(proxy.release, self.timeout_s)
         return await running
 
+    async def _before_cut(self, proxy: FaultProxy, request: Awaitable[T], saving: Saving) -> T:
+        """Run ``request``, then lose the held answer to ``saving``; earlier only if ``request`` waits for that."""
+        running = asyncio.ensure_future(request)
+        self._resources.callback(running.cancel)
+        await asyncio.wait([running], timeout=LOCKED_S)
+        proxy.cut()
+        result, _ = await self._release_after(proxy, asyncio.gather(running, saving))
+        return result
+
+
+class ServerStoreContract(StoreContract, ServerContractBase):
+    """``StoreContract``, and the rules for faults of the network and the server. It needs two more methods::
+
+    def server_address(self, database):
+        return "127.0.0.1", 6379
+
+    def open_store_at(self, database, host, port):
+        return RedisStore(f"redis://{host}:{port}/{database}")
+    """
+
+    def crash_server(self, database: Any) -> None:
+        """Kill the server, so that it loses what is only in its memory, and start it. Without it a test is skipped."""
+        raise SkipTest(f"{type(self).__name__} has no method crash_server(database)")
+
     @rule
     async def test_outage_raises_os_error_and_the_store_recovers(self, direct: Store) -> None:
         """Before the first connection, and after it. Any other error would end the servers that wait."""
@@ -115,7 +142,7 @@ class ServerStoreContract(StoreContract):
             for write in (check, save):
                 assert await _unless_unreachable(write(store, change("a", 0, state))) is None, "it hides the outage"
             proxy.is_down = False
-            assert await _retry(partial(save, store, change("a", 0, state))) == [True]
+            assert await retry(partial(save, store, change("a", 0, state))) == [True]
             assert (await load(store)).state == state
 
     @rule
@@ -126,7 +153,7 @@ class ServerStoreContract(StoreContract):
 
             async def save_later(store: Store = store, key: Key = keys[0], saving: Saving = saving) -> object:
                 await saving
-                return await _retry(partial(save, store, change("a", 0, b"later", key)))
+                return await retry(partial(save, store, change("a", 0, b"later", key)))
 
             assert await self._release_after(proxy, save_later()) == [True]
             assert (await load(direct, keys[0])).state == b"later"
@@ -148,11 +175,8 @@ class ServerStoreContract(StoreContract):
             return saved.state == b"held" and await save(direct, change("b", saved.revision, b"next", key)) == [True]
 
         async for _, proxy, keys, saving in self._interrupted_saves("answer"):
-            taking_over = asyncio.create_task(take_over(keys[0]))
-            self._resources.callback(taking_over.cancel)
-            await asyncio.wait([taking_over], timeout=LOCKED_S)
-            proxy.cut()
-            is_taken_over, answers = await self._release_after(proxy, asyncio.gather(taking_over, saving))
+            is_taken_over = await self._before_cut(proxy, take_over(keys[0]), saving)
+            answers = await saving
             assert answers is None or False not in answers
             assert not is_taken_over or (await load(direct, keys[0])).state == b"next"
 
@@ -161,8 +185,8 @@ class ServerStoreContract(StoreContract):
         identity = await store.identity()
         assert await save(store, change("a", 0, b"1")) == [True]
         await asyncio.to_thread(self.crash_server, self._database)
-        assert (await _retry(partial(load, store, KEY))).state == b"1"
-        assert await _retry(self._open().identity) == identity
+        assert (await retry(partial(load, store, KEY))).state == b"1"
+        assert await retry(self._open().identity) == identity
 
     @rule
     async def test_close_ends_all_connections(self, _: Store) -> None:

@@ -22,7 +22,7 @@ NOW_MS = 1_800_000_000_000  # a Unix time, which does not fit into 32 bits
 LISTED_COUNT = 1_200  # more than a page of a listing
 RACES_COUNT = 20
 
-Contract = TypeVar("Contract", bound="StoreContract")
+Contract = TypeVar("Contract", bound="ContractBase")
 
 
 def change(writer: str, loaded: int, state: bytes | None, key: Key = KEY, wake_ms: int | None = None) -> Change:
@@ -60,18 +60,8 @@ def rule(test: Callable[[Contract, Store], Awaitable[None]]) -> Callable[[Contra
     return run
 
 
-class StoreContract:
-    """The rules of a store as tests for pytest. Inherit them, and say how your store is opened::
-
-        class TestFileStore(StoreContract):
-            def create_database(self, folder):
-                return folder / "state.db"
-
-            def open_store(self, database):
-                return FileStore(database)
-
-    A store that talks to a server inherits from ``ServerStoreContract``, which adds faults of the network.
-    """
+class ContractBase:
+    """How the tests of a contract get their stores."""
 
     timeout_s: float = 60.0
     """A test that takes longer fails with TimeoutError."""
@@ -83,9 +73,6 @@ class StoreContract:
     def open_store(self, database: Any) -> Store:
         """Return a new store for ``database``, as each node has one. The test closes it."""
         raise NotImplementedError(f"{type(self).__name__} needs the method open_store(database)")
-
-    async def remove_tombstones(self, database: Any) -> None:
-        """Override this if the store removes the rows of forgotten servers after a while: remove them now."""
 
     async def _run(self: Contract, test: Callable[[Contract, Store], Awaitable[None]]) -> None:
         async with AsyncExitStack() as self._resources:
@@ -104,6 +91,23 @@ class StoreContract:
         assert isinstance(store, Store), f"{type(store).__name__} lacks a method of Store"
         self._resources.push_async_callback(store.close)
         return store
+
+
+class StoreContract(ContractBase):
+    """The rules of a store as tests for pytest. Inherit them, and say how your store is opened::
+
+        class TestFileStore(StoreContract):
+            def create_database(self, folder):
+                return folder / "state.db"
+
+            def open_store(self, database):
+                return FileStore(database)
+
+    A store that talks to a server inherits from ``ServerStoreContract``, which adds faults of the network.
+    """
+
+    async def remove_tombstones(self, database: Any) -> None:
+        """Override this if the store removes the rows of forgotten servers after a while: remove them now."""
 
     # --- identity and load
 

@@ -67,7 +67,7 @@ CREATE TABLE IF NOT EXISTS zmqcluster_numbers (
     PRIMARY KEY (kind, name)
 ) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS zmqcluster_stage (is_new INTEGER NOT NULL)
-""".split(";")
+"""
 STAGE = "SELECT format, (SELECT max(is_new) FROM zmqcluster_stage) FROM zmqcluster_store"
 # A node of 0.1.0 reads the format only when it opens the file. Without this collation it cannot prepare its INSERT,
 # and the name is in its error. The body never runs. UPDATE and DELETE, as from a shell, need no collation.
@@ -116,7 +116,7 @@ def create_tables(database: sqlite3.Connection, path: Path) -> None:
             database.execute("INSERT INTO zmqcluster_store VALUES (?, ?)", (token_hex(16), FIRST_FORMAT))
         else:
             check_format(path, found[0])
-        for statement in (TABLE, INDEX, *ROW_TABLES):
+        for statement in (TABLE, INDEX, *ROW_TABLES.split(";")):
             database.execute(statement)
         if found is None:
             database.execute("INSERT INTO zmqcluster_stage VALUES (1)")
