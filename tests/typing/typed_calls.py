@@ -107,6 +107,17 @@ def casts(account: Account) -> None:
     account.notify()  # E: Missing positional argument "address" in call to "__call__" of "BoundCast"
 
 
+async def letters(accounts: zc.Workers[Account]) -> None:
+    account = accounts["a"]
+    assert_type(account.deposit.on_commit(5, note="x"), None)
+    assert_type(account.remark.on_commit.after(1.5)("fine"), None)
+    assert_type(await account.deposit.enqueue.once("key").after(1).within(None)(5), None)
+    account.deposit.on_commit("5")  # E: Argument 1 to "__call__" of "_OnCommit" has incompatible type "str"
+    account.remark.on_commit.after(1)()  # E: Missing positional argument "text" in call to "__call__" of "_OnCommit"
+    await account.remark.enqueue(7)  # E: Argument 1 to "__call__" of "_Enqueue" has incompatible type "int"
+    account.remark.enqueue("fine")  # E: Value of type "Coroutine[Any, Any, None]" must be used
+
+
 async def functions(account: Account, pid: zc.Pid) -> None:
     await zc.call(account, ("any", "request"))
     await zc.call(pid, None, timeout_s=None)

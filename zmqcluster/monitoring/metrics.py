@@ -25,6 +25,7 @@ from zmqcluster import constants
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.server import SupervisorServer
+from zmqcluster.cluster.workers.mail.bell import BELLS, Bell
 from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, PeerConnection
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.registry_table import TABLES
@@ -186,6 +187,19 @@ def _moved(node: Node) -> Iterable[Sample]:
     return [Sample((scope, way), server.moved[way]) for scope, server in _replicas(node) for way in ways]
 
 
+# --- letters
+
+
+def _per_kind(name: str, help: str, read: Callable[[Bell], int | None]) -> Metric:
+    """Return a metric of the letters to each kind of worker; ``read`` returns None if this node does not know it."""
+
+    def samples(node: Node) -> Iterable[Sample]:
+        values = [(kind, read(bell)) for kind, bell in BELLS.items(node.scheduler.node_local)]
+        return [Sample((kind,), value) for kind, value in values if value is not None]
+
+    return Metric(name, _kind(name), ("kind",), help, samples)
+
+
 # --- registries
 
 
@@ -293,6 +307,21 @@ METRICS: tuple[Metric, ...] = (
         ("scope", "way"),
         "Children of a cluster supervisor taken over in a failover, or handed off to other nodes.",
         _moved,
+    ),
+    _per_kind(
+        "zmqcluster_letters_sent_total",
+        "Messages of on_commit and enqueue that this node has committed, by the kind of their receiver.",
+        lambda bell: bell.sent_count,
+    ),
+    _per_kind(
+        "zmqcluster_letters_waiting",
+        "Messages in the store that were due and unhandled at the last scan. All nodes report the same: take the max.",
+        lambda bell: None if bell.host is None else bell.scan.waiting_count,
+    ),
+    _per_kind(
+        "zmqcluster_letters_parked_total",
+        "Messages that workers of this node have parked: they wait for an operator.",
+        lambda bell: bell.parked_count,
     ),
     Metric("zmqcluster_registry_entries", "gauge", ("kind", "registry"), "Entries of a registry.", _entries),
     Metric(

@@ -21,6 +21,7 @@ from zmqcluster.stores.store import Key
 
 __all__ = ["Enqueue", "OnCommit"]
 
+KEY_BYTES_MAX = 2_000  # an entry of an index of PostgreSQL has at most 2,704
 OUTSIDE = (
     "{0}.on_commit() sends with the commit of a worker's handler, and this code runs in none (a task that a handler "
     "starts is outside it). Write: await worker.{0}.enqueue(...)"
@@ -63,9 +64,9 @@ class OnCommit:
         Raises:
             UsageError: this is not the handler of a worker, or the arguments do not fit the method.
             EncodeError: an argument cannot be stored. InboxFull: the receiver is too far behind.
-            ConfigError: the store cannot hold messages. After any of these nothing is sent.
+            ConfigError: the store cannot hold messages, or this key. After any of these nothing is sent.
         """
-        to, name = self._to, self._method.name
+        to, name = _checked_key(self._to), self._method.name
         if not is_in_durable():
             raise UsageError(OUTSIDE.format(name))
         if _is_awaited(sys._getframe(1)):
@@ -120,7 +121,7 @@ class Enqueue:
             CallTimeout: the store has not answered in time; the message may be committed.
             Overloaded: too many messages wait for the store. Nothing is sent, as after the errors of ``OnCommit``.
         """
-        to, name = self._to, self._method.name
+        to, name = _checked_key(self._to), self._method.name
         if is_in_durable():
             raise UsageError(INSIDE.format(name))
         _check_arguments(self._method.function, len(arguments), *keywords)
@@ -128,6 +129,18 @@ class Enqueue:
         body = new_body(name, arguments, keywords, self._once_key)
         bell_of(to.kind).scan.admit(to.name)
         await enqueuer.commit(to, body, self._delay_s, self._timeout_s)
+
+
+def _checked_key(to: Key) -> Key:
+    """A key that the store refuses would fail the whole commit, with the letters of others."""
+    name = to.name
+    try:
+        is_storable = len(name.encode()) <= KEY_BYTES_MAX and "\0" not in name
+    except UnicodeEncodeError:
+        is_storable = False
+    if not is_storable:
+        raise ConfigError(f"the key of an inbox is at most {KEY_BYTES_MAX} bytes of UTF-8 without NUL: {name[:80]!r}")
+    return to if type(name) is str else Key(to.kind, str.__str__(name))
 
 
 def _checked_delay(delay_s: object) -> float:
