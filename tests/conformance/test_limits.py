@@ -90,6 +90,15 @@ def figures() -> dict[str, list[float]]:
             of("cluster.workers.outbox_budget.BURST_BYTES_MAX") / MIB,
         ],
         "large casts": [of("cluster.workers.route.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
+        "messages of `on_commit` and `enqueue` that are due": [of("cluster.workers.mail.inbox_scan.INBOX_MAX")],
+        "messages of `enqueue` that wait": [of("cluster.workers.mail.enqueuer.WAITING_BYTES_MAX") / MIB],
+        "hints that an inbox": [
+            of("cluster.workers.mail.bell.HINTS_MAX"),
+            of("cluster.workers.mail.bell.STARTS_MAX"),
+            of("cluster.workers.mail.bell.TIMERS_MAX"),
+            of("cluster.workers.mail.bell.TIMER_S_MAX"),
+            of("cluster.workers.alarm_clock.ALARM_CHECK_S"),
+        ],
         "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],
         "replies that a server keeps": [of("otp.durable.kept_replies.REPLIES_MAX")],
         "recent events": [of("monitoring.recent_events.EVENTS_MAX")],

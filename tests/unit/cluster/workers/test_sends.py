@@ -183,7 +183,7 @@ async def test_enqueued_letters_share_commits_and_keep_their_order(node: zc.Node
 async def test_a_lost_answer_inserts_no_letter_again_that_is_consumed(node: zc.Node) -> None:
     store = await start(node, FailingStore())
     store.loses_answers = True
-    with pytest.raises(zc.CallTimeout, match="may still run.*lost") as raised:
+    with pytest.raises(zc.CallTimeout, match=r"may still run.*lost") as raised:
         await purses["b"].put.enqueue.within(1.0)(1)
     assert "enqueue.once(key)" in raised.value.__notes__[0]
     (letter,) = store.mail_table.letters()
