@@ -70,6 +70,8 @@ NAMES_OF_MODULES = {
     "otp.durable.forgetting": "forget",
     "otp.durable.functions": "own_key saved states",
     "otp.durable.mail.undelivered": "Undelivered",
+    "otp.durable.rows.log": "Log",
+    "otp.durable.rows.table": "Table",
     "otp.gen_server": "GenServer call caller cast reply stop",
     "otp.partition_supervisor": "PartitionSupervisor",
     "otp.registry": "Registered Registry Unregistered",

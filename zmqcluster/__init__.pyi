@@ -78,6 +78,8 @@ from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_al
 from zmqcluster.otp.durable.forgetting import forget
 from zmqcluster.otp.durable.functions import own_key, saved, states
 from zmqcluster.otp.durable.mail.undelivered import Undelivered
+from zmqcluster.otp.durable.rows.log import Log
+from zmqcluster.otp.durable.rows.table import Table
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
 from zmqcluster.otp.partition_supervisor import PartitionSupervisor
@@ -194,6 +196,7 @@ __all__ = [
     "LeastLoaded",
     "Left",
     "Local",
+    "Log",
     "Member",
     "Multicast",
     "NameConflict",
@@ -228,6 +231,7 @@ __all__ = [
     "StrongRegistry",
     "Superseded",
     "Supervisor",
+    "Table",
     "Task",
     "TaskResult",
     "TaskServer",

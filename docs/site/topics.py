@@ -7,7 +7,7 @@ import zmqcluster
 __all__ = ["TOPICS"]
 
 TOPICS = {
-    "Workers and durable state": "Workers own_key saved states forget set_alarm cancel_alarm get_alarm Alarm now "
+    "Workers and durable state": "Workers Log Table own_key saved states forget set_alarm cancel_alarm get_alarm Alarm now "
     "Undelivered",
     "Processes": (
         "spawn send receive self exit link unlink monitor demonitor spawn_link spawn_monitor trap_exits is_alive "

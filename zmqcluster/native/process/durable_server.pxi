@@ -42,6 +42,8 @@ cdef bint settle_result(Process process, object message, object value) except -1
     if has_reply and (<Call>message).state == OPEN and not (<Call>message).is_held:
         call = message
     try:
+        if state.rows is not None and state.rows.reads is not None:
+            state.rows.reads.check(value)       # see otp/durable/rows/handler_reads.py
         if call is not None and call.method in process.behaviour.read_only:
             is_held = settle_read(process, call, value)
         else:

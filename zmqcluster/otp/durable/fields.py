@@ -2,6 +2,7 @@
 
     class Donor(zc.GenServer, durable="donors"):
         total: int = 0                       # a field
+        gifts: zc.Log[Gift]                  # a collection: its items are rows, see rows/
         currency: ClassVar[str] = "AED"      # not a field
 
 The state of a server is a dict of them, see state_format.py. Fields that the class does not know, because another
@@ -18,11 +19,12 @@ from typing import Any, ClassVar, get_origin
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, StateNotEncodable, StateTooLarge, UsageError
-from zmqcluster.native.annotations import Scope, annotations_of
+from zmqcluster.native.annotations import Scope, annotations_of, scope_of
 from zmqcluster.native.declarations import declare
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.durable.field_defaults import take_defaults
+from zmqcluster.otp.durable.rows.attribute import CollectionAttribute, install_collections
 from zmqcluster.otp.durable.state_format import decode_entries, encode_state
 from zmqcluster.runtime.process import is_duration
 
@@ -44,6 +46,8 @@ def durable_fields(cls: type[Any], kind: str | None, base: type[Any], local: Sco
     Raises:
         ConfigError: the class has no fields, or its name in the store is missing or taken.
     """
+    hints = _annotations(cls, base, local)
+    collections = install_collections(cls, hints, is_durable=kind is not None)
     if kind is None:
         parent = next((each for each in cls.__mro__[1:] if getattr(each, "_durable", None) is not None), None)
         if parent is not None:
@@ -59,18 +63,17 @@ def durable_fields(cls: type[Any], kind: str | None, base: type[Any], local: Sco
             f"durable={kind!r} is the name of {_classes[kind]} in the store: {cls.__qualname__} needs another"
         )
     has_init = hasattr(cls, "initial") or cls.init is not base.init
-    names = _field_names(cls, base)
     for each in cls.__mro__:
         if each not in base.__mro__:
-            declare(each, local, names)
-    return DurableFields(cls, kind, names, has_init)
+            declare(each, local, tuple(hints))
+    return DurableFields(cls, kind, tuple(name for name in hints if name not in collections), has_init, collections)
 
 
-def _field_names(cls: type[Any], base: type[Any]) -> tuple[str, ...]:
-    """Return the names of the annotated attributes of ``cls`` and its parents, except ``base`` and its parents."""
+def _annotations(cls: type[Any], base: type[Any], local: Scope) -> dict[str, tuple[Any, Scope]]:
+    """Return the annotations of ``cls`` and its parents, except ``base`` and its parents, each with its scope."""
     classes = [each for each in reversed(cls.__mro__) if each not in base.__mro__]
-    found = {name: hint for each in classes for name, hint in annotations_of(each).items()}
-    return tuple(name for name, hint in found.items() if not _is_class_variable(hint))
+    found = {name: (hint, scope_of(each, local)) for each in classes for name, hint in annotations_of(each).items()}
+    return {name: (hint, scope) for name, (hint, scope) in found.items() if not _is_class_variable(hint)}
 
 
 def _is_class_variable(hint: Any) -> bool:
@@ -91,14 +94,23 @@ class DurableFields:
     Args:
         cls: a server class with the name ``kind`` in the store.
         has_init: whether the class has an ``init`` of its own, or the ``initial`` of a state machine.
+        collections: its Logs and Tables, which are not among ``names``.
     """
 
     __slots__ = (
         *("cls", "defaults", "encode", "factories", "first_state", "has_init", "has_mutable_defaults", "has_warned"),
-        *("kind", "names", "names_set", "reported_names", "sleep_after_s", "version"),
+        *("collections", "kind", "names", "names_set", "reported_names", "sleep_after_s", "version"),
     )
 
-    def __init__(self, cls: type[Any], kind: str, names: tuple[str, ...], has_init: bool) -> None:
+    def __init__(
+        self,
+        cls: type[Any],
+        kind: str,
+        names: tuple[str, ...],
+        has_init: bool,
+        collections: dict[str, CollectionAttribute],
+    ) -> None:
+        self.collections = collections
         self.cls = cls
         self.kind = kind
         self.encode = encode_state
@@ -112,7 +124,7 @@ class DurableFields:
         self.first_state = self._encoded_defaults() if len(self.defaults) == len(names) else b""
         self.has_warned = False
         self.reported_names: set[str] = set()  # see unknown_attributes.py
-        if not names:
+        if not names and not collections:
             raise ConfigError(
                 f"{cls.__qualname__} is durable and has nothing to save: annotate its state, as in `total: int = 0`"
             )
@@ -127,8 +139,11 @@ class DurableFields:
             )
 
     def _encoded_defaults(self) -> bytes:
+        heads: dict[str, Any] = {}
+        for name, attribute in self.collections.items():
+            attribute.cls._create(heads, name)
         try:
-            return self.encode(self.defaults)
+            return self.encode({**heads, **self.defaults})
         except EncodeError as error:
             raise self.problem(self.defaults, error) from None
 
@@ -204,8 +219,8 @@ class DurableFields:
         if not self.has_warned:
             self.has_warned = True
             log.warning(
-                "the state of %s %r has %d bytes, which are written at each change: keep large values in files or "
-                "tables, and their names here",
+                "the state of %s %r has %d bytes, which are written at each change: keep a list that grows in a "
+                "zc.Log, a dict that grows in a zc.Table, and large values in files",
                 *(self.kind, name, size_bytes),
             )
 

@@ -8,7 +8,7 @@ import logging
 from contextlib import suppress
 from functools import cached_property
 from types import CellType
-from typing import Any
+from typing import Any, cast
 
 from zmqcluster.core import (
     STATE_WRITER,
@@ -22,9 +22,14 @@ from zmqcluster.core import (
 from zmqcluster.errors import ClusterError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.rows.garbage import collect_garbage
+from zmqcluster.otp.durable.rows.layout import GARBAGE, ROWS, heads_of
+from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.runtime.process import exit
+from zmqcluster.stores.row_store import Stage
 
 __all__ = ["ASLEEP", "IdleRound"]
 
@@ -62,7 +67,9 @@ class IdleRound:
         has_doubled = used_s >= self._last_s or _order(self._now_s - used_s) > _order(self._last_s - used_s)
         if has_doubled or (self._warned and (state.store_key.kind, CHANGED_OUTSIDE) in self._warned):
             self._save_outside_change(state)
-        if sleep_after_s is not None and self._now_s - used_s >= sleep_after_s and not state.has_unsaved():
+        if GARBAGE in state.extra_fields and state.writer.stage is not Stage.NO_ROWS:
+            collect_garbage(cast("RowState", state))
+        elif sleep_after_s is not None and self._now_s - used_s >= sleep_after_s and not state.has_unsaved():
             self._end_if_idle(state)
 
     def _is_first(self, state: TrackedState, problem: str) -> bool:
@@ -74,12 +81,15 @@ class IdleRound:
         server, before = self._scheduler.server_of(state.pid), state.encoded
         if server is None or self._scheduler.coroutine_at(state.pid) is not None or state.has_crashed:
             return
+        written = set() if state.rows is None or state.rows.unsettled is None else state.rows.unsettled.collections()
         with suppress(ClusterError):  # it cannot be saved: the next message crashes the server with this error
             state.take_state(server)
         if state.encoded is not before and self._is_first(state, CHANGED_OUTSIDE):
             old, new = decode_entries(before), decode_entries(state.encoded)
             changed = [name for name in new if name not in old or encode(old[name]) != encode(new[name])]
-            log.warning(CHANGED_OUTSIDE, type(server).__qualname__, ", ".join(changed))
+            changed += [name for name, head in heads_of(new).items() if head.collection in written]
+            names = [name for name in changed if name not in (ROWS, LIFE)] or changed
+            log.warning(CHANGED_OUTSIDE, type(server).__qualname__, ", ".join(names))
 
     def _end_if_idle(self, state: TrackedState) -> None:
         pid = state.pid

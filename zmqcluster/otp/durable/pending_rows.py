@@ -8,7 +8,7 @@ The core makes these steps: see native/process/commit_tracker.pxi.
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from zmqcluster.core import hash64
 from zmqcluster.otp.durable.store_requests import Request
@@ -28,7 +28,10 @@ T = TypeVar("T")
 class PendingRows:
     """``unsettled`` is None while the running handler has written nothing."""
 
-    __slots__ = ("_life", "_number", "_sent", "_settled", "_state", "sent_bytes", "unsettled")
+    __slots__ = (
+        *("_life", "_number", "_sent", "_settled", "_state"),
+        *("created", "is_collecting", "reads", "sent_bytes", "settled_count", "unsettled"),
+    )
 
     def __init__(self, state: TrackedState) -> None:
         self._state = state
@@ -36,6 +39,10 @@ class PendingRows:
         self._settled: WriteSet | None = None
         self._sent: WriteSet | None = None
         self.sent_bytes = 0
+        self.settled_count = 0  # of write sets
+        self.reads: Any = None  # the HandlerReads of rows/handler_reads.py, once a Log or a Table is used
+        self.created: list[str] | None = None  # the Logs and Tables that are new; None outside of ``code_change``
+        self.is_collecting = False  # see rows/garbage.py
         self._number = 0
         self._life: int = state.extra_fields.get(LIFE) or _new_life(state)
 
@@ -66,6 +73,7 @@ class PendingRows:
         """Include the handler's writes in the next commit; return their size in bytes."""
         writes, self.unsettled = self.unsettled, None
         assert writes is not None
+        self.settled_count += 1
         if self._settled is None:
             self._settled = writes
         else:

@@ -32,6 +32,7 @@ from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.durable.pending_rows import PendingRows
+from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -114,11 +115,15 @@ class SavedState(CommitTracker):
         if state is None:
             fields.set_defaults(server)
             self.start_from(revision, fields.first_state)  # a server that has changed nothing is not saved
+            if fields.collections:
+                open_collections(self, fields)
             return
         if version > fields.version:
             raise StateTooNew(self.store_key.kind, self.store_key.name, version, fields.version)
         self.extra_fields = fields.load(server, state, self.store_key.name)
         self.start_from(revision, fields.unchanged(server, self.extra_fields, state))
+        if (fields.collections or self.extra_fields) and version == fields.version:
+            open_collections(self, fields)
         if fields.has_init:  # remember the fields before ``init``, see ``check_kept``
             self._before_init = fields.encoded_fields(server)
 
@@ -212,6 +217,8 @@ class SavedState(CommitTracker):
 
     async def save_now(self, server: Any) -> None:
         """Wait until the current state is committed. If it is refused, the server exits, even if it traps exits."""
+        if self.rows is not None and self.rows.created is not None:
+            raise UsageError("saved() would commit half of a code_change: its change is committed when it has returned")
         if self.is_in_once:
             raise UsageError(
                 "saved() would commit a once() call without its reply, so it could count twice: "

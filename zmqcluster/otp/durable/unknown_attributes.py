@@ -11,6 +11,8 @@ from typing import Any
 from zmqcluster.core import decode, encode
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.reachable_code import mentioned_names
+from zmqcluster.otp.durable.rows.layout import ROWS
+from zmqcluster.otp.durable.rows.versions import changing_code
 
 __all__ = ["convert", "restore_unknown", "warn_of_unknown"]
 
@@ -22,9 +24,12 @@ async def convert(server: Any, extra_fields: dict[str, Any], old_version: int) -
     old = {name: value for name, value in extra_fields.items() if "." not in name}
     decoded = {name: decode(encode(value)) for name, value in old.items() if type(value) is not Undecoded}
     vars(server).update(decoded)
-    await server._change_code(old_version, None)
+    moved = old.keys() & server._durable.collections.keys()  # ``take_old_value`` takes them, or reports their error
+    vars(server).update((name, old[name]) for name in moved - decoded.keys())
+    with changing_code(server):
+        await server._change_code(old_version, None)
     cls: Any = type(server)
-    mentioned = mentioned_names(cls, "code_change") if old else frozenset()
+    mentioned = mentioned_names(cls, "code_change") | moved if old else frozenset()
     for name in decoded:
         if name in mentioned or name not in vars(server):
             del extra_fields[name]
@@ -42,8 +47,8 @@ def restore_unknown(server: Any, extra_fields: dict[str, Any]) -> None:
 def warn_of_unknown(server: Any, extra_fields: dict[str, Any], key: str) -> None:
     """Log each unknown attribute, once for a class."""
     fields = server._durable
-    for name in extra_fields:
-        if "." not in name and name not in fields.reported_names:
+    for name in (*extra_fields, *extra_fields.get(ROWS, ())):
+        if "." not in name and name not in fields.collections and name not in fields.reported_names:
             fields.reported_names.add(name)
             log.warning(
                 "%s %r has the saved attribute %r, which %s does not know; it stays in the store. If it was renamed or "

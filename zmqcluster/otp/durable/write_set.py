@@ -30,6 +30,14 @@ class WriteSet:
         self.written[collection, key] = value
         self.size_bytes += ROW_BYTES + len(key) + len(value or b"")
 
+    def get(self, collection: str, key: bytes) -> bytes | None:
+        """Return the value that was written last; None if the row was deleted, or not written."""
+        return self.written.get((collection, key))
+
+    def collections(self) -> set[str]:
+        """Return the collections that have writes."""
+        return {row[0] for row in (*self.written, *self.deleted)}
+
     def delete_range(self, collection: str, start: bytes, end: bytes) -> None:
         """Delete the rows with ``start <= key < end``. The caller bounds their number, which lengthens the commit."""
         for row in [row for row in self.written if row[0] == collection and start <= row[1] < end]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal
 
@@ -18,6 +19,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallbackFailed, ConfigError, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.otp.durable.rows.versions import changing_code
 from zmqcluster.otp.server.attributes import attributes_of, set_attributes
 from zmqcluster.otp.server.crash_report import formatted_status
 from zmqcluster.otp.server.debug_functions import (
@@ -105,7 +107,8 @@ async def _change_code(server: Any, new_class: type[Any] | str, old_version: Any
         if new_class._durable is not None:
             server._saved.restore_unknown(server)
             new_class._durable.set_defaults(server)
-        await server._change_code(old_version, extra)
+        with nullcontext() if new_class._durable is None else changing_code(server):
+            await server._change_code(old_version, extra)
     except Exception as error:
         server.__class__ = old_class
         set_attributes(server, state)

@@ -1,0 +1,196 @@
+"""Append-only log: an attribute of a durable server whose items are rows, so its length costs nothing.
+
+trimmed │ start                     │ end: the position of the next item
+  … 39  │ 40  41  42  …  49  50  51 │
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+
+from zmqcluster.errors import DecodeError, UsageError
+from zmqcluster.otp.durable.rows.collection import PAGE_ROWS, Collection, Row
+from zmqcluster.otp.durable.rows.garbage import DELETED_ROWS_MAX, delete_later
+from zmqcluster.otp.durable.rows.handler_reads import WATCHED_MAX
+from zmqcluster.otp.durable.rows.iteration import Iteration
+from zmqcluster.otp.durable.rows.layout import LOG, position_key
+
+__all__ = ["Log"]
+
+T = TypeVar("T")
+D = TypeVar("D")
+COLLECTION, START, END = 1, 2, 3  # in the head
+
+
+class Log(Collection, Generic[T]):
+    """A list that only grows at its end, as an attribute of a durable server: ``turns: zc.Log[Turn]``.
+
+    Each item has a position, which counts from 0 and never changes, also after ``trim``. Writes are not awaited, and
+    are committed together with the other attributes. Reads are awaited, and return copies.
+    """
+
+    __slots__ = ()
+    _TYPE = LOG
+
+    @property
+    def start(self) -> int:
+        """The position of the first item that is not trimmed."""
+        start: int = self._head[START]
+        return start
+
+    @property
+    def end(self) -> int:
+        """The position that the next item gets."""
+        end: int = self._head[END]
+        return end
+
+    def __len__(self) -> int:
+        return self.end - self.start
+
+    def append(self, item: T) -> int:
+        """Add ``item`` as it is now; return its position.
+
+        Raises:
+            StateNotEncodable: it cannot be encoded, or is too large. The log is unchanged.
+        """
+        encoded, head = self._encoded(item), self._head
+        position: int = head[END]
+        self._put(head[COLLECTION], position_key(position), item, encoded)
+        head[END] = position + 1
+        return position
+
+    def extend(self, items: Iterable[T]) -> None:
+        """Append each of ``items``."""
+        for item in items:
+            self.append(item)
+
+    def trim(self, *, keep: int) -> None:
+        """Remove all but the last ``keep`` items. Many are deleted from the store in steps, after the commit."""
+        head = self._head
+        start, new_start = head[START], head[END] - _checked("keep", keep)
+        if new_start <= start:
+            return
+        writes = self._writes()
+        if new_start - start <= DELETED_ROWS_MAX:
+            writes.delete_range(head[COLLECTION], position_key(start), position_key(new_start))
+        else:
+            delete_later(self._state, head[COLLECTION], position_key(start), position_key(new_start))
+        head[START] = new_start
+
+    @overload
+    def get(self, position: int) -> Coroutine[Any, Any, T | None]: ...
+    @overload
+    def get(self, position: int, default: D) -> Coroutine[Any, Any, T | D]: ...
+    def get(self, position: int, default: object = None) -> Coroutine[Any, Any, object]:
+        """Return the item at ``position``, or ``default`` if it is trimmed or not yet there."""
+        return self._read(self._get(_checked("a position", position), default))
+
+    def slice(self, start: int = 0, stop: int | None = None) -> Coroutine[Any, Any, list[T]]:
+        """Return the items with ``start <= position < stop`` that exist."""
+        stop = self.end if stop is None else min(self.end, _checked("stop", stop))
+        return self._read(self._slice(_checked("start", start), stop))
+
+    def last(self, count: int) -> Coroutine[Any, Any, list[T]]:
+        """Return the last ``count`` items, or all if there are fewer; the oldest first."""
+        return self._read(self._last(_checked("count", count)))
+
+    def __aiter__(self) -> AsyncIterator[T]:
+        """Iterate over the items that the log has now, except those that are trimmed before their turn."""
+        return _Items(self)
+
+    def take_old_value(self) -> Any:
+        """In ``code_change``: return the list that an older version has saved under this name, and remove it.
+
+        ``self.turns.extend(self.turns.take_old_value())`` moves it into the log. It is empty if there is none.
+        """
+        return self._take_old_value([])
+
+    async def _get(self, position: int, default: object) -> object:
+        items = await self._slice(position, min(position + 1, self.end))
+        return items[0] if items else default
+
+    async def _last(self, count: int) -> list[T]:
+        return await self._slice(self.end - count, self.end)
+
+    async def _slice(self, start: int, stop: int) -> list[T]:
+        items: list[T] = []
+        collection = self._head[COLLECTION]
+        while rows := await self._page(start, stop):
+            watched_from = position_key(max(0, stop - WATCHED_MAX))
+            items += [self._decoded(collection, key, value, is_watched=key >= watched_from) for key, value in rows]
+            start = int.from_bytes(rows[-1][0]) + 1
+        return items
+
+    async def _page(self, start: int, stop: int) -> list[Row]:
+        """Return the first rows that exist between two positions; none only if there are none."""
+        while (start := max(start, self.start)) < stop:
+            collection, keys = self._head[COLLECTION], [*map(position_key, range(start, min(stop, start + PAGE_ROWS)))]
+            writes = self._state.rows.unsettled
+            own = [] if writes is None else [(key, value) for key in keys if (value := writes.get(collection, key))]
+            count = len(keys) - len(own)  # the handler's own items are the last ones
+            if count == 0:
+                return own
+            page = await self._stored(self._range(collection, keys[0], position_key(start + count), count))
+            found = len(page.items)
+            if found == count:
+                return page.items + own
+            if page.may_have_more and page.items[-1][0] == keys[found - 1]:
+                return page.items
+            if self.start <= start:  # else a handler has trimmed them while a task was reading
+                problem = f"the store lacks items of {self._place} of {self._state.store_key.name!r} after {start}"
+                raise DecodeError(0, f"{problem}: was its state copied or restored without its rows?")
+        return []
+
+    if not TYPE_CHECKING:  # type checkers reject these without them
+
+        def __iter__(self):
+            self._refuse("a plain `for`", "write `async for item in self.…`, or `await self.….last(20)`")
+
+        def __reversed__(self):
+            self._refuse("reversed()", "write `reversed(await self.….last(20))`")
+
+        def __contains__(self, _):
+            self._refuse("`in`", "it would read every item. To look items up, keep them in a zc.Table")
+
+        def __getitem__(self, _):
+            self._refuse("[…]", "write `await self.….get(position)`, `.slice(start, stop)` or `.last(count)`")
+
+        def __setitem__(self, *_):
+            self._refuse("changing an item", "it has only append() and trim(keep=…). Items of a zc.Table can change")
+
+        __delitem__ = __setitem__
+
+        def __eq__(self, _):
+            self._refuse("==", "compare len(self.…), or what you read from it")
+
+        __hash__ = object.__hash__
+
+
+class _Items(Iteration[T]):
+    def __init__(self, log: Log[T]) -> None:
+        self._log = log
+        self._position, self._stop = log.start, log.end
+        self._rows: deque[Row] = deque()
+
+    async def __anext__(self) -> T:
+        log = self._log
+        while True:
+            if not self._rows:
+                self._rows.extend(await log._page(self._position, self._stop))
+            if not self._rows:
+                raise StopAsyncIteration
+            key, value = self._rows.popleft()
+            self._position = int.from_bytes(key) + 1
+            if self._position > log.start:
+                item: T = log._decoded(log._head[COLLECTION], key, value)
+                return item
+
+
+def _checked(name: str, number: object) -> int:
+    if not isinstance(number, int) or number < 0:
+        raise UsageError(
+            f"{name} is an int of at least 0, not {number!r:.40}: the end of a Log is read with last(count)"
+        )
+    return number

@@ -1,0 +1,227 @@
+"""Ordered key-value table: an attribute of a durable server whose entries are rows, so its size costs nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+
+from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.rows.collection import PAGE_ROWS, Collection, Row
+from zmqcluster.otp.durable.rows.garbage import drop
+from zmqcluster.otp.durable.rows.iteration import Iteration
+from zmqcluster.otp.durable.rows.layout import TABLE
+from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, decode_table_key, encode_table_key, prefix_range
+
+__all__ = ["Table"]
+
+K = TypeVar("K")
+V = TypeVar("V")
+D = TypeVar("D")
+T = TypeVar("T")
+Prefix = str | bytes | tuple[Any, ...]
+COLLECTION = 1  # in the head
+
+
+class Table(Collection, Generic[K, V]):
+    """A dict that is ordered by key, as an attribute of a durable server: ``notes: zc.Table[str, Note]``.
+
+    A key is a str, int, bytes, UUID, date or datetime, or a tuple of these. Writes are not awaited, and are committed
+    together with the other attributes. Reads are awaited, and return copies.
+    """
+
+    __slots__ = ()
+    _TYPE = TABLE
+
+    def __setitem__(self, key: K, value: V) -> None:
+        """Save ``value`` as it is now. Raises StateNotEncodable if it cannot be encoded, or is too large."""
+        self._put(self._head[COLLECTION], encode_table_key(key), value, self._encoded(value))
+
+    def __delitem__(self, key: K) -> None:
+        """Delete the entry, if there is one."""
+        self._put(self._head[COLLECTION], encode_table_key(key), None, None)
+
+    def update(self, entries: Mapping[K, V] | Iterable[tuple[K, V]]) -> None:
+        """Set each of ``entries``."""
+        for key, value in dict(entries).items():
+            self[key] = value
+
+    def clear(self) -> None:
+        """Remove all entries. They are deleted from the store in steps, after the commit."""
+        self._writes()
+        drop(self._state, self._name)
+        self._create(self._state.extra_fields, self._name)
+
+    @overload
+    def get(self, key: K) -> Coroutine[Any, Any, V | None]: ...
+    @overload
+    def get(self, key: K, default: V) -> Coroutine[Any, Any, V]: ...
+    @overload
+    def get(self, key: K, default: D) -> Coroutine[Any, Any, V | D]: ...
+    def get(self, key: K, default: object = None) -> Coroutine[Any, Any, object]:
+        """Return the value of ``key``, or ``default``."""
+        return self._read(self._get(encode_table_key(key), default))
+
+    def contains(self, key: K) -> Coroutine[Any, Any, bool]:
+        """Return whether ``key`` has a value."""
+        return self._read(self._contains(encode_table_key(key)))
+
+    def count(self, *, prefix: Prefix | None = None) -> Coroutine[Any, Any, int]:
+        """Return the number of entries, or of those with ``prefix``. The store counts them, one by one."""
+        return self._read(self._count(*self._bounds(prefix, None, None)))
+
+    def items(
+        self, *, prefix: Prefix | None = None, start: K | None = None, stop: K | None = None, reverse: bool = False
+    ) -> AsyncIterator[tuple[K, V]]:
+        """Iterate over the entries by key. Entries that are added meanwhile may be left out.
+
+        Args:
+            prefix: only keys that begin with this text, these bytes, or the elements of this tuple.
+            start, stop: only keys with ``start <= key < stop``.
+            reverse: begin with the highest key.
+        """
+        return _Entries(self, self._bounds(prefix, start, stop), reverse, self._item)
+
+    def keys(
+        self, *, prefix: Prefix | None = None, start: K | None = None, stop: K | None = None, reverse: bool = False
+    ) -> AsyncIterator[K]:
+        """Iterate over the keys of ``items``."""
+        return _Entries(self, self._bounds(prefix, start, stop), reverse, self._key)
+
+    def values(
+        self, *, prefix: Prefix | None = None, start: K | None = None, stop: K | None = None, reverse: bool = False
+    ) -> AsyncIterator[V]:
+        """Iterate over the values of ``items``."""
+        return _Entries(self, self._bounds(prefix, start, stop), reverse, self._decoded)
+
+    def __aiter__(self) -> AsyncIterator[K]:
+        return self.keys()
+
+    def take_old_value(self) -> Any:
+        """In ``code_change``: return the dict that an older version has saved under this name, and remove it.
+
+        ``self.notes.update(self.notes.take_old_value())`` moves it into the table. It is empty if there is none.
+        """
+        return self._take_old_value({})
+
+    def _key(self, _: str, key: bytes, __: bytes) -> Any:
+        return decode_table_key(key)
+
+    def _item(self, collection: str, key: bytes, value: bytes) -> tuple[Any, Any]:
+        return decode_table_key(key), self._decoded(collection, key, value)
+
+    def _bounds(self, prefix: object, start: object, stop: object) -> tuple[bytes, bytes]:
+        declared = self._state.fields.collections.get(self._name)
+        if declared is not None and declared.key_type is not None:
+            for name, bound in (("prefix", prefix), ("start", start), ("stop", stop)):
+                if bound is not None and not isinstance(bound, declared.key_type):
+                    example = f": write {name}=({bound!r:.40},)" if declared.key_type is tuple else ""
+                    raise UsageError(f"{name} is a {declared.key_type.__name__}, as the keys of {self!r} are{example}")
+        first, end = (b"", AFTER_ALL_KEYS) if prefix is None else prefix_range(prefix)
+        return (
+            first if start is None else max(first, encode_table_key(start)),
+            end if stop is None else min(end, encode_table_key(stop)),
+        )
+
+    async def _get(self, key: bytes, default: object) -> object:
+        collection = self._head[COLLECTION]
+        value = await self._value(collection, key)
+        return default if value is None else self._decoded(collection, key, value)
+
+    async def _contains(self, key: bytes) -> bool:
+        return await self._value(self._head[COLLECTION], key) is not None
+
+    async def _value(self, collection: str, key: bytes) -> bytes | None:
+        writes = self._state.rows.unsettled
+        if writes is not None and (collection, key) in writes.written:
+            value: bytes | None = writes.get(collection, key)
+            return value
+        page = await self._stored(self._range(collection, key, key + b"\0"))
+        return page.items[0][1] if page.items else None
+
+    async def _count(self, start: bytes, end: bytes) -> int:
+        state, collection = self._state, self._head[COLLECTION]
+        if LIFE not in state.extra_fields:
+            return 0
+        own = self._own_writes(collection, start, end)
+        ranges = [self._range(collection, start, end), *(self._range(collection, key, key + b"\0") for key in own)]
+        asked = [
+            state.writer.queries.ask(state.writer.store.count_rows, each) for each in ranges
+        ]  # between two commits
+        stored, *overwritten = await asyncio.gather(*asked)
+        await self._check_revision()
+        return int(stored - sum(overwritten) + sum(value is not None for value in own.values()))
+
+    async def _page(self, start: bytes, end: bytes, is_reversed: bool) -> tuple[list[Row], bytes, bytes]:
+        """Return the first rows of a range, which may be none, and the range that is left."""
+        collection = self._head[COLLECTION]
+        own = self._own_writes(collection, start, end)
+        page = await self._stored(self._range(collection, start, end, PAGE_ROWS)._replace(is_reversed=is_reversed))
+        if not page.may_have_more:
+            start = end
+        elif is_reversed:
+            end = page.items[-1][0]
+        else:
+            start = page.items[-1][0] + b"\0"
+        rows = dict(page.items) | {key: value for key, value in own.items() if not start <= key < end}
+        found = sorted(((key, value) for key, value in rows.items() if value is not None), reverse=is_reversed)
+        return found, start, end
+
+    if not TYPE_CHECKING:  # type checkers reject these without them
+
+        def __iter__(self):
+            self._refuse("a plain `for`", "write `async for key, value in self.….items()`")
+
+        def __contains__(self, _):
+            self._refuse("`in`", "write `await self.….contains(key)`")
+
+        def __getitem__(self, _):
+            self._refuse(
+                "reading with […]", "write `await self.….get(key)`, or `self.…[k] = await self.….get(k, 0) + 1`"
+            )
+
+        def __len__(self):
+            return self._refuse("len() or `if`", "write `await self.….count()`")
+
+        def __eq__(self, _):
+            self._refuse("==", "compare `await self.….count()`, or what you read from it")
+
+        __hash__ = object.__hash__
+
+
+class _Entries(Iteration[T]):
+    """Returns each entry as it is at its turn: a page is dropped when the state is settled, as it may be outdated."""
+
+    def __init__(
+        self, table: Table[Any, Any], bounds: tuple[bytes, bytes], is_reversed: bool, make: Callable[..., T]
+    ) -> None:
+        self._table = table
+        self._is_reversed = is_reversed
+        self._make = make
+        self._unseen = self._unread = bounds  # after the last entry that was returned; after the page
+        self._rows: deque[Row] = deque()
+        self._read_at: tuple[str, int] | None = None
+
+    def _now(self) -> tuple[str, int]:
+        return self._table._head[COLLECTION], self._table._state.rows.settled_count
+
+    async def __anext__(self) -> T:
+        if self._read_at != self._now():
+            self._rows.clear()
+            self._unread = self._unseen
+        while self._rows or self._unread[0] < self._unread[1]:
+            if not self._rows:
+                rows, start, end = await self._table._page(*self._unread, self._is_reversed)
+                self._rows.extend(rows)
+                self._unread, self._read_at = (start, end), self._now()
+                continue
+            key, stored = self._rows.popleft()
+            self._unseen = (self._unseen[0], key) if self._is_reversed else (key + b"\0", self._unseen[1])
+            collection, writes = self._table._head[COLLECTION], self._table._state.rows.unsettled
+            value = stored if writes is None else writes.written.get((collection, key), stored)
+            if value is not None:
+                return self._make(collection, key, value)
+        self._unseen = self._unread
+        raise StopAsyncIteration
