@@ -2,26 +2,49 @@
 
 A restore is one more change of every row, by a writer of its own. Revisions therefore never go back, and every running
 server is refused as a stale instance, even on nodes of earlier releases. States that the backup lacks are deleted.
+The rows of Logs and Tables, and the mail, are replaced in the same transaction.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 from uuid import uuid4
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.sql_rows import FORGET_STEP, FORGOTTEN_MS, REVISION_BITS, now_ms
 
-__all__ = ["ROWS", "SUMMARY", "BackupRow", "Restore"]
+__all__ = ["ROWS", "SUMMARY", "BackupItem", "BackupRow", "LifeRow", "Restore", "restored_stage"]
 
 BackupRow = tuple[str, str, int, int, bytes, int | None]  # the columns of ROWS
+
+
+class LifeRow(NamedTuple):
+    """A row of one life of a server, see row_store.py."""
+
+    kind: str
+    name: str
+    life: int
+    collection: str
+    key: bytes
+    value: bytes
+
+
+BackupItem = Stage | BackupRow | LifeRow | Letter  # a backup has one stage, then the others in this order
 
 ROWS: Final = "SELECT kind, name, revision, version, state, wake_ms FROM zmqcluster_state WHERE state IS NOT NULL"
 SUMMARY: Final = """
 SELECT coalesce(max(revision), 0), count(CASE WHEN state IS NOT NULL AND substr(kind, 1, 3) <> 'zc.' THEN 1 END)
 FROM zmqcluster_state
 """
+
+
+def restored_stage(present: Stage, backup: Stage) -> Stage:
+    """Return the stage of a store after a restore. It never goes back: nodes rely on the stage that they have read."""
+    if Stage.UPGRADED in (present, backup):
+        return Stage.UPGRADED
+    return present if backup is Stage.NEW or present is Stage.NO_ROWS else Stage.SHARED
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,12 +56,15 @@ class Restore:
     forgotten_ms: int
 
     @classmethod
-    def after(cls, store: object, summary: tuple[int, int], *, may_replace: bool) -> Restore:
+    def after(cls, store: object, summary: tuple[int, int], *, may_replace: bool, letters_count: int = 0) -> Restore:
         """Plan the restore into a store with this answer to SUMMARY. Raises ConfigError if it would destroy states."""
         revision_max, states_count = summary
-        if states_count and not may_replace:
+        if (states_count or letters_count) and not may_replace:
+            found = (
+                f"the states of {states_count} server(s)" if states_count else f"{letters_count} undelivered message(s)"
+            )
             raise ConfigError(
-                f"{store} has the states of {states_count} server(s), which a restore would replace or delete. Nothing "
+                f"{store} has {found}, which a restore would replace or delete. Nothing "
                 "was changed: back it up, then add --replace"
             )
         # The last bit keeps it from being a time: a server without a row claims the time as its loaded revision.

@@ -110,10 +110,10 @@ def test_a_second_identity_from_an_older_release_is_ignored() -> None:
 def test_a_later_format_is_refused_at_each_request() -> None:
     url = new_database()
     asyncio.run(use(url))
-    sql(url, "UPDATE zmqcluster_store SET format = 2")
+    sql(url, "UPDATE zmqcluster_store SET format = 3")
     store = PostgresStore(url)
     for _ in range(2):
-        with pytest.raises(ConfigError, match=r"later release.*format is 2"):
+        with pytest.raises(ConfigError, match=r"later release.*format is 3"):
             asyncio.run(store.load([KEY]))
 
 
@@ -123,7 +123,7 @@ def test_a_role_without_create_works_after_the_ddl_of_the_docs() -> None:
     as_app = url.replace("test@", "app@")
     with pytest.raises(ConfigError, match=r"cannot be created: permission denied.*docs/guides/postgresql\.md"):
         asyncio.run(use(as_app))
-    sql(url, re.findall(r"```sql\n(CREATE TABLE.*?)```", PAGE.read_text(), re.DOTALL)[0])
+    sql(url, "".join(re.findall(r"```sql\n(CREATE TABLE.*?)```", PAGE.read_text(), re.DOTALL)))
     assert asyncio.run(use(as_app)) == sql(url, "SELECT id FROM zmqcluster_store")[0][0]
     asyncio.run(use(automatic))
     assert schema(url) == schema(automatic)

@@ -1,40 +1,42 @@
-"""Store in PostgreSQL, for nodes on several hosts. Each batch is one statement: one round trip, and one commit.
+"""Store in PostgreSQL, for nodes on several hosts. Each batch is one round trip, and one commit: see batch.py.
 
     zc.run(main, store="postgresql://app:secret@db.internal/shop")
 
-An abandoned request may still reach the server, after later ones. Requests are therefore numbered, and a state is not
-replaced by that of an earlier request: the number is stored in the column ``writer``, after the name of the process.
-
-A primary may show a commit that its synchronous standby lacks: the wait was cancelled, or the server restarted. A retry
-writes its rows again, and a read waits for the standby (``REPLICATED``), so neither returns what a failover can undo.
+A primary may show a commit that its synchronous standby lacks: the wait was cancelled, or the server restarted. A read
+waits for the standby (``REPLICATED``), and a retry writes its state again or reads it, so neither returns what a
+failover can undo.
 
 Needs the extra ``zmqcluster[postgres]``. See docs/guides/postgresql.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Container, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import TypeVar
 
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
+from zmqcluster.stores.postgres import row_queries
+from zmqcluster.stores.postgres.batch import LETTER_IS_GONE, is_committed, statements_for, writer_in
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Rejected, Statement
-from zmqcluster.stores.postgres.schema import IDENTITY, NEW_IDENTITY
+from zmqcluster.stores.postgres.schema import CHANGE_STAGE, HAS_ROWS, IDENTITY, LOCK, NEW_IDENTITY, STAGE
+from zmqcluster.stores.postgres.statement_parts import BY_INDEX, LETTER_TYPES, ROW_TYPES, letter_of, row_of_letter
 from zmqcluster.stores.postgres.url import PostgresUrl
-from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row
-from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, expired_tombstones, parts_of_large, rows_of
+from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, Value, columns_of
+from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
+from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, expired_tombstones, parts_of_large
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["PostgresStore"]
 
+R = TypeVar("R", RowRange, InboxRange)
+
 PAGE_ROWS = 500  # rows per page of a listing
-NUMBER = "#{:015}"  # the number of a request, appended to the writer
-NUMBER_CHARS = 16
 KEY_TYPES = (TEXT, TEXT)
-ROW_TYPES = (*KEY_TYPES, TEXT, BIGINT, BIGINT, BYTEA, BIGINT)
+INBOX_TYPES = (*KEY_TYPES, BIGINT, BIGINT, BYTEA)
 LIMIT_EXCEEDED = "54000"
 # A commit waits for the standbys only if its transaction has written to the log. An empty message changes no table.
 REPLICATED = Statement("""
@@ -48,27 +50,6 @@ LOAD = """
 SELECT s.kind, s.name, s.revision, s.version, CASE WHEN octet_length(s.state) <= $1 THEN s.state END,
     octet_length(s.state)
 FROM zmqcluster_state s JOIN unnest($2, $3) AS k(kind, name) ON s.kind = k.kind AND s.name = k.name
-"""
-# Rows are written in the order of their keys, so that two nodes never wait for each other. None is written if the row
-# of the last commit has gone back; its revision is returned without a key.
-SAVE = """
-WITH last_commit AS (
-    SELECT coalesce(max(revision), 0) AS revision FROM zmqcluster_state WHERE kind = $9 AND name = $10
-), written AS (
-    INSERT INTO zmqcluster_state AS saved (kind, name, writer, revision, version, state, wake_ms)
-    SELECT kind, name, writer, loaded + 1, version, state, wake_ms
-    FROM unnest($1, $2, $3, $4, $5, $6, $7) AS change(kind, name, writer, loaded, version, state, wake_ms)
-    WHERE (SELECT revision FROM last_commit) >= $11
-    ORDER BY kind, name
-    ON CONFLICT (kind, name) DO UPDATE
-    SET revision = saved.revision + CASE WHEN excluded.state IS NULL THEN $8 ELSE 1 END,
-        writer = excluded.writer, version = excluded.version, state = excluded.state, wake_ms = excluded.wake_ms
-    WHERE left(saved.writer, -16) = left(excluded.writer, -16) AND saved.writer <= excluded.writer COLLATE "C"
-        OR saved.revision = excluded.revision - 1
-        OR excluded.state IS NULL AND saved.revision < excluded.revision + $8 - 1
-    RETURNING kind, name, revision
-)
-SELECT kind, name, revision FROM written UNION ALL SELECT NULL, NULL, revision FROM last_commit
 """
 REMOVE = """
 DELETE FROM zmqcluster_state WHERE kind = $1 AND wake_ms BETWEEN $2 AND $3 AND state IS NULL RETURNING name
@@ -113,7 +94,7 @@ class PostgresStore:
 
     async def _load(self, keys: list[Key], bytes_max: int) -> tuple[list[Saved], dict[int, int]]:
         """Return what is saved of each key, and the sizes of larger states by position; these are not loaded."""
-        rows = await self._read(Statement(LOAD, (bytes_max, *_columns(keys, KEY_TYPES))))
+        rows = await self._read(Statement(LOAD, (bytes_max, *columns_of(keys, KEY_TYPES))))
         saved = {(kind, name): Saved(*values) for kind, name, *values, _ in rows}
         sizes = {(kind, name): size_bytes for kind, name, *_, state, size_bytes in rows if state is None and size_bytes}
         large = {position: sizes[key] for position, key in enumerate(keys) if key in sizes}
@@ -121,34 +102,44 @@ class PostgresStore:
 
     async def save(self, changes: list[Change]) -> list[bool]:
         first = {change.key: change for change in reversed(changes)}
-        found = await self._write(list(first.values()))
+        refused = await self._write(list(first.values()))
         for tombstones in expired_tombstones(changes):
             with suppress(ConfigError):  # the user may have no right to delete rows
                 await self._fetch(Statement(REMOVE, tombstones))
         # A statement writes a row once. Two servers of one node may have the same key; the second one comes after it.
         others = [change for change in changes if first[change.key] is not change]
         accepted = iter(await self.save(others) if others else ())
-        return [change.key in found if first[change.key] is change else next(accepted) for change in changes]
+        return [change.key not in refused if first[change.key] is change else next(accepted) for change in changes]
 
-    async def _write(self, changes: list[Change]) -> Container[Key]:
-        """Commit changes with distinct keys. Return the keys of those that were accepted."""
+    async def _write(self, changes: list[Change]) -> set[Key]:
+        """Commit changes with distinct keys. Return the keys of those that were refused."""
         self._saves_count += 1
-        number = NUMBER.format(self._saves_count)
-        rows = rows_of(change._replace(writer=change.writer + number) for change in changes)
         last_key = self._last_commit.key_for(changes)
         last = ("", "", 0) if last_key is None else (*last_key, self._last_commit.revision)
-        written = await self._fetch(Statement(SAVE, (*_columns(rows, ROW_TYPES), FORGET_STEP, *last)))
-        revisions: dict[Any, int] = {(kind, name): revision for kind, name, revision in written}
+        answer = await self._fetch(*statements_for(changes, self._saves_count, last))
+        revisions = {(kind, name): revision for position, kind, name, revision in answer if position is None}
+        last_revision = revisions.pop((None, None))
         if last_key is not None:
-            self._last_commit.verify(revisions[None, None])
-        if key := next((each.key for each in changes if each.state is not None and each.key in revisions), None):
-            self._last_commit.note(key, revisions[key])
-        return revisions
+            self._last_commit.verify(last_revision)
+        for key, revision in revisions.items():
+            self._last_commit.note(Key(*key), revision)
+        unwritten = [changes[position] for position, *_ in answer if position is not None]
+        return {change.key for change in unwritten} - await self._committed_before(unwritten)
+
+    async def _committed_before(self, changes: list[Change]) -> set[Key]:
+        """Return the keys of the changes with rows that an earlier request has committed."""
+        asked = {change.key: change for change in changes if isinstance(change, RowChange)}
+        rows = await self._read(Statement(CHECK, columns_of(list(asked), KEY_TYPES))) if asked else []
+        found = {Key(kind, name): (revision, writer) for kind, name, revision, writer in rows}
+        committed = {key for key, (_, writer) in found.items() if is_committed(asked[key], writer)}
+        if committed:
+            self._last_commit.note(min(committed), found[min(committed)][0])
+        return committed
 
     async def check(self, changes: list[Change]) -> list[bool]:
         keys, last_key = [change.key for change in changes], self._last_commit.key
-        rows = await self._read(Statement(CHECK, _columns([*keys, last_key] if last_key else keys, KEY_TYPES)))
-        found = {(kind, name): (revision, writer[:-NUMBER_CHARS]) for kind, name, revision, writer in rows}
+        rows = await self._read(Statement(CHECK, columns_of([*keys, last_key] if last_key else keys, KEY_TYPES)))
+        found = {(kind, name): (revision, writer_in(writer)) for kind, name, revision, writer in rows}
         if last_key is not None:
             self._last_commit.verify(found[last_key][0] if last_key in found else 0)
         return [
@@ -175,20 +166,134 @@ class PostgresStore:
     async def close(self) -> None:
         self._client.close()
 
-    async def _read(self, query: Statement) -> list[Row]:
+    # --- rows and mail
+
+    async def stage(self) -> Stage:
+        await self.identity()  # which decides whether empty tables are a new store
+        if await self._fetch(HAS_ROWS) != [(True,)]:
+            return Stage.NO_ROWS
+        return Stage((await self._read(STAGE))[0][0])
+
+    async def change_stage(self, old: Stage, new: Stage) -> Stage:
+        rows = await self._read(LOCK, Statement(CHANGE_STAGE, (old.value, new.value)), STAGE)
+        return Stage(rows[0][0])
+
+    async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
+        pages = await self._read_pages(row_queries.READ_ROWS, ranges, _range_values)
+        return [
+            Page([(key, value) for _, key, value in rows], _is_full(rows, wanted.count_max))
+            for wanted, rows in zip(ranges, pages, strict=True)
+        ]
+
+    async def count_rows(self, ranges: list[RowRange]) -> list[int]:
+        return [count for (count,) in await self._query(row_queries.COUNT_ROWS, *_range_values(ranges))]
+
+    async def rows_of(self, key: Key, life: int) -> AsyncIterator[StoredRow]:
+        first = ("", b"")
+        while True:
+            page = await self._query(row_queries.ROWS_OF, *key, life, *first, PAGE_ROWS)
+            for row in page:
+                yield StoredRow(*row)
+            if not _is_full(page, PAGE_ROWS):
+                return
+            first = (page[-1][0], page[-1][1] + b"\0")
+
+    async def lives(self, kind: str, name: str | None = None) -> AsyncIterator[tuple[str, int]]:
+        last = (name or "", 0)
+        while True:
+            page = await self._query(row_queries.LIVES, kind, *last, name is not None, PAGE_ROWS)
+            for last in page:
+                yield last
+            if len(page) < PAGE_ROWS:
+                return
+
+    async def remove_life(self, key: Key, life: int, count_max: int, loaded: int | None = None) -> int:
+        restored = Array(BIGINT, [] if loaded is None else [loaded + FORGET_STEP])
+        return int((await self._query(row_queries.REMOVE_LIFE, *key, life, count_max, restored))[0][0])
+
+    async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
+        pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values)
+        return [
+            Page([letter_of(wanted.key, row[1:]) for row in rows], _is_full(rows, wanted.count_max))
+            for wanted, rows in zip(ranges, pages, strict=True)
+        ]
+
+    async def inboxes(self, kind: str, until_ms: int) -> AsyncIterator[tuple[str, int]]:
+        first = ""
+        while True:
+            page = await self._query(row_queries.INBOXES, kind, until_ms, first, PAGE_ROWS + 1)
+            for inbox in page[:PAGE_ROWS]:
+                yield inbox
+            if len(page) <= PAGE_ROWS:
+                return
+            first = page[-1][0]
+
+    async def letters(self, kind: str | None = None, name: str | None = None) -> AsyncIterator[Letter]:
+        query = row_queries.LETTERS[0 if kind is None else 1 if name is None else 2]
+        first = (kind or "", name or "", b"")
+        while True:
+            page = await self._query(query, *first, PAGE_ROWS)
+            for row in page:
+                if name in (None, row[1]):
+                    yield letter_of(Key(*row[:2]), row[2:])
+            if not _is_full(page, PAGE_ROWS):
+                return
+            first = (page[-1][0], page[-1][1], page[-1][2] + b"\0")
+
+    async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
+        old_values = columns_of([row_of_letter(old)], LETTER_TYPES)
+        new_values = columns_of([] if new is None else [row_of_letter(new)], LETTER_TYPES)
+        return await self._query(row_queries.REPLACE_LETTER, *old_values, *new_values) == [(1,)]
+
+    async def _read_pages(
+        self, query: str, ranges: list[R], values_of: Callable[[list[R]], list[Array]]
+    ) -> list[list[Row]]:
+        """Return the rows of each range. An answer that is cut off is continued with the range that it ends in."""
+        pages: list[list[Row]] = []
+        while left := ranges[len(pages) :]:
+            rows = await self._query(query, *values_of(left))
+            found: list[list[Row]] = [[] for _ in left]
+            for row in rows:
+                found[row[0] - 1].append(row)
+            is_cut = _size_of(rows) > row_queries.ANSWER_BYTES_MAX
+            pages += found[: max(1, rows[-1][0] - 1)] if is_cut else found
+        return pages
+
+    # --- requests
+
+    async def _query(self, text: str, *values: Value) -> list[Row]:
+        return await self._read(BY_INDEX, Statement(text, values))
+
+    async def _read(self, *statements: Statement) -> list[Row]:
         """Return the rows of a query when the synchronous standbys have them: its commit follows all it has seen."""
-        return await self._fetch(REPLICATED, query)
+        return await self._fetch(REPLICATED, *statements)
 
     async def _fetch(self, *statements: Statement) -> list[Row]:
         """Commit the statements, and return the rows of the last. Raises OSError if a retry may succeed."""
         try:
             return (await self._client.transact(*statements))[-1]
         except Rejected as error:
+            if error.sqlstate == LETTER_IS_GONE:
+                raise OSError("a letter was changed by a command while it was consumed; nothing was saved") from None
             advice = (
                 ". The name of a server is limited to 2,600 bytes there" if error.sqlstate == LIMIT_EXCEEDED else ""
             )
             raise ConfigError(f"{self!r}: {error}{advice}") from None
 
 
-def _columns(rows: Sequence[Row], types: Sequence[int]) -> list[Array]:
-    return [Array(item_type, [row[position] for row in rows]) for position, item_type in enumerate(types)]
+def _range_values(ranges: list[RowRange]) -> list[Array]:
+    return columns_of([(*each.key, *each[1:]) for each in ranges], (*ROW_TYPES, BIGINT, BIGINT))
+
+
+def _inbox_values(ranges: list[InboxRange]) -> list[Array]:
+    inboxes = [(*each.key, each.until_ms, each.count_max, each.after) for each in ranges]
+    skipped = [(position, *sender) for position, each in enumerate(ranges, 1) for sender in each.skipped]
+    return [*columns_of(inboxes, INBOX_TYPES), *columns_of(skipped, (BIGINT, *KEY_TYPES))]
+
+
+def _size_of(rows: Sequence[Row]) -> int:
+    return sum([len(row[-1]) for row in rows])
+
+
+def _is_full(rows: Sequence[Row], count_max: int) -> bool:
+    return len(rows) >= count_max or _size_of(rows) > PAGE_BYTES_MAX

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from psycopg.pq.abc import PGresult
 
-__all__ = ["BIGINT", "BYTEA", "TEXT", "Array", "Row", "Value", "encode", "rows_in"]
+__all__ = ["BIGINT", "BYTEA", "TEXT", "Array", "Row", "Value", "columns_of", "encode", "rows_in"]
 
 BOOLEAN, BYTEA, BIGINT, SMALLINT, INTEGER, TEXT, TIMESTAMPTZ = 16, 17, 20, 21, 23, 25, 1184  # object ids of types
 ARRAY_OF = {BYTEA: 1001, TEXT: 1009, BIGINT: 1016}
@@ -24,7 +24,7 @@ class Array(NamedTuple):
     items: Sequence[Any]
 
 
-Value = int | str | Array
+Value = int | str | bytes | Array
 Row = tuple[Any, ...]
 
 
@@ -43,7 +43,7 @@ DECODERS: dict[int, Callable[[bytes], Any]] = {
 def encode(value: Value) -> tuple[int, bytes]:
     """Return the type and the bytes of a parameter."""
     if not isinstance(value, Array):
-        value_type = TEXT if isinstance(value, str) else BIGINT
+        value_type = TEXT if isinstance(value, str) else BIGINT if isinstance(value, int) else BYTEA
         return value_type, ENCODERS[value_type](value)
     encoder = ENCODERS[value.item_type]
     parts = [ARRAY_HEAD.pack(1, None in value.items, value.item_type, len(value.items), 1)]
@@ -54,6 +54,12 @@ def encode(value: Value) -> tuple[int, bytes]:
             field = encoder(item)
             parts += (LENGTH(len(field)), field)
     return ARRAY_OF[value.item_type], b"".join(parts)
+
+
+def columns_of(rows: Sequence[Row], types: Sequence[int]) -> list[Array]:
+    """Return a parameter for each column of the rows, for ``unnest``."""
+    columns = zip(*rows, strict=True) if rows else [()] * len(types)
+    return [Array(item_type, items) for item_type, items in zip(types, columns, strict=True)]
 
 
 def rows_in(result: PGresult) -> list[Row]:

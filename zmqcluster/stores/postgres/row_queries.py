@@ -1,0 +1,119 @@
+"""Queries on rows and mail. Each follows BY_INDEX, and names the order of the index that it is to use.
+
+A lookup for many keys is a LATERAL subquery that cannot be turned into a join, so it never scans a table.
+"""
+
+from __future__ import annotations
+
+from zmqcluster.stores.postgres.statement_parts import FULL_NAME, LETTER, indexed, insert_letters
+from zmqcluster.stores.row_store import PAGE_BYTES_MAX
+
+__all__ = [
+    "ANSWER_BYTES_MAX",
+    "COUNT_ROWS",
+    "INBOXES",
+    "LETTERS",
+    "LIVES",
+    "READ_MAIL",
+    "READ_ROWS",
+    "REMOVE_LIFE",
+    "REPLACE_LETTER",
+    "ROWS_OF",
+]
+
+ANSWER_BYTES_MAX = 16 * PAGE_BYTES_MAX  # of all pages of one query, so that it fits the timeout
+FEW_LETTERS = 200
+
+
+def _cut(query: str, columns: str, bytes_max: int) -> str:
+    """Return SQL for the rows of ``query`` up to the one whose last column takes their size beyond ``bytes_max``."""
+    size = f"octet_length({columns.rpartition(' ')[2]})"
+    return f"""SELECT {columns} FROM (
+    SELECT *, sum({size}) OVER (ROWS UNBOUNDED PRECEDING) - {size} AS bytes_before FROM ({query}) AS uncut
+) AS summed WHERE bytes_before <= {bytes_max}"""
+
+
+def _pages(ranges: str, query: str, columns: str) -> str:
+    """Return SQL for a page of ``query`` for each range, one after another, with the position of the range."""
+    page = _cut(query, columns, PAGE_BYTES_MAX)
+    pages = f"SELECT position, page.* FROM {ranges}, LATERAL ({page}) AS page ORDER BY position"
+    return _cut(pages, f"position, {columns}", ANSWER_BYTES_MAX)
+
+
+RANGES = """unnest($1, $2, $3, $4, $5, $6, $7, $8) WITH ORDINALITY
+    AS q(kind, name, life, collection, first, after, count_max, is_reversed, position)"""
+IN_RANGE = f"""FROM zmqcluster_rows r WHERE r.kind = q.kind AND r.name = {indexed("q.name")} AND r.life = q.life
+    AND r.collection = q.collection AND r.key >= q.first AND r.key < q.after"""
+READ_ROWS = _pages(
+    RANGES,
+    f"""(SELECT key, value {IN_RANGE} AND is_reversed = 0 ORDER BY key LIMIT count_max)
+    UNION ALL (SELECT key, value {IN_RANGE} AND is_reversed = 1 ORDER BY key DESC LIMIT count_max)""",
+    "key, value",
+)
+COUNT_ROWS = f"SELECT (SELECT count(*) {IN_RANGE}) FROM {RANGES} ORDER BY position"
+IN_LIFE = f"FROM zmqcluster_rows WHERE kind = $1 AND name = {indexed('$2')} AND life = $3"
+ROWS_OF = _cut(
+    f"SELECT collection, key, value {IN_LIFE} AND (collection, key) >= ($4, $5) ORDER BY collection, key LIMIT $6",
+    "collection, key, value",
+    PAGE_BYTES_MAX,
+)
+REMOVE_LIFE = f"""
+WITH deleted AS (
+    DELETE FROM zmqcluster_rows WHERE ctid = ANY(ARRAY(SELECT ctid {IN_LIFE} LIMIT $4))
+        AND NOT EXISTS (SELECT FROM zmqcluster_state WHERE kind = $1 AND name = $2 AND revision >= $5[1])
+    RETURNING 1
+) SELECT count(*) FROM deleted
+"""
+# One descent of the index for each life after ($2, $3). With $4 = 1 it ends at the first other name.
+LIVES = f"""
+WITH RECURSIVE lives(name, full_name, life) AS (
+    SELECT {indexed("$2")} COLLATE "C", $2 COLLATE "C", $3
+    UNION ALL SELECT next.* FROM lives, LATERAL (
+        SELECT name, {FULL_NAME} AS full_name, life FROM zmqcluster_rows r
+        WHERE kind = $1 AND (r.name, r.life) > (lives.name, lives.life) ORDER BY r.name, r.life LIMIT 1
+    ) AS next WHERE $4 = 0 OR next.full_name = $2
+) SELECT full_name, life FROM lives OFFSET 1 LIMIT $5
+"""
+
+IN_INBOX = f"FROM zmqcluster_mail m WHERE m.kind = q.kind AND m.name = {indexed('q.name')}"
+IS_WANTED = "id > q.after AND (position, sender_kind, sender_name) NOT IN (SELECT * FROM unnest($6, $7, $8))"
+# If few letters are due, they are found by their time and sorted, however many others are delayed or parked. If many
+# are due, the inbox is read in the order of its ids; coalesce keeps that query off the index of the times.
+READ_MAIL = _pages(
+    "unnest($1, $2, $3, $4, $5) WITH ORDINALITY AS q(kind, name, until_ms, count_max, after, position)",
+    f"""WITH due AS MATERIALIZED (SELECT {LETTER} {IN_INBOX} AND due_ms <= until_ms ORDER BY due_ms LIMIT {FEW_LETTERS})
+    (SELECT * FROM due WHERE (SELECT count(*) FROM due) < {FEW_LETTERS} AND {IS_WANTED} ORDER BY id LIMIT count_max)
+    UNION ALL (
+        SELECT {LETTER} {IN_INBOX} AND (SELECT count(*) FROM due) = {FEW_LETTERS}
+            AND coalesce(due_ms <= until_ms, false) AND {IS_WANTED} ORDER BY id LIMIT count_max
+    )""",
+    LETTER,
+)
+INBOXES = f"""
+SELECT coalesce(min(long_name), name), count(*) FROM (
+    SELECT name, long_name FROM zmqcluster_mail WHERE kind = $1 AND due_ms <= $2 AND name >= {indexed("$3")}
+    ORDER BY name, due_ms
+) AS due GROUP BY name ORDER BY name LIMIT $4
+"""
+LETTERS = [  # from ($1, $2, $3): of all kinds, of that kind, and of that inbox
+    _cut(
+        f"""SELECT kind, {FULL_NAME} AS full_name, {LETTER} FROM zmqcluster_mail
+        WHERE {condition} ORDER BY kind, name, id LIMIT $4""",
+        f"kind, full_name, {LETTER}",
+        PAGE_BYTES_MAX,
+    )
+    for condition in (
+        f"(kind, name, id) >= ($1, {indexed('$2')}, $3)",
+        f"kind = $1 AND (name, id) >= ({indexed('$2')}, $3)",
+        f"kind = $1 AND name = {indexed('$2')} AND id >= $3",
+    )
+]
+NEW_LETTER = f"unnest($8, $9, $10, $11, $12, $13, $14) AS n(kind, name, {LETTER}) WHERE EXISTS (SELECT FROM deleted)"
+REPLACE_LETTER = f"""
+WITH deleted AS (
+    DELETE FROM zmqcluster_mail WHERE kind = $1[1] AND name = {indexed("$2[1]")} AND id = $3[1]
+        AND (sender_kind, sender_name, due_ms, body) IS NOT DISTINCT FROM ($4[1], $5[1], $6[1], $7[1])
+    RETURNING 1
+), inserted AS ({insert_letters(NEW_LETTER)})
+SELECT count(*) FROM deleted
+"""

@@ -1,0 +1,83 @@
+"""SQL that the statements on rows and mail share.
+
+An entry of an index has at most 2,704 bytes, and a long name would leave no room for the key of a row. The column
+``name`` therefore has the start and a hash of a long name, and ``long_name`` all of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT
+from zmqcluster.stores.row_store import Letter
+from zmqcluster.stores.store import Key
+
+__all__ = [
+    "BY_INDEX",
+    "FULL_NAME",
+    "LETTER",
+    "LETTER_TYPES",
+    "ROW_TYPES",
+    "indexed",
+    "insert_letters",
+    "insert_rows",
+    "letter_of",
+    "row_of_letter",
+]
+
+NAME_CHARS_MAX = 256  # in an index; part of the format
+FULL_NAME = "coalesce(long_name, name)"
+LETTER = "id, sender_kind, sender_name, due_ms, body"
+LETTER_TYPES = (TEXT, TEXT, BYTEA, TEXT, TEXT, BIGINT, BYTEA)
+ROW_TYPES = (TEXT, TEXT, BIGINT, TEXT, BYTEA, BYTEA)
+# Statistics of a queue say that it is empty just when it is not. With these settings of the transaction, each query has
+# one possible plan. A sort that cannot be avoided then seems expensive, which would start the JIT compiler.
+BY_INDEX = Statement(
+    """
+SELECT set_config('enable_seqscan', $1, true), set_config('enable_bitmapscan', $1, true),
+    set_config('enable_sort', $1, true), set_config('enable_incremental_sort', $1, true), set_config('jit', $1, true),
+    set_config('plan_cache_mode', 'force_generic_plan', true)
+""",
+    ["off"],
+)
+
+
+def indexed(name: str) -> str:
+    """Return the expression for the column ``name``, from an expression for the full name."""
+    shortened = f"left({name}, {NAME_CHARS_MAX}) || encode(sha256(convert_to({name}, 'UTF8')), 'hex')"
+    return f"CASE WHEN length({name}) > {NAME_CHARS_MAX} THEN {shortened} ELSE {name} END"
+
+
+_NAMES = f"kind, {indexed('name')}, CASE WHEN length(name) > {NAME_CHARS_MAX} THEN name END"
+
+
+def insert_rows(source: str) -> str:
+    """Return SQL that writes rows. ``source`` follows FROM, and has the columns of the table, with full names."""
+    return f"""
+INSERT INTO zmqcluster_rows (kind, name, long_name, life, collection, key, value)
+SELECT {_NAMES}, life, collection, key, value FROM {source}
+ON CONFLICT (kind, name, life, collection, key) DO UPDATE SET value = excluded.value
+"""
+
+
+def insert_letters(source: str) -> str:
+    """Return SQL that writes letters, from a source as in ``insert_rows``."""
+    return f"""
+INSERT INTO zmqcluster_mail (kind, name, long_name, {LETTER})
+SELECT {_NAMES}, {LETTER} FROM {source}
+ON CONFLICT (kind, name, id) DO UPDATE SET sender_kind = excluded.sender_kind, sender_name = excluded.sender_name,
+    due_ms = excluded.due_ms, body = excluded.body
+"""
+
+
+def row_of_letter(letter: Letter) -> tuple[Any, ...]:
+    """Return the values for LETTER_TYPES."""
+    return (*letter.to, letter.id, *letter.sender, letter.due_ms, letter.body)
+
+
+def letter_of(to: Key, columns: Sequence[Any]) -> Letter:
+    """Return the letter that has these values of LETTER."""
+    letter_id, sender_kind, sender_name, due_ms, body = columns
+    return Letter(to, letter_id, Key(sender_kind, sender_name), due_ms, body)
