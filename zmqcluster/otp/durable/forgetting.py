@@ -8,8 +8,9 @@ from typing import Protocol
 from uuid import uuid4
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.errors import CallTimeout, ClusterError
+from zmqcluster.errors import CallTimeout, ClusterError, UsageError
 from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.mail.inbox import find_inbox
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, current_writer
 from zmqcluster.protocol.session.handshake import RECEIPTS
@@ -21,6 +22,10 @@ __all__ = ["OUTBOX", "forget"]
 log = logging.getLogger("zmqcluster.durable")
 
 OUTBOX: NodeKey[UnconfirmedCasts] = NodeKey("workers.outbox")
+IN_LETTER = (
+    "a worker cannot forget itself while it handles a message of on_commit() or enqueue(), which would then arrive "
+    'again. Nothing was deleted: call zc.set_alarm("forget", 0) instead, and forget in handle_info'
+)
 
 
 class UnconfirmedCasts(Protocol):
@@ -37,12 +42,15 @@ async def forget(kind: str, name: str) -> bool:
 
     Raises:
         ConfigError: this node has no store. OSError: the store is unreachable; the state may have been deleted.
+        UsageError: a server forgets itself in the handler of a letter.
     """
     writer, key = current_writer(), Key(kind, name)
     outbox = current_scheduler().node_local.get(OUTBOX)
     here = writer.instance_of(key)
     own = here if isinstance(here, SavedState) and here.is_running_now() else None
     if own is not None:
+        if (inbox := find_inbox(own)) is not None and inbox.running is not None:
+            raise UsageError(IN_LETTER)
         await own.wait()
     elif outbox is not None:
         await outbox.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state

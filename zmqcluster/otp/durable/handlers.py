@@ -6,7 +6,7 @@ import inspect
 from typing import Any
 
 from zmqcluster.core import Exit, Stop
-from zmqcluster.exits import Crashed, NameConflict, Shutdown, Superseded, is_expected
+from zmqcluster.exits import NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.durable.alarm_retries import retry_later
 from zmqcluster.otp.durable.alarm_timers import AlarmDue, ring
@@ -64,8 +64,6 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
     if state.has_begun and (count := server._count_postponed_casts()):
         why = f"it had postponed them, and has exited with {reason!r}"
         lost_casts().report(state.store_key.kind, state.key, count, why)
-    if isinstance(reason, Crashed) and (inbox := find_inbox(state)) is not None:
-        inbox.on_crash(server, reason)  # an exit signal has ended the handler, such as that of a linked task
     if is_expected(reason):  # a crash leaves the last good state
         state.check_init(server)  # which may have returned Ignore or Stop
         state.settle(server, None, None)

@@ -221,7 +221,8 @@ class SavedState(CommitTracker):
             raise UsageError("saved() would commit half of a code_change: its change is committed when it has returned")
         if self.is_in_once:
             raise UsageError(
-                "saved() would commit a once() call without its reply, so it could count twice: "
+                "saved() would commit a once() call without its reply, or a part of a message of on_commit() or "
+                "enqueue(), so it could count twice: "
                 'call zc.set_alarm("receipt", 0) instead, and do the rest in handle_info'
             )
         self.settle(server, None, None)

@@ -1,7 +1,7 @@
 """Stored format of a letter: its id and its body.
 
     id      Unix time in ms | sequence number | life of the sender          three big-endian numbers of 8 bytes
-    body    {"method": "credit", "arguments": bytes, "life": 7, ...}        the fields of ``Body``, without defaults
+    body    {"method": "credit", "arguments": bytes, "life": 7, ...}        the fields of ``Body``; most are optional
 
 The arguments are encoded apart, with their notes, so a release that lacks one of their classes still reads the rest.
 Unknown entries are kept and written back. A later release that must not be misread raises ``format``.
@@ -41,22 +41,22 @@ class Body(NamedTuple):
     unknown: tuple[tuple[str, Any], ...] = ()
 
     def encoded(self) -> bytes:
-        entries = {name: value for name, value, default in zip(NAMES, self, DEFAULTS, strict=False) if value != default}
-        entries.update(self.unknown)
+        entries = {"method": self.method, "arguments": self.arguments, "life": self.life}
+        if self[3:] != PLAIN[3:]:
+            entries.update(entry for entry in zip(TYPES, self, strict=False) if entry[1] != getattr(PLAIN, entry[0]))
+            entries.update(self.unknown)
         return encode(entries)
 
     def decoded_arguments(self) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Return the arguments and the keywords. Raises DecodeError, for example if this release lacks a class."""
-        match decode(self.arguments):
-            case (tuple(arguments), dict(keywords), *_):
-                return arguments, keywords
-            case _:
-                raise DecodeError(0, "a letter has malformed arguments")
+        found: Any = decode(self.arguments)
+        if type(found) is not tuple or len(found) != 2 or type(found[0]) is not tuple or type(found[1]) is not dict:
+            raise DecodeError(0, "a letter has malformed arguments")
+        return found
 
 
-NAMES = Body._fields[:-1]
-DEFAULTS = tuple(Body._field_defaults.get(name) for name in NAMES)
-TYPES = {name: type(value) for name, value in zip(NAMES, Body("", b""), strict=False)}
+PLAIN = Body("", b"")
+TYPES = {name: type(getattr(PLAIN, name)) for name in Body._fields[:-1]}
 
 
 def body_of(letter: Letter) -> Body:
@@ -64,13 +64,15 @@ def body_of(letter: Letter) -> Body:
     entries: Any = decode(letter.body)
     if type(entries) is not dict or "method" not in entries or "arguments" not in entries:
         raise DecodeError(0, "a letter has no method or no arguments")
-    others = [name for name, value in entries.items() if TYPES.get(name) is not type(value)]
-    if not others:
+    unknown: list[tuple[str, Any]] = []
+    for name, value in entries.items():
+        if TYPES.get(name) is not type(value):
+            if name in TYPES:
+                raise DecodeError(0, "an entry of a letter has the wrong type")
+            unknown.append((name, value))
+    if not unknown:
         return Body(**entries)
-    if any(name in TYPES for name in others):
-        raise DecodeError(0, "an entry of a letter has the wrong type")
-    unknown = tuple((name, entries.pop(name)) for name in others)
-    return Body(**entries, unknown=unknown)
+    return Body(**{name: entries[name] for name in TYPES if name in entries}, unknown=tuple(unknown))
 
 
 def with_body(letter: Letter, body: Body, due_ms: int | None = 0) -> Letter:

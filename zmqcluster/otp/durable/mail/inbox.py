@@ -29,8 +29,9 @@ from zmqcluster.core import (
     count_unhandled,
     current_scheduler,
     hash64,
+    is_exiting,
 )
-from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal
+from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal, find_process_exit
 from zmqcluster.exits import Crashed, Superseded
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.timer_failed import TimerFailed
@@ -132,7 +133,7 @@ class Inbox:
         if self._is_waiting:
             return
         others_count = count_unhandled(self._state.pid) - self._turns_count
-        while self._turns_count < max(1, min(others_count, len(self._letters))):
+        while not self._turns_count or (self._turns_count < others_count and self._turns_count < len(self._letters)):
             self._turns_count += 1
             send(self._state.pid, LETTER_DUE)
 
@@ -240,12 +241,16 @@ class Inbox:
             result = await handler
         except Refusal as refusal:
             result = refusal
+        except BaseException as error:
+            if (end := find_process_exit(error)) is not None and is_exiting() and isinstance(end.reason, Crashed):
+                self.on_crash(server, end.reason)  # such as that of a linked task
+            raise
         return self._finish(server, delivery, result)
 
     def _finish(self, server: Any, delivery: Delivery, result: Any) -> Any:
         if isinstance(result, Refusal):
             if self._state.has_changed(server):
-                delivery.refusal = result
+                delivery.refusal, self._state.is_in_once = result, True  # ``call_once`` has reset it
                 raise result  # the restart undoes the change, see ``on_crash``
             delivery.give_up(result.error, result.is_declared)
             result = None

@@ -59,8 +59,11 @@ def new_letter(sender: Key, life: int, clock: list[int], to: Key, body: Body, no
 
     A sender whose kind begins with "zc." is no worker: its undeliverable letters are parked.
     """
-    clock[:2] = max(clock[0], now_ms), clock[1] + 1
-    return Letter(to, letter_id(max(clock[0], due_ms), clock[1], life), sender, due_ms, body.encoded())
+    if now_ms > clock[0]:
+        clock[0] = now_ms
+    clock[1] += 1
+    time_ms = max(clock[0], due_ms) if due_ms else clock[0]
+    return Letter(to, letter_id(time_ms, clock[1], life), sender, due_ms, body.encoded())
 
 
 def post(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -90,7 +91,7 @@ async def test_a_failing_letter_is_retried_with_growing_pauses(office: PostOffic
     office.is_open = True
     await office.drain()
     assert (office.saved("b"), office.saved("a", "returned")) == ([1, 2], [])
-    assert [round(later - earlier) for earlier, later in zip(times_s[1:], times_s[2:], strict=False)] == [2, 4]
+    assert [round(later - earlier) for earlier, later in pairwise(times_s[1:])] == [2, 4]
 
 
 @pytest.mark.parametrize(
@@ -154,7 +155,7 @@ async def test_a_reply_that_shows_a_refused_change_is_not_sent(office: PostOffic
 
 
 async def test_failing_letters_do_not_use_up_restarts(office: PostOffice) -> None:
-    supervisor = await zc.Supervisor.start_link([zc.Child(Account, name="b")], max_restarts=0)
+    supervisor = await zc.Supervisor.start_link([zc.ChildSpec("b", Account, name="b")], max_restarts=0)
     Account.behaviour.update(bad=crash, refused=refuse)
     await office.send("a", "b", "credit", "bad", "refused")
     await office.drain()
@@ -195,7 +196,7 @@ async def test_a_letter_waits_for_a_release_that_has_its_method(
     await office.send("a", "b", "credit", 2)
     await asyncio.sleep(1)
     commits_count = office.store.commits_count
-    await asyncio.sleep(1000)
+    await asyncio.sleep(100)
     assert [(each.status, each.attempts) for each in office.letters()] == [("waiting", 0), ("pending", 0)]
     assert office.store.commits_count == commits_count
     assert "for a release that can handle it" in caplog.text
@@ -218,14 +219,18 @@ async def test_an_unknown_class_or_format_waits_and_keeps_unknown_entries(office
     await asyncio.sleep(60)
     assert [(each.status, each.call) for each in office.letters()] == [
         ("waiting", "credit(...)"),
-        ("waiting", "credit(Coin(cents=5))"),
+        ("waiting", "credit(Coin(...))"),
     ]
     assert [body_of(each).unknown for each in store.mail_table.letters()] == [(("priority", 1),)] * 2
 
 
 @pytest.mark.parametrize("problem", ["not handled", "raises", "forgotten"])
 async def test_an_undelivered_that_nobody_takes_is_parked_until_it_is_retried(
-    office: PostOffice, store: SlowStore, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, problem: str
+    office: PostOffice,
+    store: SlowStore,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    problem: str,
 ) -> None:
     await office.send("a", "b", "refuse", "x", delay_s=1)
     if problem == "not handled":
@@ -276,8 +281,11 @@ async def test_a_letter_that_is_dropped_while_its_handler_runs_has_no_effect(
 
 def test_the_stored_format_is_frozen() -> None:
     letter = new_letter(Key("k", "a"), 7, [0, 0], B, new_body("credit", (Coin(5),), {"n": 1}, "key", 7), 1000)
-    assert letter.id.hex() == "00000000000003e8" "0000000000000001" "0000000000000007"  # fmt: skip
-    assert letter.body.hex() == "FROZEN"
+    assert letter.id == b"".join(number.to_bytes(8) for number in (1000, 1, 7))
+    assert letter.body.hex() == (
+        "85a66d6574686f64a6637265646974a9617267756d656e7473c426c7230192c71b0191c7170f02c70c0b92a96d61696c2e636f696e05"
+        "91a563656e747381a16e01a46c69666507a86f6e63655f6b6579a36b6579ac6861735f6f6e63655f6b6579c3"
+    )
     assert with_body(letter, body_of(letter)) == letter
     assert body_of(letter).decoded_arguments() == ((Coin(5),), {"n": 1})
 

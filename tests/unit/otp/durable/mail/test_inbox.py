@@ -13,18 +13,10 @@ from tests.unit.otp.durable.mail.post_office import KIND, Account, PostOffice
 from tests.unit.otp.durable.slow_store import SlowStore
 from zmqcluster.otp.durable.mail.inbox import DELIVERING, PAGE_LETTERS_MAX
 from zmqcluster.otp.durable.mail.posting import post, ring
-from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.state_machine import Event, Next, State, StateMachine, Told
 from zmqcluster.stores.row_store import InboxRange
 from zmqcluster.stores.store import Key
-
-
-class Twin:
-    """A name under which a second instance of a server runs."""
-
-    def __init__(self, key: str) -> None:
-        self.key = key
 
 
 def count_reads(store: SlowStore) -> list[list[InboxRange]]:
@@ -252,17 +244,14 @@ async def test_effects_count_once_with_lost_answers_kills_and_twins(
     for first in range(0, 60, 3):
         await office.send("a", "b", "credit", *range(first, first + 3))
         store.lost_answers_count = draw.randrange(2)
-        if draw.random() < 0.5:
-            ring(await start_twin("b"))
+        if draw.random() < 0.5 and zc.whereis("b") is not None:
+            zc.unregister("b")  # it keeps running beside the next instance, as in a partition
+        instances = [state for state in writer._awake if state.store_key.name == "b"]
+        for state in instances:
+            ring(state.pid)
         await asyncio.sleep(draw.random() / 10)
-        instances: list[SavedState] = [state for state in writer._awake if state.key == "b"]
         if instances and draw.random() < 0.3:
             zc.exit(draw.choice(instances).pid, zc.Kill())
     await office.drain()
     assert office.saved("b") == [note for note in range(60) if note not in refused]
     assert [note for _, note, _ in office.saved("a", "returned")] == sorted(refused)
-
-
-async def start_twin(name: str) -> zc.Pid:
-    """Start a second instance, as the other side of a partition does."""
-    return (await Account.start(name=Twin(name))).dest.pid
