@@ -78,6 +78,16 @@ def test_hints_start_workers_and_reach_those_that_run(cluster: Simulation, sende
     assert sorted(handled) == [(key, number) for key in sorted(KEYS) for number in range(2)]
 
 
+def test_a_node_without_workers_finds_another_peer_for_its_hints(cluster: Simulation) -> None:
+    for number, name in enumerate("ab"):
+        enqueue(cluster, "d", number)
+        wait_until_handled(cluster, 200)
+        cluster.stop(name)
+        cluster.run_ms(500)
+    enqueue(cluster, "d", 2)
+    wait_until_handled(cluster, 200)
+
+
 def test_a_hint_follows_a_worker_that_exits_before_it_reads_its_inbox(cluster: Simulation) -> None:
     cluster.run_on("a", lambda: [trays[key].leave() for key in KEYS])
     cluster.run_ms(50)

@@ -194,7 +194,8 @@ def _per_kind(name: str, help: str, read: Callable[[Bell], int | None]) -> Metri
     """Return a metric of the letters to each kind of worker; ``read`` returns None if this node does not know it."""
 
     def samples(node: Node) -> Iterable[Sample]:
-        values = [(kind, read(bell)) for kind, bell in BELLS.items(node.scheduler.node_local)]
+        bells = node.scheduler.node_local.get(BELLS, {}).copy()
+        values = [(kind, read(bells[kind])) for kind in sorted(bells)]
         return [Sample((kind,), value) for kind, value in values if value is not None]
 
     return Metric(name, _kind(name), ("kind",), help, samples)

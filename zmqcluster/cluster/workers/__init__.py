@@ -21,8 +21,9 @@ from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.workers.alarm_clock import AlarmClock
 from zmqcluster.cluster.workers.call import WorkerCall
-from zmqcluster.cluster.workers.mail.bell import PREFIX, Host
+from zmqcluster.cluster.workers.mail.bell import Host
 from zmqcluster.cluster.workers.mail.bell_server import BellServer
+from zmqcluster.cluster.workers.mail.relay import PREFIX
 from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.starter import WorkerStarter

@@ -4,7 +4,7 @@
        ├──> the worker runs here ──> ``ring``; when it exits, its inbox is checked once more
        ├──> it runs on another node ──> that node's bell, in one message for each turn of the event loop
        ├──> it sleeps ──> it is started
-       └──> this node cannot start it ──> all peers; one of them is responsible for each name
+       └──> this node cannot start it ──> a peer that can, see relay.py
 
 A hint is a name and a time, never the message, so it may be lost or repeated: the scan finds every letter that is due.
 """
@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -21,27 +20,26 @@ from typing import Any, NamedTuple
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
+from zmqcluster.cluster.workers.mail.relay import PREFIX, Relay, reads_mail
 from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.core import at_end, current_scheduler, hash64
 from zmqcluster.errors import ClusterError, LinkBusy, NoQuorum, Overloaded, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import ScopedKeys
+from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.mail.posting import BELL, ring
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.protocol.session.handshake import MAIL
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.row_store import InboxRange, Letter, Page
 from zmqcluster.stores.store import Key
 
-__all__ = ["BELLS", "PREFIX", "Bell", "Host", "bell_of"]
+__all__ = ["BELLS", "Bell", "Host", "bell_of"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
-BELLS: ScopedKeys[Bell] = ScopedKeys("workers.bell:")
-PREFIX = "zmqcluster.bell:"  # of the name of the process that takes the hints of other nodes, see bell_server.py
+BELLS: NodeKey[dict[str, Bell]] = NodeKey("workers.bells")  # by kind
 HINTS_MAX = 100_000  # that wait for the next turn, and that wait for a start; further ones are left to the scan
 HINTS_AT_ONCE = 1_000  # in one turn of the event loop
 STARTS_MAX = 256  # concurrent starts
@@ -63,11 +61,11 @@ class Host(NamedTuple):
 def bell_of(kind: str) -> Bell:
     """Return this node's bell for a kind, whether or not the node runs its workers."""
     node_local = current_scheduler().node_local
-    bell = node_local.get(BELLS[kind])
-    if bell is None:
-        bell = node_local[BELLS[kind]] = Bell(kind)
+    try:
+        return node_local[BELLS][kind]
+    except KeyError:
         node_local[BELL] = _on_letter
-    return bell
+        return node_local.setdefault(BELLS, {}).setdefault(kind, Bell(kind))
 
 
 def _on_letter(to: Key, due_ms: int | None) -> None:
@@ -76,12 +74,6 @@ def _on_letter(to: Key, due_ms: int | None) -> None:
         bell.parked_count += 1
     else:
         bell.hint(to.name, due_ms)
-
-
-def _reads_mail(peer: str) -> bool:
-    links = node().links
-    their = None if links is None else links.up.get(peer)
-    return their is not None and MAIL in their.capabilities
 
 
 class Bell:
@@ -100,6 +92,7 @@ class Bell:
         self.sent_count = self.parked_count = 0
         self.scan = InboxScan(kind, self._on_scanned)
         self._scheduler = current_scheduler()
+        self._relay = Relay(kind)
         self._hints: dict[str, int] = {}  # by name, the latest time: a node whose clock is behind waits for it
         self._timers: set[tuple[str, int]] = set()
         self._unstarted: dict[str, int] = {}  # hints that wait for one of the STARTS_MAX places
@@ -125,17 +118,12 @@ class Bell:
         _add(self._hints, name, due_ms)
 
     def on_forwarded(self, hints: dict[str, int]) -> None:
-        """Another node takes this one to run these workers."""
+        """According to the registry of another node, these workers run here."""
         for name, due_ms in hints.items():
             if (pid := self._whereis(name)) is not None and pid.node == self._scheduler.node:
                 self.hint(name, due_ms)
             else:
                 self._follow(name, due_ms)
-
-    def on_shared(self, hints: dict[str, int], origin: str) -> None:
-        """``origin`` cannot start these workers, and has told all its peers."""
-        for name in self._own_share(hints, origin):
-            self.hint(name, hints[name])
 
     def _on_scanned(self, names: list[str]) -> None:
         self._failed.clear()
@@ -144,13 +132,13 @@ class Bell:
         for name in self._own_share(names):
             self.hint(name)
 
-    def _own_share(self, names: Iterable[str], without: str = "") -> list[str]:
+    def _own_share(self, names: list[str]) -> list[str]:
         """Return the names for which this node is responsible, by rendezvous hashing."""
         me = self._scheduler.node
-        if self.host is None or is_stopping():
+        if not names or self.host is None or is_stopping():
             return []
         try:
-            peers = [peer for peer in self.host.supervisor.members() if peer != without and _reads_mail(peer)]
+            peers = list(filter(reads_mail, self.host.supervisor.members()))
         except UsageError:  # the supervisor restarts
             return []
 
@@ -178,24 +166,23 @@ class Bell:
         for name, due_ms in hints[HINTS_AT_ONCE:]:
             self.hint(name, due_ms)
         forwarded: dict[str, dict[str, int]] = {}
-        shared: dict[str, int] = {}
         for name, due_ms in hints[:HINTS_AT_ONCE]:
             pid = self._whereis(name)
             if pid is None:
                 if self.host is None or is_stopping():
-                    shared[name] = due_ms
+                    _add(self._relay.hints, name, due_ms)
                 elif name not in self._failed:
                     _add(self._starting if name in self._starting else self._unstarted, name, due_ms)
             elif pid.node == self._scheduler.node:
                 self._ring(name, pid)
-            elif _reads_mail(pid.node):
+            elif reads_mail(pid.node):
                 forwarded.setdefault(pid.node, {})[name] = due_ms
             elif node().terms(pid.node) is not None:
                 self._log_once(ON_OLD_NODE, name, pid.node)
         for peer, part in forwarded.items():
-            self._tell(peer, part, None)
-        for peer in filter(_reads_mail, node().nodes() if shared else ()):
-            self._tell(peer, shared, self._scheduler.node)
+            with suppress(LinkBusy):
+                send((PREFIX + self.kind, peer), part)
+        self._relay.start()
         self._start_next()
 
     def _whereis(self, name: str) -> Pid | None:
@@ -203,10 +190,6 @@ class Bell:
             return None if self.host is None else self.host.names.whereis(name)
         except UsageError:  # the registry restarts
             return None
-
-    def _tell(self, peer: str, hints: dict[str, int], origin: str | None) -> None:
-        with suppress(LinkBusy):
-            send((PREFIX + self.kind, peer), (hints, origin))
 
     def _ring(self, name: str, pid: Pid) -> None:
         if at_end(pid, BELL, partial(self._on_exit, name)):

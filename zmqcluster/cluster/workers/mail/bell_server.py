@@ -10,6 +10,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
 
 __all__ = ["BellServer"]
 
@@ -24,12 +25,18 @@ class BellServer(GenServer):
         node().monitor_nodes(current_pid(), node_type="all")
         bell.scan.start()
 
+    def handle_call(self, request: dict[str, int], caller: Any) -> bool:
+        """Return whether this node accepts the hints of a relay."""
+        if is_stopping():
+            return False
+        for name, due_ms in request.items():
+            self._bell.hint(name, due_ms)
+        return True
+
     def handle_info(self, message: Any) -> None:
         match message:
-            case (hints, None):
-                self._bell.on_forwarded(hints)
-            case (hints, str(origin)):
-                self._bell.on_shared(hints, origin)
+            case dict():
+                self._bell.on_forwarded(message)
             case NodeDown():
                 self._bell.scan.start()
             case NodeUp():

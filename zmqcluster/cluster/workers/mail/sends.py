@@ -11,9 +11,9 @@ from opcode import opmap
 from types import FrameType
 from typing import Any
 
-from zmqcluster.cluster.workers.mail.bell import BELLS, bell_of
+from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
-from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, current_scheduler, is_in_durable
+from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.mail.posting import new_body, post
 from zmqcluster.otp.durable.own_state import own_state
@@ -72,8 +72,7 @@ class OnCommit:
         if _is_awaited(sys._getframe(1)):
             raise UsageError(AWAITED.format(name))
         state = own_state("on_commit()")
-        own_bell = current_scheduler().node_local.get(BELLS[state.store_key.kind])
-        if own_bell is None or not own_bell.has_workers:
+        if not bell_of(state.store_key.kind).has_workers:
             raise UsageError(NO_WORKER.format(name, state.store_key.kind))
         _check_arguments(self._method.function, len(arguments), *keywords)
         bell = bell_of(to.kind)

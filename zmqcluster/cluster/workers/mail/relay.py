@@ -1,0 +1,64 @@
+"""Relay: hands the hints of a node that cannot start the workers of a kind to one peer that can.
+
+The node does not know which peers run them, so it asks one after another, and stays with the first that accepts.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from zmqcluster.core import current_scheduler, hash64
+from zmqcluster.errors import ClusterError
+from zmqcluster.protocol.session.handshake import MAIL
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.process import register
+
+__all__ = ["PREFIX", "Relay", "reads_mail"]
+
+PREFIX = "zmqcluster.bell:"  # of the name of the process that takes the hints of other nodes, see bell_server.py
+ANSWER_S_MAX = 1.0
+
+
+def reads_mail(peer: str) -> bool:
+    """Whether ``peer`` is connected, and takes hints; release 0.1.0 does not."""
+    links = node().links
+    their = None if links is None else links.up.get(peer)
+    return their is not None and MAIL in their.capabilities
+
+
+class Relay:
+    """``hints`` wait for the next request; the caller adds to them, and calls ``start``."""
+
+    def __init__(self, kind: str) -> None:
+        self.hints: dict[str, int] = {}
+        self._kind = kind
+        self._peer = ""  # that has accepted the last request
+        self._is_running = False
+
+    def start(self) -> None:
+        if self.hints and not self._is_running:
+            self._is_running = True
+            current_scheduler().spawn(self._run())
+
+    async def _run(self) -> None:
+        register(f"zmqcluster.relay:{self._kind}")
+        try:
+            while self.hints:
+                hints, self.hints = self.hints, {}
+                if not await self._is_accepted(self._peer, hints):
+                    self._peer = await self._find_peer(hints)
+        finally:
+            self._is_running = False
+
+    async def _find_peer(self, hints: dict[str, int]) -> str:
+        """Each node has its own order, which spreads the load. If no peer accepts, the hints are left to the scan."""
+        me = current_scheduler().node
+        for peer in sorted(node().nodes("connected"), key=lambda peer: hash64(f"{me} {peer}".encode())):
+            if peer != self._peer and await self._is_accepted(peer, hints):
+                return peer
+        return ""
+
+    async def _is_accepted(self, peer: str, hints: dict[str, int]) -> bool:
+        with suppress(ClusterError):
+            return reads_mail(peer) and await current_scheduler().call((PREFIX + self._kind, peer), hints, ANSWER_S_MAX)
+        return False
