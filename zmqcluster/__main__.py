@@ -30,6 +30,7 @@ from zmqcluster.commands.ping import PING
 from zmqcluster.commands.spawn import SPAWN
 from zmqcluster.commands.states import STATES
 from zmqcluster.commands.top import TOP
+from zmqcluster.commands.upgrade import UPGRADE
 from zmqcluster.constants import VERSION
 from zmqcluster.errors import ClusterError, ConfigError
 from zmqcluster.stores.store_address import without_password
@@ -48,6 +49,7 @@ COMMANDS: Mapping[str, Command] = {
     "states": STATES,
     "backup": BACKUP,
     "restore": RESTORE,
+    "upgrade": UPGRADE,
     "cookie": COOKIE,
     "config": CONFIG,
     "doctor": DOCTOR,

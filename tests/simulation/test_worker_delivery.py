@@ -17,6 +17,7 @@ from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
+from zmqcluster.stores.row_store import Stage
 from zmqcluster.testing import Simulation
 
 KIND = "test deliveries"
@@ -294,10 +295,12 @@ def lose_the_reply(cluster: Simulation, call, others_count: int = 0) -> Any:
 
 
 def test_a_retry_gets_the_reply_of_the_first_try(cluster: Simulation) -> None:
-    assert lose_the_reply(cluster, lambda: ledgers["x"].add.once("card")("paid"), REPLIES_MAX - 1) == 1
+    assert lose_the_reply(cluster, lambda: ledgers["x"].add.once("card")("paid"), REPLIES_MAX + 1) == 1
 
 
 def test_a_retry_does_not_run_if_the_reply_may_have_been_dropped(cluster: Simulation) -> None:
+    cluster.store.present_stage = Stage.NO_ROWS
+    cluster.run_ms(60_000)
     error = lose_the_reply(cluster, lambda: ledgers["x"].add.once("card")("paid"), REPLIES_MAX)
     assert isinstance(error, zc.NoConnectionError) and "could count twice" in error.__notes__[0]
 

@@ -1,4 +1,6 @@
-"""Idempotency keys: the replies that a durable server keeps of its calls with ``once``, beside its fields.
+"""Replies of ``once`` calls in the blob of a durable server: the last REPLIES_MAX, beside its fields.
+
+A store without rows has them only here. One with rows (reply_rows.py) has a copy here until it is upgraded.
 
     "zc.replies"   {key: reply}, the latest last. A second method that is called with a key has "key\\0method"
     "zc.once"      bytes: a record for each reply, with hashes of its key, method and arguments, and its stamp
@@ -7,8 +9,8 @@
 A stamp is the time of a call on the caller's clock. ``Workers`` send the same stamp with each retry. If it is above the
 stamps of all dropped replies, the reply to this call was not among them, whatever the clock skew.
 
-The previous release writes only the first entry. A reply without a record comes from that release and, as it did there,
-applies to every method.
+Release 0.1.0 writes only the first entry. A reply without a record comes from that release and, as it did there,
+applies to every method. It gets a record with ANY_METHOD when it is copied to a row.
 """
 
 from __future__ import annotations
@@ -21,12 +23,25 @@ from zmqcluster.core import copy_value, encode, hash64
 from zmqcluster.errors import EncodeError
 from zmqcluster.otp.durable.state_format import REPLIES
 
-__all__ = ["MISSING", "REPLIES_MAX", "KeptReplies", "ReplyRecord", "hash_of_arguments"]
+__all__ = [
+    "ANY_METHOD",
+    "MISSING",
+    "REFUSED",
+    "REPLIES_MAX",
+    "Found",
+    "KeptReplies",
+    "ReplyRecord",
+    "encoded_text",
+    "hash_of_arguments",
+    "hash_of_method",
+]
 
 RECORDS, DROPPED = "zc.once", "zc.dropped"
 REPLIES_MAX = 1_000
 RECORD = struct.Struct(">QIIq")
 MISSING: Final = object()
+ANY_METHOD = 0
+REFUSED = "\0\0refused"  # ends the key under which a refusal is stored
 
 
 class ReplyRecord(NamedTuple):
@@ -38,6 +53,13 @@ class ReplyRecord(NamedTuple):
     stamp: int
 
 
+Found = tuple[Any, ReplyRecord | None]  # a reply or MISSING, and its record
+
+
+def hash_of_method(name: str) -> int:
+    return crc32(encoded_text(name))
+
+
 def hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
     try:
         return crc32(encode((arguments, sorted(keywords.items()))))
@@ -45,7 +67,7 @@ def hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> i
         return 0
 
 
-def _encoded(text: str) -> bytes:
+def encoded_text(text: str) -> bytes:
     return text.encode("utf-8", "surrogatepass")
 
 
@@ -57,52 +79,103 @@ class KeptReplies:
     def __init__(self, entries: dict[str, Any]) -> None:
         self._entries = entries
 
-    def find(self, method: str, key: str) -> tuple[Any, ReplyRecord | None]:
+    def find(self, method: str, key: str) -> Found:
         """Return the reply that ``method`` has given for ``key``, or MISSING, and its record."""
         replies = self._entries.get(REPLIES, ())
         if (own_key := f"{key}\0{method}") in replies:
             return replies[own_key], self._record_of(own_key)
         if key in replies:
             record = self._record_of(key)
-            if record is None or record.method == crc32(_encoded(method)):
+            if record is None or record.method in (ANY_METHOD, hash_of_method(method)):
                 return replies[key], record
         return MISSING, None
 
-    def keep(self, method: str, key: str, arguments: int, stamp: int, reply: Any) -> None:
-        """Keep a copy of the reply, which may be a part of the state. The oldest above REPLIES_MAX are dropped."""
-        replies = self._entries.setdefault(REPLIES, {})
+    @property
+    def _records(self) -> bytes:
+        records: bytes = self._entries.get(RECORDS, b"")
+        return records
+
+    def __len__(self) -> int:
+        return len(self._entries.get(REPLIES, ()))
+
+    def keep(self, method: str, key: str, arguments: int, stamp: int, reply: Any) -> int:
+        """Keep a copy of the reply, which may be a part of the state, and drop the oldest above REPLIES_MAX.
+
+        Return the highest stamp of those that were dropped, or 0.
+        """
+        replies, dropped = self._entries.setdefault(REPLIES, {}), [0]
         if key in replies:
             key = f"{key}\0{method}"
         if key in replies:
-            self._drop(key)
+            dropped.append(self._drop(key))
         replies[key] = copy_value(reply, may_be_partial=True)
         while len(replies) > REPLIES_MAX:
-            self._drop(next(iter(replies)))
-        record = RECORD.pack(hash64(_encoded(key)), crc32(_encoded(method)), arguments, stamp)
-        self._entries[RECORDS] = self._entries.get(RECORDS, b"") + record
-        while len(self._entries[RECORDS]) > REPLIES_MAX * RECORD.size:  # the previous release dropped their replies
-            self._drop_record(0)
+            dropped.append(self._drop(next(iter(replies))))
+        record = RECORD.pack(hash64(encoded_text(key)), hash_of_method(method), arguments, stamp)
+        self._entries[RECORDS] = self._records + record
+        while len(self._entries[RECORDS]) > REPLIES_MAX * RECORD.size:  # 0.1.0 has dropped their replies
+            dropped.append(self._drop_record(0))
+        return max(dropped)
+
+    def clear(self) -> None:
+        """Remove all replies, because rows have them."""
+        self._entries.pop(REPLIES, None)
+        self._entries.pop(RECORDS, None)
+
+    def note_dropped(self, stamp: int) -> None:
+        """Record that a reply with this stamp is stored nowhere any more."""
+        if stamp > self._entries.get(DROPPED, 0):
+            self._entries[DROPPED] = stamp
 
     def may_have_dropped(self, stamp: int) -> bool:
         """Whether the reply of the call with this stamp may be among those that were dropped."""
         return bool(stamp <= self._entries.get(DROPPED, 0))
 
-    def _drop(self, key: str) -> None:
-        del self._entries[REPLIES][key]
-        if (start := self._start_of_record(key)) is not None:
-            self._drop_record(start)
+    def has_foreign(self) -> bool:
+        """Whether replies of 0.1.0 are among them. Then the last has no record, or, if it repeats a key, the first."""
+        replies = self._entries.get(REPLIES)
+        if not replies:
+            return False
+        is_last_recorded = self._start_of_record(next(reversed(replies))) == len(self._records) - RECORD.size
+        return not is_last_recorded or hash64(encoded_text(next(iter(replies)))).to_bytes(8) not in self._records
 
-    def _drop_record(self, start: int) -> None:
-        records: bytes = self._entries[RECORDS]
-        stamp = ReplyRecord(*RECORD.unpack_from(records, start)).stamp
-        if stamp > self._entries.get(DROPPED, 0):
-            self._entries[DROPPED] = stamp
+    def take_uncopied(self, *, is_first: bool) -> list[tuple[str, ReplyRecord, Any]]:
+        """Return key, record and reply of those that are no rows yet, which the caller must now make them.
+
+        They are those without a record; with ``is_first``, all.
+        """
+        if not (self.has_foreign() or (is_first and self)):
+            return []
+        found = {each[0]: ReplyRecord(*each) for each in RECORD.iter_unpack(self._records)}
+        uncopied: list[tuple[str, ReplyRecord, Any]] = []
+        records: list[bytes] = []
+        for key, reply in self._entries[REPLIES].items():
+            key_hash = hash64(encoded_text(key))
+            is_copied = key_hash in found and not is_first
+            record = found.pop(key_hash, None) or ReplyRecord(key_hash, ANY_METHOD, 0, 0)
+            records.append(RECORD.pack(*record))
+            if not is_copied:
+                bare, separator, method = key.rpartition("\0")
+                uncopied.append((bare if separator and hash_of_method(method) == record.method else key, record, reply))
+        if is_first:  # 0.1.0 has dropped the replies of the remaining records
+            self.note_dropped(max((record.stamp for record in found.values()), default=0))
+        self._entries[RECORDS] = b"".join(records)
+        return uncopied
+
+    def _drop(self, key: str) -> int:
+        del self._entries[REPLIES][key]
+        start = self._start_of_record(key)
+        return 0 if start is None else self._drop_record(start)
+
+    def _drop_record(self, start: int) -> int:
+        records = self._records
         self._entries[RECORDS] = records[:start] + records[start + RECORD.size :]
+        return ReplyRecord(*RECORD.unpack_from(records, start)).stamp
 
     def _record_of(self, key: str) -> ReplyRecord | None:
         start = self._start_of_record(key)
         return None if start is None else ReplyRecord(*RECORD.unpack_from(self._entries[RECORDS], start))
 
     def _start_of_record(self, key: str) -> int | None:
-        start: int = self._entries.get(RECORDS, b"").rfind(hash64(_encoded(key)).to_bytes(8))
+        start = self._records.rfind(hash64(encoded_text(key)).to_bytes(8))
         return None if start < 0 or start % RECORD.size else start

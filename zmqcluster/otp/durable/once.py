@@ -3,6 +3,9 @@
 ``Workers`` add the keyword TRY: the stamp of the call (kept_replies.py), and whether an earlier attempt may have run.
 Such a retry runs only if it is certain that no attempt has run. If an attempt changed the state and then refused the
 call, the retry gets the same refusal.
+
+Replies are rows (reply_rows.py), or part of the blob (kept_replies.py) if the store has no rows. Until the store is
+upgraded (store_stage.py) they are both, because release 0.1.0 reads and writes only the blob.
 """
 
 from __future__ import annotations
@@ -14,18 +17,33 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import ServerAction, failure_code, failure_error
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import CallTimeout, NoSuchMethod, Refusal, UsageError
-from zmqcluster.native.notes import Undecoded
-from zmqcluster.otp.durable.kept_replies import MISSING, KeptReplies, hash_of_arguments
+from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
+from zmqcluster.native.notes import Undecoded, warn_once
+from zmqcluster.otp.durable.kept_replies import (
+    MISSING,
+    REFUSED,
+    Found,
+    KeptReplies,
+    ReplyRecord,
+    hash_of_arguments,
+    hash_of_method,
+)
+from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations
+from zmqcluster.otp.durable.reply_rows import ReplyRows, RowsOfKey
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.runtime.process import is_duration
+from zmqcluster.stores.row_store import Stage
 
 __all__ = ["TOO_LATE", "TRY", "call_once"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 TRY = "@try"
+WINDOW_S = 86_400.0  # unless the class has ``once_window_s``
+NEW_STORE_REPLIES_MAX = 32  # a blob with more upgrades a new store
 TOO_LATE = "a server that has dropped the replies of that time"  # ``server`` of the CallTimeout that refuses a retry
 OTHER_ARGUMENTS = "%s %r: %s.once(%.100r) came again with other arguments. It did not run, and got the first reply"
+NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
 
 
 class OnceCall(NamedTuple):
@@ -38,20 +56,83 @@ class OnceCall(NamedTuple):
 
 
 def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *arguments: Any, **keywords: Any) -> Any:
-    """Call a method, unless it has replied to a call with this key already."""
+    """Call a method, unless it has replied to a call with this key already. The result may be a coroutine."""
     state: SavedState = server._saved
     stamp, is_retry = keywords.pop(TRY, (0, False))
     call = OnceCall(name, key, hash_of_arguments(arguments, keywords), stamp)
-    reply, record = KeptReplies(state.extra_fields).find(name, key)
-    if reply is not MISSING:
-        is_other = record is not None and record.arguments != call.arguments
-        if is_other and state.writer.may_log((state.store_key.kind, name)):
-            log.warning(OTHER_ARGUMENTS, *state.store_key, name, key)
-        if type(reply) is Undecoded and reply.error is not None:  # the call ran, but this release lacks the class
-            raise Refusal(reply.error)
-        return reply
+    found = KeptReplies(state.extra_fields).find(name, key)
+    if found[0] is not MISSING:
+        return _repeat_reply(state, call, found)
+    if GENERATIONS in state.extra_fields and not _reply_rows(state).is_new(key):
+        return _call_after_query(calls, server, call, is_retry, arguments, keywords)
     if is_retry:
-        _check_retry(KeptReplies(state.extra_fields), call)
+        _check_retry(state, call, RowsOfKey())
+    return _run(calls, server, call, arguments, keywords)
+
+
+async def _call_after_query(
+    calls: dict[str, Any],
+    server: Any,
+    call: OnceCall,
+    is_retry: bool,
+    arguments: tuple[Any, ...],
+    keywords: dict[str, Any],
+) -> Any:
+    state: SavedState = server._saved
+    rows = await _read_rows(state, call.key)
+    found = rows.find(call.method, call.key)
+    if found[0] is not MISSING:
+        return _repeat_reply(state, call, found)
+    if is_retry:
+        _check_retry(state, call, rows)
+    reply = _run(calls, server, call, arguments, keywords)
+    return await reply if inspect.iscoroutine(reply) else reply
+
+
+async def _read_rows(state: SavedState, key: str) -> RowsOfKey:
+    writer, entries = state.writer, state.extra_fields
+    if writer.stage is not Stage.NO_ROWS or await writer.stages.refresh() is not Stage.NO_ROWS:
+        return await _reply_rows(state).read(key)
+    problem = NO_TABLES % (*state.store_key, writer.store)
+    if writer.stages.may_have_rows:
+        raise Refusal(ConfigError(f"{problem}. The call did not run: give this node access to the tables of rows"))
+    log.warning("%s: a call that repeats an earlier key may run again", problem)  # its state was imported without them
+    generations = Generations.of(entries)
+    KeptReplies(entries).note_dropped(max(generations.stamp, generations.previous_stamp))
+    del entries[GENERATIONS]
+    return RowsOfKey()
+
+
+def _reply_rows(state: SavedState) -> ReplyRows:
+    if state.replies is None:
+        state.replies = ReplyRows(state, state.pending_rows(), _window_s(state.fields))
+    return state.replies
+
+
+def _window_s(fields: Any) -> float:
+    """A class of 0.1.0 may use this name for something else, so a wrong value is no error."""
+    window_s = fields.defaults.get("once_window_s", getattr(fields.cls, "once_window_s", WINDOW_S))
+    if is_duration(window_s):
+        return float(window_s)
+    warn_once(f"{fields.cls.__qualname__}.once_window_s is not a number of seconds, so replies are stored for a day")
+    return WINDOW_S
+
+
+def _repeat_reply(state: SavedState, call: OnceCall, found: Found) -> Any:
+    reply, record = found
+    is_other = record is not None and record.arguments not in (0, call.arguments)
+    if is_other and state.writer.may_log((state.store_key.kind, call.method)):
+        log.warning(OTHER_ARGUMENTS, *state.store_key, call.method, call.key)
+    if type(reply) is Undecoded and reply.error is not None:  # the call ran, but this release lacks the class
+        raise Refusal(reply.error)
+    return reply
+
+
+def _run(
+    calls: dict[str, Any], server: Any, call: OnceCall, arguments: tuple[Any, ...], keywords: dict[str, Any]
+) -> Any:
+    state: SavedState = server._saved
+    name = call.method
     if name not in calls:
         raise Refusal(NoSuchMethod(type(server).__qualname__, "call", name))
     state.is_in_once = True  # only a reply or a refusal resets it, so nothing is saved after a crash
@@ -70,9 +151,12 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
     return _keep_reply(state, call, reply)
 
 
-def _check_retry(replies: KeptReplies, call: OnceCall) -> None:
+def _check_retry(state: SavedState, call: OnceCall, rows: RowsOfKey) -> None:
     """Raise the Refusal of an earlier attempt, or one that reports that its reply may have been dropped."""
-    refused, record = replies.find(call.method, _key_of_refusal(call.key))
+    replies = KeptReplies(state.extra_fields)
+    refused, record = replies.find(call.method, call.key + REFUSED)
+    if record is None:
+        refused, record = rows.find(call.method, call.key + REFUSED)
     if record is not None and record.stamp == call.stamp:
         raise Refusal(failure_error(refused[0], refused[1], current_pid()))
     if replies.may_have_dropped(call.stamp):
@@ -91,7 +175,7 @@ async def _keep_later(server: Any, call: OnceCall, handler: Coroutine[Any, Any, 
 def _keep_reply(state: SavedState, call: OnceCall, reply: Any) -> Any:
     if isinstance(reply, ServerAction):
         raise UsageError(f"a method that is called with once() must return its reply, not {reply!r}")
-    KeptReplies(state.extra_fields).keep(*call, reply)
+    _keep(state, call, reply)
     state.is_in_once = False
     return reply
 
@@ -101,9 +185,21 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
     state: SavedState = server._saved
     if state.has_changed(server):
         refused = failure_code(refusal.error, True, is_declared=refusal.is_declared)
-        KeptReplies(state.extra_fields).keep(*call._replace(key=_key_of_refusal(call.key)), refused)
+        _keep(state, call._replace(key=call.key + REFUSED), refused)
     state.is_in_once = False
 
 
-def _key_of_refusal(key: str) -> str:
-    return f"{key}\0\0refused"
+def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
+    blob, stages = KeptReplies(state.extra_fields), state.writer.stages
+    if stages.present is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
+        blob.note_dropped(blob.keep(*call, reply))
+        return
+    if blob.has_foreign():
+        stages.share()
+    _reply_rows(state).keep(call.key, ReplyRecord(0, hash_of_method(call.method), call.arguments, call.stamp), reply)
+    if stages.present is Stage.UPGRADED:
+        blob.clear()
+        return
+    blob.keep(*call, reply)
+    if len(blob) > NEW_STORE_REPLIES_MAX:
+        stages.upgrade_if_new()

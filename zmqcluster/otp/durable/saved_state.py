@@ -32,6 +32,7 @@ from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.durable.pending_rows import PendingRows
+from zmqcluster.otp.durable.reply_rows import ReplyRows
 from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
@@ -73,13 +74,14 @@ def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], No
 class SavedState(CommitTracker):
     """The persistent state of a running server. The base class holds the last state and the waiting replies."""
 
-    __slots__ = ("_before_init", "_end_error", "alarms")
+    __slots__ = ("_before_init", "_end_error", "alarms", "replies")
 
     def __init__(self, fields: DurableFields, key: Key, writer: StateWriter) -> None:
         CommitTracker.__init__(self, fields, key, writer)
         self._end_error: ServerExited | None = None  # for calls after a refused change: replies may show that change
         self._before_init: dict[str, bytes] | None = None  # fields that were loaded
         self.alarms: Alarms | None = None  # until the server has one
+        self.replies: ReplyRows | None = None  # until its first ``once`` call on a store with rows
 
     # --- the server
 
@@ -161,6 +163,8 @@ class SavedState(CommitTracker):
             self.fail_withheld(ServerExited(self.pid, Shutdown("in the middle of a once() call")))
         if self.alarms is not None:
             self.alarms.end()
+        if self.replies is not None:
+            self.replies.close()
 
     def may_drain(self, reason: Shutdown, is_linked: bool) -> bool:
         """Whether the server drains its mailbox before it exits. It does only if something enforces a deadline."""

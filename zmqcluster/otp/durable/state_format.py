@@ -17,7 +17,7 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import encode_noted, join_notes, split_notes, split_parts
 from zmqcluster.native.notes import Undecoded
 
-__all__ = ["REPLIES", "decode_entries", "decode_state", "encode_state", "noted_entries"]
+__all__ = ["REPLIES", "decode_entries", "decode_or_keep", "decode_state", "encode_state", "noted_entries"]
 
 NOTES = "zc.notes"
 REPLIES = "zc.replies"
@@ -55,9 +55,9 @@ def decode_entries(encoded: bytes) -> dict[str, Any]:
             return decode(encoded)  # type: ignore[return-value]
         except DecodeError:
             pass  # it is raised again below, or belongs to one entry
-    state = {name: _decoded(content) for name, content in noted_entries(encoded).items()}
+    state = {name: decode_or_keep(content) for name, content in noted_entries(encoded).items()}
     if type(replies := state.get(REPLIES)) is Undecoded:
-        state[REPLIES] = {key: _decoded(content) for key, content in _items(replies.content).items()}
+        state[REPLIES] = {key: decode_or_keep(content) for key, content in _items(replies.content).items()}
     return state
 
 
@@ -85,7 +85,8 @@ def _items(encoded: bytes) -> dict[str, bytes]:
     return dict(zip(names, parts[1::2], strict=True))
 
 
-def _decoded(content: bytes) -> object:
+def decode_or_keep(content: bytes) -> object:
+    """Return the decoded value, or an Undecoded with the reason."""
     try:
         return decode(content)
     except DecodeError as error:

@@ -19,8 +19,7 @@ import math
 import time
 from collections.abc import Callable, Container, Hashable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Protocol
 
 from zmqcluster.core import (
     STATE_WRITER,
@@ -29,7 +28,6 @@ from zmqcluster.core import (
     LocalMessage,
     count_unhandled,
     current_scheduler,
-    message,
     on_saved_all,
     on_store_late,
 )
@@ -39,24 +37,25 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
+from zmqcluster.otp.durable.other_stores import NAME, OtherStores
 from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.store_queries import StoreQueries
 from zmqcluster.otp.durable.store_requests import StoreRequests
+from zmqcluster.otp.durable.store_stage import StoreStage
 from zmqcluster.otp.durable.tracked_state import TrackedState
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.protocol.node_events import NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.process import cancel_timer, receive, register, send, send_after, spawn
 from zmqcluster.stores.copies.store import CopiesStore
-from zmqcluster.stores.row_store import RowStore, Stage
+from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
 
 __all__ = ["END_S_MAX", "LISTENER", "StateWriter", "current_writer"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-NAME = "zmqcluster.keeper"
 LISTENER = "zmqcluster.store_problems"
 DUPLICATE_ENDED = "duplicate ended"  # message to the listeners of other nodes
 CHECK_S = 5.0  # interval of revision checks: bounds staleness caused by a writer outside the cluster
@@ -68,7 +67,6 @@ ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms
 SAVED_BYTES_MAX = 16 * 1024 * 1024  # per transaction, plus one state, so that it fits the store's timeout
 STARTED_BYTES_MAX = 1024 * 1024  # loaded states handed to their servers per turn of the loop: a few milliseconds
 START_BYTES = 8 * 1024  # fixed cost of starting a server, as a size of state
-COMPARE_S = 0.05  # wait for the store identities of other nodes before the first load
 END_PAUSE_S = 0.002
 WENT_BACK = (
     "%r has gone back in time: %s. A backup was restored, rows were deleted, or a failover has lost commits. The %d "
@@ -115,15 +113,6 @@ def current_writer() -> StateWriter:
     return writer
 
 
-@message(tag="durable.store")
-@dataclass(frozen=True, slots=True)
-class StoreInUse:
-    """Message to the state writers of other nodes: this ``node`` has the store ``identity``."""
-
-    node: str
-    identity: str
-
-
 class StateWriter(ChangeQueue):
     """The state writer of one node; ``run`` is its process."""
 
@@ -139,11 +128,10 @@ class StateWriter(ChangeQueue):
         self._awake: dict[TrackedState, None] = {}
         self._loads: list[tuple[Key, StateReceiver]] = []
         self.queries = StoreQueries(self._requests, self.wake, ROWS_MAX)
-        self.stage = Stage.NO_ROWS  # of the store; it is read before the first load
+        self.stages = StoreStage(store, self.queries, node(), self.now_s)
         self._unanswered: tuple[list[TrackedState], list[Change]] = ([], [])  # see ``_save_last_changes``
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
-        self._identity = ""
-        self._other_stores: dict[str, str] = {}  # nodes with another store, and what it is
+        self._other_stores = OtherStores(store)
         self._latest: dict[Key, TrackedState] = {}  # of the instances that are awake; rarely two have one key
         self.orphaned_casts = OrphanedCasts()
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
@@ -169,6 +157,11 @@ class StateWriter(ChangeQueue):
     def unix_ms_after(self, delay_s: float) -> int:
         """Return the time after ``delay_s``, capped at a hundred years so that a store can save it."""
         return self.unix_ms() + int(min(max(delay_s, 0.0), DELAY_S_MAX) * 1000)
+
+    @property
+    def stage(self) -> Stage:
+        """The upgrade stage of the store. It is read before the first load."""
+        return self.stages.present
 
     @property
     def has_loads(self) -> bool:
@@ -254,7 +247,7 @@ class StateWriter(ChangeQueue):
         """Serve until the node stops. Then the servers wait for their last changes, and this process for them."""
         register(NAME)
         self._check_later()
-        node().monitor_nodes(current_pid())
+        node().monitor_nodes(current_pid(), node_type="all")
         spawn(self._listen)
         try:
             await self._identify()
@@ -264,10 +257,13 @@ class StateWriter(ChangeQueue):
                     self._is_woken = False
                     await self._save_and_load()
                 elif isinstance(message, CheckDue):
+                    self.stages.poll()
                     await self._check()
                     self._check_later()
                 else:
-                    self._on_other_store(message)
+                    self._other_stores.on_message(message)
+                    if isinstance(message, NodeUp):
+                        self.stages.on_node_up(message.node)
         finally:
             await self._save_last_changes()
             await self.store.close()
@@ -296,7 +292,7 @@ class StateWriter(ChangeQueue):
         """Process the current queue only. Under load it never empties, so later work waits behind other messages."""
         if not (self.queued_count or self._loads or self.queries.has_waiting):
             return
-        if not self._identity:
+        if not self._other_stores.own_identity:
             await self._identify()  # the problem may have been fixed
         loads, self._loads = self._loads, []  # first: changes that were made before them are saved below
         self._is_loading = bool(loads)
@@ -315,41 +311,12 @@ class StateWriter(ChangeQueue):
 
         async def identity(_: list[None]) -> list[str]:
             identity = await self.store.identity()
-            if isinstance(self.store, RowStore):
-                self.stage = await self.store.stage()
+            await self.stages.update([])
             return [identity]
 
         (found,) = await self._requests.ask(identity, [None])
-        if isinstance(found, Exception):
-            return
-        self._identity = found
-        peers = node().nodes()
-        for peer in peers:
-            self._tell(peer)
-        end_s = self.now_s() + COMPARE_S
-        with suppress(TimeoutError):
-            while peers and not self._other_stores:
-                self._on_other_store(await receive(StoreInUse, timeout_s=max(0.0, end_s - self.now_s())))
-
-    def _tell(self, peer: str) -> None:
-        if not self._identity:
-            return
-        with suppress(LinkBusy):
-            send((NAME, peer), StoreInUse(node().name, self._identity))
-
-    def _on_other_store(self, message: Any) -> None:
-        """Compare the stores of two nodes when they connect: a server that moves between them would lose its state."""
-        match message:
-            case NodeUp(peer):
-                self._tell(peer)
-            case NodeDown(peer):
-                self._other_stores.pop(peer, None)
-            case StoreInUse(peer, identity) if self._identity not in ("", identity):
-                if peer not in self._other_stores:
-                    text = "%s has another store than this node: no durable server starts until they use the same one"
-                    log.error(text, peer)
-                    self._tell(peer)  # it may have started first
-                self._other_stores[peer] = identity
+        if not isinstance(found, Exception):
+            await self._other_stores.compare(found)
 
     def _tell_problem(self, problem: str) -> None:
         """Report a problem of the store to the other nodes, whose callers wait for servers on this one."""
@@ -378,11 +345,7 @@ class StateWriter(ChangeQueue):
 
     def check_stores(self) -> None:
         """Raise ConfigError if a connected node has another store."""
-        if self._other_stores:
-            raise ConfigError(
-                f"{', '.join(self._other_stores)} uses another store than {node().name} with {self.store!r}: give all "
-                "nodes the same one, for example the same file or PostgreSQL"
-            )
+        self._other_stores.check()
 
     async def _save_changes(self) -> None:
         """Save all that has changed until now, in one transaction unless it would be too large."""

@@ -10,6 +10,7 @@ import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key
 
 KIND = "test wallets"
@@ -65,6 +66,7 @@ async def test_a_key_belongs_to_its_method_also_after_a_restart(store: SlowStore
 
 
 async def test_the_second_method_still_counts_once_when_the_first_reply_is_dropped(store: SlowStore) -> None:
+    store.present_stage = Stage.NO_ROWS
     wallet = await Wallet.start_link(name="x")
     await wallet.debit.once("t1")(30)
     await wallet.refund.once("t1")(30)

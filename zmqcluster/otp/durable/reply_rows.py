@@ -1,0 +1,184 @@
+"""Replies of ``once`` calls as rows, in the collection "zc.replies" of their server.
+
+    key     generation (4 bytes), digest of the idempotency key (16), CRC-32 of the method (4), "r" for a refusal
+    value   CRC-32 of the arguments (4), stamp (8), the encoded reply
+
+A server that knows all its keys (known_keys.py) queries the store only for a repeated one. Any other server also
+queries for a new key, and in the same request for the keys of the calls in its mailbox.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import Iterator
+from hashlib import blake2b
+from itertools import islice
+from typing import Any
+
+from zmqcluster.constants import STATE_BYTES_MAX
+from zmqcluster.core import Call, current_scheduler, hash64
+from zmqcluster.errors import EncodeError, StateNotEncodable, StateTooLarge
+from zmqcluster.native.codec import encode_noted
+from zmqcluster.otp.durable.kept_replies import (
+    ANY_METHOD,
+    MISSING,
+    REFUSED,
+    Found,
+    KeptReplies,
+    ReplyRecord,
+    encoded_text,
+    hash_of_method,
+)
+from zmqcluster.otp.durable.known_keys import KEYS_MAX, KnownKeys
+from zmqcluster.otp.durable.pending_rows import PendingRows
+from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations, prefix_of
+from zmqcluster.otp.durable.state_format import REPLIES, decode_or_keep
+from zmqcluster.otp.durable.tracked_state import TrackedState
+from zmqcluster.stores.row_store import RowRange
+
+__all__ = ["ReplyRows", "RowsOfKey"]
+
+DIGEST_BYTES = 16
+DIGEST = slice(4, 4 + DIGEST_BYTES)  # of a row's key
+AFTER_ALL = b"\xff" * 32  # appended to a prefix, it is above each key with that prefix
+HEADER = struct.Struct(">Iq")
+PREFETCH_MAX = 256  # calls in the mailbox whose keys are looked up together
+ROWS_PER_QUERY = 64  # reading this many rows costs about as much as one query
+
+
+def _digest_of(key: str) -> bytes:
+    return blake2b(encoded_text(key.removesuffix(REFUSED)), digest_size=DIGEST_BYTES).digest()
+
+
+def _suffix_of(key: str, method: int) -> bytes:
+    return method.to_bytes(4) + b"r" * key.endswith(REFUSED)
+
+
+class RowsOfKey(dict[bytes, bytes]):
+    """The rows of one idempotency key, by the part of their key that follows the digest."""
+
+    def find(self, method: str, key: str) -> Found:
+        """As ``KeptReplies.find``."""
+        for each in (hash_of_method(method), ANY_METHOD):
+            if (value := self.get(_suffix_of(key, each))) is not None:
+                return decode_or_keep(value[HEADER.size :]), ReplyRecord(0, each, *HEADER.unpack_from(value))
+        return MISSING, None
+
+
+class ReplyRows:
+    """The replies of one running server. Its state is settled between a ``keep`` and the next ``read``."""
+
+    __slots__ = ("_clock", "_known", "_may_load", "_prefetched", "_queries_count", "_rows", "_state", "_window_s")
+
+    def __init__(self, state: TrackedState, rows: PendingRows, window_s: float) -> None:
+        self._state = state
+        self._rows = rows
+        self._window_s = window_s
+        self._clock = hash64(f"{state.pid.node} {state.pid.incarnation}".encode()) >> 1
+        self._known = KnownKeys()
+        self._prefetched: dict[bytes, bool] = {}  # by digest: whether the key has rows
+        self._queries_count = 0
+        self._may_load = True
+        if GENERATIONS not in state.extra_fields:
+            self._known.fill(())
+
+    def close(self) -> None:
+        self._known.clear()
+
+    def is_new(self, key: str) -> bool:
+        """Whether it is known without a query that ``key`` has no row."""
+        digest = _digest_of(key)
+        if not self._prefetched.get(digest, True):
+            del self._prefetched[digest]
+            return True
+        return not self._known.may_have(digest)
+
+    async def read(self, key: str) -> RowsOfKey:
+        """Query the store for the rows of ``key``."""
+        digest, generations = _digest_of(key), Generations.of(self._state.extra_fields)
+        numbers = generations.kept_numbers()
+        if not self._known.is_complete and digest not in self._prefetched:
+            self._queries_count += 1
+            if self._is_worth_loading(generations.kept_count):
+                await self._load_keys(numbers)
+            if not self._known.may_have(digest):
+                return RowsOfKey()
+            if not self._known.is_complete and next(self._waiting_keys(), None) is not None:
+                await self._prefetch(digest, numbers)
+        found = RowsOfKey()
+        if self._prefetched.pop(digest, True):
+            ranges = [self._range(number, digest) for number in numbers]
+            for wanted, page in zip(ranges, await self._ask(self._state.writer.store.read_rows, ranges), strict=True):
+                while True:
+                    found.update((row_key[DIGEST.stop :], value) for row_key, value in page.items)
+                    if not page.may_have_more:
+                        break
+                    rest = wanted._replace(start=page.items[-1][0] + b"\0")
+                    page = await self._rows.query(self._state.writer.store.read_rows, rest)
+        return found
+
+    def keep(self, key: str, record: ReplyRecord, reply: Any) -> None:
+        """Add a reply to the running handler's writes, with the replies that only the state's blob has so far.
+
+        Raises:
+            StateNotEncodable, StateTooLarge: the reply cannot be stored.
+        """
+        entries, writes = self._state.extra_fields, self._rows.writes()
+        generations, blob = Generations.of(entries), KeptReplies(entries)
+        blob.note_dropped(generations.advance(self._clock, int(self._state.writer.now_s() * 1000), self._window_s))
+        for each in blob.take_uncopied(is_first=GENERATIONS not in entries):
+            self._put(generations, *each)
+        self._put(generations, key, record, reply)
+        if (expired := generations.take_slice()) is not None:
+            writes.delete_range(REPLIES, *expired)
+        generations.save(entries)
+
+    def _put(self, generations: Generations, key: str, record: ReplyRecord, reply: Any) -> None:
+        try:
+            encoded, _ = encode_noted(reply)
+        except EncodeError as error:
+            raise StateNotEncodable(error.path.replace("message", f"{REPLIES}[{key!r}]", 1), error.problem) from None
+        if len(encoded) > STATE_BYTES_MAX:
+            raise StateTooLarge(*self._state.store_key, len(encoded), STATE_BYTES_MAX)
+        digest = _digest_of(key)
+        row_key = prefix_of(generations.number) + digest + _suffix_of(key, record.method)
+        self._rows.writes().put(REPLIES, row_key, HEADER.pack(record.arguments, record.stamp) + encoded)
+        generations.add(record.stamp)
+        self._known.add(digest)
+        self._prefetched.pop(digest, None)
+
+    def _is_worth_loading(self, count: int) -> bool:
+        """A server that wakes for one call reads one row. It loads all keys once its queries have cost as much."""
+        return self._may_load and self._queries_count * ROWS_PER_QUERY >= count and self._known.has_room_for(count + 1)
+
+    async def _load_keys(self, numbers: list[int]) -> None:
+        pages = await self._ask(self._state.writer.store.read_rows, [self._range(number, b"") for number in numbers])
+        self._queries_count = 0
+        self._may_load = not any(page.may_have_more for page in pages)  # else its replies are too large for that
+        if self._may_load:
+            self._known.fill([row_key[DIGEST] for page in pages for row_key, _ in page.items])
+
+    async def _prefetch(self, digest: bytes, numbers: list[int]) -> None:
+        """Find out whether this key and those of the next calls have rows."""
+        wanted = [digest, *map(_digest_of, islice(self._waiting_keys(), PREFETCH_MAX))]
+        answers = {each: self._prefetched[each] for each in wanted if each in self._prefetched}
+        asked = [each for each in dict.fromkeys(wanted) if each not in answers]
+        ranges = [self._range(number, each) for each in asked for number in numbers]
+        counts = iter(await self._ask(self._state.writer.store.count_rows, ranges))
+        self._prefetched = answers | {each: sum(islice(counts, len(numbers))) > 0 for each in asked}
+
+    def _waiting_keys(self) -> Iterator[str]:
+        for message in current_scheduler().messages_at(self._state.pid)[: 4 * PREFETCH_MAX]:
+            match message:
+                case Call((_, str(key), *_), method="@once"):
+                    yield key
+                case _:
+                    pass
+
+    def _range(self, number: int, digest: bytes) -> RowRange:
+        start = prefix_of(number) + digest
+        return RowRange(self._state.store_key, self._rows.life, REPLIES, start, start + AFTER_ALL, KEYS_MAX)
+
+    async def _ask(self, request: Any, ranges: list[RowRange]) -> list[Any]:
+        return await asyncio.gather(*(self._state.writer.queries.ask(request, each) for each in ranges))
