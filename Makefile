@@ -30,7 +30,7 @@ requirements = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)
 # Without bytecode each of the many processes that tests start compiles the package again, which doubles its start.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help develop demo test test-lowest test-kubernetes test-image test-failover test-overload bench bench-core bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs docs-tools lint lint-tools build clean
+.PHONY: help develop demo test test-lowest test-kubernetes test-image test-failover test-overload test-upgrade bench bench-core bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs docs-tools lint lint-tools build clean
 .DELETE_ON_ERROR:
 
 help:  ## list the targets
@@ -63,6 +63,9 @@ test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary 
 
 test-overload: $(venv)/.built  ## a minute of each flood and of a store outage, with figures: [RELEASED_PYTHON=path]
 	@$(python) -m pytest -m soak -s tests/cluster/test_overload.py $(ARGS)
+
+test-upgrade: $(venv)/.built  ## a rolling upgrade from 0.1.0 and a rollback: RELEASED_PYTHON=path
+	@$(python) -m pytest tests/cluster/test_upgrade.py $(ARGS)
 
 bench: $(venv)/.built  ## measure against the baselines, write benchmarks/latest.json
 	@$(python) -m benchmarks.run $(ARGS)

@@ -100,7 +100,17 @@ def figures() -> dict[str, list[float]]:
             of("cluster.workers.alarm_clock.ALARM_CHECK_S"),
         ],
         "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],
-        "replies that a server keeps": [of("otp.durable.kept_replies.REPLIES_MAX")],
+        "replies that a server keeps": [
+            of("otp.durable.once.WINDOW_S"),
+            of("otp.durable.kept_replies.REPLIES_MAX"),
+            of("otp.durable.reply_generations.SLICE_ROWS"),
+        ],
+        "idempotency keys in memory": [
+            of("otp.durable.known_keys.KEYS_MAX"),
+            of("otp.durable.known_keys.NODE_KEYS_MAX"),
+            of("otp.durable.known_keys.FINGERPRINT_BYTES"),
+            of("otp.durable.reply_rows.PREFETCH_MAX"),
+        ],
         "recent events": [of("monitoring.recent_events.EVENTS_MAX")],
         "events on the dashboard": [of("dashboard.merged_events.EVENTS_MAX")],
         "history of": [of("dashboard.cluster_history.SAMPLES_MAX"), of("dashboard.call_history.SPAN_MS") / 1000],

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, add_security, security_of
 from zmqcluster.discovery.node_entries import list_entries
-from zmqcluster.errors import ClusterError, ConfigError
+from zmqcluster.errors import ClusterError, ConfigError, NoProcessError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
 from zmqcluster.otp.durable.store_stage import is_first_release
@@ -125,6 +125,8 @@ async def _ask(name: str) -> tuple[str, list[str]]:
         if is_first_release(node(), name):
             return f"{name} runs 0.1.0: upgrade or stop it first", []
         overview = await inspect.at(name).overview()
+    except NoProcessError:  # it runs no inspector, so only its own release is known
+        return "", []
     except ClusterError as error:
         return f"{name} cannot be checked; give its cookie, name another cluster with --node, or --force: {error}", []
     return "", [peer.node for peer in overview.peers if peer.node_type == "visible"]

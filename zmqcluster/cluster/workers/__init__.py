@@ -40,7 +40,7 @@ S = TypeVar("S", bound=GenServer)
 
 WOKEN_MAX = 1_000  # maximum number of workers that the alarm clock starts in one batch
 TYPED_METHODS = (CallMethod, CastMethod)
-CLASS_SETTINGS = ("sleep_after_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
+CLASS_SETTINGS = ("sleep_after_s", "once_window_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
 
 
 class Workers(Generic[S]):

@@ -217,7 +217,7 @@ async def test_a_retry_is_refused_only_if_its_reply_may_have_expired(store: Coun
 
 async def test_a_reply_that_cannot_be_stored_commits_nothing(store: CountingStore) -> None:
     till = await Till.start(name="x")
-    with pytest.raises(zc.ServerExited, match="zc.replies"):
+    with pytest.raises(zc.ServerExited, match=r"zc\.replies"):
         await till.echo.once("k")(0)
     assert not store.rows
 

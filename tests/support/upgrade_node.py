@@ -1,0 +1,56 @@
+"""A node with accounts, for release 0.1.0 and for this one. Only this one also writes rows and mail."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+
+import zmqcluster as zc
+
+HAS_MAIL = hasattr(zc, "Undelivered")
+
+
+class Account(zc.GenServer, durable="test upgrade accounts"):
+    total: int = 0
+    sent: int = 0
+    received: int = 0
+    if HAS_MAIL:
+        history: zc.Log[int]
+
+    @zc.call
+    def add(self) -> int:
+        self.total += 1
+        if HAS_MAIL:
+            self.sent += 1
+            self.history.append(self.sent)
+            accounts["fund"].receive.on_commit.after(0.3)()
+        return self.total
+
+    @zc.call
+    def receive(self) -> None:
+        self.received += 1
+
+    @zc.call
+    def read(self) -> tuple[int, int, int]:
+        return self.total, self.sent, self.received
+
+    @zc.call
+    async def read_history(self) -> list[int]:
+        return [each async for each in self.history]
+
+    @zc.call
+    async def forget_other(self, key: str) -> bool:
+        return await zc.forget("test upgrade accounts", key)
+
+
+accounts = zc.Workers(Account)
+
+
+async def serve() -> None:
+    await zc.Supervisor.start_link([accounts])
+    await asyncio.Event().wait()
+
+
+def main() -> None:
+    store, cookie, name, *peers = sys.argv[1:]
+    zc.run(serve, name=name, cookie=cookie, topologies=[zc.Static(peers)], store=store)
