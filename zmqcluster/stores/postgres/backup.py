@@ -5,16 +5,27 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
-from itertools import islice
+from itertools import groupby, islice
 from typing import Any, Final
 
 import psycopg
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupRow, Restore
+from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
+from zmqcluster.stores.postgres.schema import ADVICE, CHANGE_STAGE, LOCK, STAGE
+from zmqcluster.stores.postgres.statement_parts import (
+    FULL_NAME,
+    LETTER,
+    insert_letters,
+    insert_rows,
+    letter_of,
+    row_of_letter,
+)
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.postgres.url import PostgresUrl
+from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.sqlite.schema import check_format
+from zmqcluster.stores.store import Key
 
 __all__ = ["read_rows", "restore_rows"]
 
@@ -29,36 +40,87 @@ FROM unnest(%b::text[], %b::text[], %b::int[], %b::bytea[], %b::bigint[]) AS row
 ON CONFLICT (kind, name) DO UPDATE SET revision = excluded.revision, version = excluded.version,
     state = excluded.state, wake_ms = excluded.wake_ms, writer = excluded.writer
 """
+PUT_ROWS: Final = insert_rows("""
+unnest(%b::text[], %b::text[], %b::bigint[], %b::text[], %b::bytea[], %b::bytea[])
+AS row(kind, name, life, collection, key, value)
+""")
+PUT_LETTERS: Final = insert_letters(f"""
+unnest(%b::text[], %b::text[], %b::bytea[], %b::text[], %b::text[], %b::bigint[], %b::bytea[])
+AS letter(kind, name, {LETTER})
+""")
+LIFE_ROWS: Final = f"SELECT kind, {FULL_NAME}, life, collection, key, value FROM zmqcluster_rows"
+LETTERS: Final = f"SELECT kind, {FULL_NAME}, {LETTER} FROM zmqcluster_mail"
+
+Connection = psycopg.Connection[Any]
 
 
-def read_rows(conninfo: str) -> Generator[BackupRow, None, None]:
-    """Return the rows as of one commit. Nodes are not blocked. Raises ConfigError, OSError."""
+def read_rows(conninfo: str) -> Generator[BackupItem, None, None]:
+    """Return the stage, states, rows and mail as of one commit. Nodes are not blocked. Raises ConfigError, OSError."""
     url = PostgresUrl(conninfo)
-    with _transaction(url) as connection:
+    with _transaction(url, "REPEATABLE READ") as connection:
         if connection.execute("SELECT to_regclass('zmqcluster_state')").fetchone() == (None,):
             raise ConfigError(f"{url} has no tables of zmqcluster: name the database that the program uses")
         for (found,) in connection.execute("SELECT format FROM zmqcluster_store"):
             check_format(url, found)
-        with connection.cursor("backup", binary=True) as cursor:
-            cursor.itersize = PAGE_ROWS
-            yield from cursor.execute(ROWS)
+        yield from _all(connection, ROWS)
 
 
-def restore_rows(conninfo: str, rows: Iterable[BackupRow], *, may_replace: bool) -> None:
-    """Replace all states in one transaction, which blocks the commits of nodes. Raises ConfigError, OSError."""
+def restore_rows(conninfo: str, rows: Iterable[BackupItem], *, may_replace: bool) -> None:
+    """Replace all of that in one transaction, which blocks the commits of nodes. Raises ConfigError, OSError."""
     asyncio.run(_create_tables(PostgresStore(conninfo)))
     url = PostgresUrl(conninfo)
-    with _transaction(url) as connection:
-        connection.execute("LOCK TABLE zmqcluster_state IN EXCLUSIVE MODE")
+    with _transaction(url, "READ COMMITTED") as connection:
+        connection.execute(LOCK.text.encode())  # the stage stays as it is
+        connection.execute("LOCK TABLE zmqcluster_state IN EXCLUSIVE MODE")  # writers of rows and mail need it too
         if connection.execute("SHOW synchronous_commit").fetchone() == ("off",):
             connection.execute("SET LOCAL synchronous_commit = on")
+        stage, letters_count = _stage(connection), 0
+        if stage is not Stage.NO_ROWS:
+            ((letters_count,),) = connection.execute("SELECT count(*) FROM zmqcluster_mail")
         (summary,) = connection.execute(SUMMARY)
-        restore = Restore.after(url, summary, may_replace=may_replace)
+        restore = Restore.after(url, summary, may_replace=may_replace, letters_count=letters_count)
         connection.execute(FORGET, (restore.writer, restore.revision, restore.forgotten_ms))
-        left = iter(rows)
-        while page := list(islice(left, PAGE_ROWS)):
-            kinds, names, _, *others = map(list, zip(*page, strict=True))
-            connection.execute(PUT, (restore.revision, restore.writer, kinds, names, *others))
+        if stage is not Stage.NO_ROWS:
+            connection.execute("DELETE FROM zmqcluster_rows")
+            connection.execute("DELETE FROM zmqcluster_mail")
+        for _, alike in groupby(rows, type):
+            while page := list(islice(alike, PAGE_ROWS)):
+                if stage is Stage.NO_ROWS and (page[0] is Stage.UPGRADED or isinstance(page[0], LifeRow | Letter)):
+                    raise ConfigError(f"{url} lacks the tables for rows and mail. Nothing was changed. {ADVICE}")
+                _put(connection, page, restore, stage)
+
+
+def _stage(connection: Connection) -> Stage:
+    """Without rights on the tables this raises, because a backup would be incomplete."""
+    if connection.execute("SELECT to_regclass('zmqcluster_rows')").fetchone() == (None,):
+        return Stage.NO_ROWS
+    ((stage,),) = connection.execute(STAGE.text.encode())
+    return Stage(stage)
+
+
+def _all(connection: Connection, query: str) -> Iterator[Any]:
+    with connection.cursor("backup", binary=True) as cursor:
+        cursor.itersize = PAGE_ROWS
+        yield from cursor.execute(query.encode())
+
+
+def _put(connection: Connection, page: list[Any], restore: Restore, present: Stage) -> None:
+    """Write items of one type."""
+    if isinstance(page[0], Stage):
+        if (stage := restored_stage(present, page[0])) is not present:
+            change = CHANGE_STAGE.replace("$1", "%(old)s").replace("$2", "%(new)s")
+            connection.execute(change.encode(), {"old": present.value, "new": stage.value})
+    elif isinstance(page[0], LifeRow):
+        connection.execute(PUT_ROWS.encode(), _columns(page))
+    elif isinstance(page[0], Letter):
+        connection.execute(PUT_LETTERS.encode(), _columns(map(row_of_letter, page)))
+    else:
+        kinds, names, _, *others = _columns(page)
+        connection.execute(PUT, (restore.revision, restore.writer, kinds, names, *others))
+
+
+def _columns(rows: Iterable[Any]) -> list[list[Any]]:
+    return [list(column) for column in zip(*rows, strict=True)]
 
 
 async def _create_tables(store: PostgresStore) -> None:
@@ -69,13 +131,16 @@ async def _create_tables(store: PostgresStore) -> None:
 
 
 @contextmanager
-def _transaction(url: PostgresUrl) -> Iterator[psycopg.Connection[Any]]:
+def _transaction(url: PostgresUrl, isolation: str) -> Iterator[Connection]:
     parameters: dict[str, Any] = {**url.parameters, "connect_timeout": url.connect_s}
     try:
         with psycopg.connect(**parameters, prepare_threshold=None) as connection:
+            connection.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}".encode())
             connection.execute("SET LOCAL statement_timeout = 0")
             yield connection
     except psycopg.OperationalError as error:
         raise OSError(f"{url}: {error}") from error
+    except psycopg.errors.InsufficientPrivilege as error:
+        raise ConfigError(f"{url}: {error}. The role needs the grants of docs/guides/postgresql.md") from error
     except psycopg.Error as error:
         raise ConfigError(f"{url}: {error}") from error

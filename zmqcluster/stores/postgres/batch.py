@@ -11,7 +11,7 @@ later ones, from replacing their state. That of the last ``RowChange`` keeps its
 All parts of a statement read the snapshot from before it waited for a lock, except ON CONFLICT, which sees the locked
 state and therefore decides. If another transaction has written that server's rows or inbox meanwhile, it was a
 successor or the same change, and this one is not accepted. Only a command deletes a letter without locking the state;
-the statement then fails with LETTER_IS_GONE, and the retry refuses that change.
+the statement then fails with LETTER_IS_GONE, and is run again with a new snapshot.
 """
 
 from __future__ import annotations

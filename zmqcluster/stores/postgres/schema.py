@@ -9,7 +9,7 @@ import logging
 
 from zmqcluster.stores.postgres.connection import Connection, Rejected, Statement
 
-__all__ = ["CHANGE_STAGE", "FORMAT", "HAS_ROWS", "IDENTITY", "LOCK", "NEW_IDENTITY", "STAGE", "prepare_tables"]
+__all__ = ["ADVICE", "CHANGE_STAGE", "HAS_ROWS", "IDENTITY", "LOCK", "NEW_IDENTITY", "STAGE", "prepare_tables"]
 
 log = logging.getLogger("zmqcluster.durable")
 

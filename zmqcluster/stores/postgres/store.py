@@ -46,6 +46,7 @@ DO $$ BEGIN
     END IF;
 END $$
 """)
+AFTER_RESTORE = Statement("LOCK TABLE zmqcluster_state IN ROW SHARE MODE")  # no commit of a node conflicts with it
 LOAD = """
 SELECT s.kind, s.name, s.revision, s.version, CASE WHEN octet_length(s.state) <= $1 THEN s.state END,
     octet_length(s.state)
@@ -209,7 +210,7 @@ class PostgresStore:
 
     async def remove_life(self, key: Key, life: int, count_max: int, loaded: int | None = None) -> int:
         restored = Array(BIGINT, [] if loaded is None else [loaded + FORGET_STEP])
-        return int((await self._query(row_queries.REMOVE_LIFE, *key, life, count_max, restored))[0][0])
+        return await self._delete(row_queries.REMOVE_LIFE, *key, life, count_max, restored)
 
     async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
         pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values)
@@ -243,7 +244,7 @@ class PostgresStore:
     async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
         old_values = columns_of([row_of_letter(old)], LETTER_TYPES)
         new_values = columns_of([] if new is None else [row_of_letter(new)], LETTER_TYPES)
-        return await self._query(row_queries.REPLACE_LETTER, *old_values, *new_values) == [(1,)]
+        return await self._delete(row_queries.REPLACE_LETTER, *old_values, *new_values) == 1
 
     async def _read_pages(
         self, query: str, ranges: list[R], values_of: Callable[[list[R]], list[Array]]
@@ -264,17 +265,23 @@ class PostgresStore:
     async def _query(self, text: str, *values: Value) -> list[Row]:
         return await self._read(BY_INDEX, Statement(text, values))
 
+    async def _delete(self, text: str, *values: Value) -> int:
+        """Return the count of a statement that deletes without locking a state."""
+        return int((await self._read(AFTER_RESTORE, BY_INDEX, Statement(text, values)))[0][0])
+
     async def _read(self, *statements: Statement) -> list[Row]:
         """Return the rows of a query when the synchronous standbys have them: its commit follows all it has seen."""
         return await self._fetch(REPLICATED, *statements)
 
-    async def _fetch(self, *statements: Statement) -> list[Row]:
+    async def _fetch(self, *statements: Statement, attempts_count: int = 3) -> list[Row]:
         """Commit the statements, and return the rows of the last. Raises OSError if a retry may succeed."""
         try:
             return (await self._client.transact(*statements))[-1]
         except Rejected as error:
+            if error.sqlstate == LETTER_IS_GONE and attempts_count > 1:
+                return await self._fetch(*statements, attempts_count=attempts_count - 1)
             if error.sqlstate == LETTER_IS_GONE:
-                raise OSError("a letter was changed by a command while it was consumed; nothing was saved") from None
+                raise OSError("commands keep changing the letters of a batch; nothing was saved") from None
             advice = (
                 ". The name of a server is limited to 2,600 bytes there" if error.sqlstate == LIMIT_EXCEEDED else ""
             )
