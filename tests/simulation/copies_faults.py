@@ -14,7 +14,8 @@ from __future__ import annotations
 import random
 import sys
 
-from tests.simulation.durable_campaign import AWAY_MS, JOIN_MS_MAX, KIND, TIMING, DurableCampaign, here
+from tests.simulation.durable_campaign import JOIN_MS_MAX, KIND, TIMING, DurableCampaign, here
+from tests.simulation.faults_under_load import AWAY_MS
 from zmqcluster.stores.copies.protocol.rows import STATE, Key, Row, keep_latest
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.testing import Conditions, Simulation

@@ -1,4 +1,4 @@
-"""What the campaigns of durable workers share: the workers, their callers, the faults of a minority, and the checks."""
+"""What the campaigns of durable workers share: the workers, their callers, and the checks."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from itertools import count
 from typing import Any, ClassVar
 
 import zmqcluster as zc
-from tests.simulation.faults import RandomFaults
+from tests.simulation.faults_under_load import FaultsUnderLoad
 from zmqcluster.otp.durable.state_format import decode_state
-from zmqcluster.testing import Simulation, checkers
+from zmqcluster.testing import Simulation
 from zmqcluster.testing.simulated_network import short_name
 
 __all__ = ["ACCOUNTS", "JOIN_MS_MAX", "KEYS", "KIND", "TIMING", "Account", "DurableCampaign", "main"]
@@ -21,9 +21,6 @@ KEYS = [f"account {number}" for number in range(6)]
 TIMING = replace(zc.Timing.local(), hung_ms=3_000)  # so that a blocked node is given up within a run
 CALLS_COUNT = (3, 10)  # at a time, from and to
 ALARM_S = (0.0, 3.0)
-AWAY_MS = (100, 700, 1_500, 2_500, 4_500, 8_000)  # of a minority: unnoticed, taken for down, given up
-STEP_MS = (100, 1_500)  # between the calls meanwhile
-REUNION_MS_MAX = 1_500  # unless another fault lasts
 JOIN_MS_MAX = 10_000
 RING_MS_MAX = 20_000  # after the last heal
 
@@ -65,7 +62,7 @@ def here() -> str:
     return short_name(zc.node().name)
 
 
-class DurableCampaign(RandomFaults):
+class DurableCampaign(FaultsUnderLoad):
     """The run of one seed. A subclass has the store, and the order of the faults."""
 
     def __init__(self, simulation: Simulation, kinds: Sequence[str]) -> None:
@@ -73,14 +70,8 @@ class DurableCampaign(RandomFaults):
         self.told: dict[str, set[tuple[int, int]]] = {key: set() for key in KEYS}  # gifts, and the total after each
         self.alarms: dict[str, set[str]] = {key: set() for key in KEYS}  # that were acknowledged
         self.repeated: list[tuple[str, int]] = []  # gifts whose calls count once
-        self.away: list[str] = []  # the minority, during its fault
-        self._paused: list[str] = []
         self._stale_reads: list[str] = []
         self._numbers = count()
-
-    @property
-    def awake(self) -> list[str]:
-        return [name for name in super().awake if name not in self._paused]
 
     def start_nodes(self) -> None:
         for name in self.simulation.names:
@@ -110,6 +101,9 @@ class DurableCampaign(RandomFaults):
                 if kind == "give once":
                     self.repeated.append((key, number))
                 self.simulation.spawn(node, self._give, key, number, kind == "give once")
+
+    def read_on(self, node: str) -> None:
+        self.simulation.spawn(node, self._read, self.chance.choice(KEYS))
 
     async def _call(self, what: str, method: Callable[..., Any], *arguments: Any) -> Any:
         """Return the reply; None after an error, when the call may have counted, or will."""
@@ -141,56 +135,6 @@ class DurableCampaign(RandomFaults):
         node = await self._call(f"{name} of {key}", ACCOUNTS[key].remind, name, after_s)
         if node is not None and self.is_binding(node, number):
             self.alarms[key].add(name)
-
-    # --- faults of a minority, each from its beginning to its end
-
-    def freeze_minority(self) -> None:
-        self._pause_minority(self.simulation.stall)
-
-    def block_minority(self) -> None:
-        self._pause_minority(self.simulation.block)
-
-    def cut_minority(self) -> None:
-        away_ms = self.choose_minority()
-        self.simulation.cut(self.away, [name for name in self.simulation.names if name not in self.away])
-        self.call_for(away_ms)
-        self.heal()
-
-    def heal(self) -> None:
-        """Heal the network, and call while the nodes meet: then stale workers have not ended yet."""
-        super().heal()
-        self._call_at_reunion()
-
-    def _call_at_reunion(self) -> None:
-        self.call_some()
-        self.simulation.loop.run_until(lambda: not self.mesh(), REUNION_MS_MAX, step_ms=5)
-        for _ in range(2):
-            for node in self.awake:
-                self.simulation.spawn(node, self._read, self.chance.choice(KEYS))
-            self.simulation.run_ms(self.chance.randint(1, 100))
-
-    def _pause_minority(self, pause: Callable[[str], None]) -> None:
-        away_ms = self.choose_minority()
-        self._paused = self.away
-        for name in self._paused:
-            pause(name)
-        self.call_for(away_ms)
-        for name in self._paused:
-            self.simulation.resume(name)
-        self._paused = []
-        self._call_at_reunion()
-
-    def choose_minority(self) -> int:
-        """Set ``away``; return for how many milliseconds."""
-        self.away = self.chance.sample(self.awake, min(1, len(self.awake)))
-        return self.chance.choice(AWAY_MS)
-
-    def call_for(self, left_ms: int) -> None:
-        while left_ms > 0:
-            self.call_some()
-            step_ms = min(left_ms, self.chance.randint(*STEP_MS))
-            self.simulation.run_ms(step_ms)
-            left_ms -= step_ms
 
     # --- checks
 
@@ -233,6 +177,3 @@ class DurableCampaign(RandomFaults):
         """Return the alarms whose change is not in the state exactly once."""
         rings = [(key, name, self.stored(key, "rung").count(name)) for key in KEYS for name in sorted(self.alarms[key])]
         return [f"{key}: {name} has rung {times} times" for key, name, times in rings if times != 1]
-
-    def mesh(self) -> list[str]:
-        return checkers.full_mesh(self.simulation.peers())

@@ -15,12 +15,15 @@ from __future__ import annotations
 import asyncio
 import random
 import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, TypeVar
 
 import zmqcluster as zc
 from tests.simulation.durable_campaign import JOIN_MS_MAX, KEYS, KIND, TIMING, Account, DurableCampaign
 from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.otp.durable.store_requests import RETRY_S_MAX
 from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowRange, Stage
 from zmqcluster.stores.store import Change, Key, Saved
 from zmqcluster.testing import Simulation
 from zmqcluster.testing.simulated_network import short_name
@@ -34,6 +37,12 @@ PAUSE_MS = (50, 3_000)
 REQUEST_S_MAX = 0.02  # one way to the store
 AGREE_MS_MAX = (CHECK_S + RETRY_S_MAX + 4 * REQUEST_S_MAX) * 1_000  # a node may wait with a try while the store is back
 
+T = TypeVar("T")
+
+
+async def _listed(method: Callable[..., AsyncIterator[T]], *arguments: Any) -> list[T]:
+    return [each async for each in method(*arguments)]
+
 
 class FaultyStore(MemoryStore):
     """Commits in the middle of a request, so its answer can be lost. The nodes ``away`` do not reach it."""
@@ -44,22 +53,45 @@ class FaultyStore(MemoryStore):
         self._chance = chance
 
     async def load(self, keys: list[Key]) -> list[Saved]:
-        await self._travel()
-        found = await super().load(keys)
-        await self._travel()
-        return found
+        return await self._request(super().load, keys)
 
     async def save(self, changes: list[Change]) -> list[bool]:
-        await self._travel()
-        accepted = await super().save(changes)
-        await self._travel()
-        return accepted
+        return await self._request(super().save, changes)
 
     async def check(self, changes: list[Change]) -> list[bool]:
+        return await self._request(super().check, changes)
+
+    async def change_stage(self, old: Stage, new: Stage) -> Stage:
+        return await self._request(super().change_stage, old, new)
+
+    async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
+        return await self._request(super().read_rows, ranges)
+
+    async def count_rows(self, ranges: list[RowRange]) -> list[int]:
+        return await self._request(super().count_rows, ranges)
+
+    async def remove_life(self, key: Key, life: int, count_max: int) -> int:
+        return await self._request(super().remove_life, key, life, count_max)
+
+    async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
+        return await self._request(super().read_mail, ranges)
+
+    async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
+        return await self._request(super().replace_letter, old, new)
+
+    async def inboxes(self, kind: str, until_ms: int) -> AsyncIterator[tuple[str, int]]:
+        for inbox in await self._request(_listed, super().inboxes, kind, until_ms):
+            yield inbox
+
+    async def lives(self, kind: str, name: str | None = None) -> AsyncIterator[tuple[str, int]]:
+        for life in await self._request(_listed, super().lives, kind, name):
+            yield life
+
+    async def _request(self, method: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         await self._travel()
-        accepted = await super().check(changes)
+        answer = await method(*arguments)
         await self._travel()
-        return accepted
+        return answer
 
     async def _travel(self) -> None:
         await asyncio.sleep(self._chance.uniform(0.0, REQUEST_S_MAX))

@@ -1,0 +1,308 @@
+"""The bank of tests/support/bank.py under random faults of the network, the nodes and their store: ``run_seed``.
+
+At every commit: the balances and the cheques under way add up to what the bank began with, and each audit log agrees
+with its balance. After every fault: no order is paid or settled twice, early, or out of order for its pair.
+After the last heal: every acknowledged order is paid, every cheque has arrived or was refunded, and no letter is left.
+
+``python -m tests.simulation.bank_faults 17`` runs one seed, and prints its trace; with ``200 5000`` it runs that range.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from contextvars import Context
+from itertools import count, pairwise
+from typing import Any, TypeVar
+
+import zmqcluster as zc
+from tests.simulation.durable_campaign import JOIN_MS_MAX, TIMING, here
+from tests.simulation.durable_faults import FaultyStore
+from tests.simulation.faults_under_load import FaultsUnderLoad
+from tests.support import bank
+from tests.support.bank import ACCOUNTS, KIND, Book, Order
+from zmqcluster.core import decode
+from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.stores.row_store import RowChange
+from zmqcluster.stores.store import Change, Key
+from zmqcluster.testing import Simulation
+
+__all__ = ["BankStore", "run_seed"]
+
+KEYS = [f"account {number}" for number in range(4)]
+FAULTS = ["cut", "cut_one_way", "blip", "reset", "crash", "crash", "restart", "bounce", "leave", "stall", "heal"]
+FAULTS += ["lose_store", "find_store", "freeze_minority", "block_minority", "cut_minority", "cut_minority", "idle"]
+FAULTS_COUNT = (1, 4)  # per run, from and to
+ORDERS_COUNT = (1, 4)  # at a time
+PAUSES_MS = (5, 20, 50, 100, 400, 1_500)  # from the orders to the fault, which mostly meets them under way
+FATES = {"accepted": 0.75, "refused": 0.2, "void": 0.05}
+POISON_SHARE = 0.1  # of the seeds, because the retries of a poison cheque take long
+LOSS_SHARES = (0.0, 0.03, 0.1)  # of the requests of a run that lose their answer; as many arrive late
+LATE_S = (0.0, 1.5)
+SETTLE_MS_MAX = 120_000  # after the last heal; a poison cheque holds up its pair for 30 s
+
+T = TypeVar("T")
+
+
+class BankStore(FaultyStore):
+    """Also loses answers and executes requests after their timeout. It audits the sums at every commit."""
+
+    def __init__(self, chance: random.Random) -> None:
+        super().__init__(chance)
+        self.loss_share = chance.choice(LOSS_SHARES)
+        self.books = {key: Book() for key in KEYS}
+        self.problems: list[str] = []  # of the first commit that had any
+        self.counts: Counter[str] = Counter()  # of what has happened
+        self.note: Callable[[str, str], None] = lambda who, event: None
+        self._changed: set[str] = set()
+        self._requests = count()
+        self._last_requests: dict[tuple[Key, str], int] = {}  # by key and writer
+
+    async def save(self, changes: list[Change]) -> list[bool]:
+        return await self._request(self.commit, changes, next(self._requests))
+
+    async def commit(self, changes: list[Change], request: int) -> list[bool]:
+        """As in PostgreSQL, a late request overwrites no later state of its writer. A RowChange has its own number."""
+        self._on_commit()
+        accepted = []
+        for change in changes:
+            last = self._last_requests.get((change.key, change.writer), request)
+            self._last_requests[change.key, change.writer] = max(last, request)
+            accepted.append((last <= request or isinstance(change, RowChange)) and self._save(change))
+        return accepted
+
+    async def _request(self, method: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+        await self._travel()
+        draw = self._chance.random()
+        if draw < self.loss_share:
+            self._count(f"{method.__name__} arrives late")
+            # Outside of the node: the request is on its way, whatever happens to its sender.
+            loop, late_s = asyncio.get_running_loop(), self._chance.uniform(*LATE_S)
+            loop.call_later(late_s, lambda: loop.create_task(self.execute(method, *arguments)), context=Context())
+            raise TimeoutError("the request has not arrived in time")
+        answer = await self.execute(method, *arguments)
+        if draw < 2 * self.loss_share:
+            self._count(f"{method.__name__} loses its answer")
+            raise ConnectionError("the answer was lost")
+        await self._travel()
+        return answer
+
+    async def execute(self, method: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+        commits_count = self.commits_count
+        answer = await method(*arguments)
+        if self.commits_count > commits_count:
+            self.audit()
+        return answer
+
+    def _save(self, change: Change) -> bool:
+        is_accepted = super()._save(change)
+        if change.key.kind == KIND:
+            self._changed.add(change.key.name)
+            self._count("accepted" if is_accepted else "refused", f": {change.key.name} of {change.writer}")
+        return is_accepted
+
+    def audit(self) -> None:
+        """Read the books that a commit may have changed, and check the sums."""
+        for name in sorted(self._changed):
+            before, self.books[name] = self.books[name], self._book(Key(KIND, name))
+            for entry in self.books[name].entries[len(before.entries) :]:
+                self._count(entry.what, f": order {entry.number} at {name}")
+        self._changed.clear()
+        if not self.problems:
+            self.problems = list(bank.unbalanced(self.books, (letter.body for letter in self.mail_table.letters())))
+            for problem in self.problems:
+                self.note("store", problem)
+
+    def _count(self, event: str, detail: str = "") -> None:
+        self.counts[event] += 1
+        self.note("store", event + detail)
+
+    def _book(self, key: Key) -> Book:
+        saved = self._row(key)[1].state
+        if saved is None:
+            return Book()
+        state = decode_state(saved)
+        rows = self.row_table.rows_of(key, state.get(LIFE, 0))
+        return Book(state["balance"], [decode(row.value) for row in rows if row.collection == "audit"])
+
+
+class BankCampaign(FaultsUnderLoad):
+    """The run of one seed. Faults overlap."""
+
+    def __init__(self, simulation: Simulation, store: BankStore) -> None:
+        super().__init__(simulation, FAULTS)
+        self.store = store
+        self.fates = FATES | ({"poison": 0.05} if self.chance.random() < POISON_SHARE else {})
+        self.orders: dict[int, Order] = {}
+        self.acknowledged: set[int] = set()
+        self.repeated: list[tuple[str, str, Order]] = []  # style, payer, order: those with an idempotency key
+        self.enqueued: list[tuple[str, int, int]] = []  # payer, and two orders that were enqueued one after the other
+        self.problems: list[str] = []
+
+    def run(self) -> None:
+        """Run the campaign. Raises AssertionError if a promise does not hold."""
+        for name in self.simulation.names:
+            self.simulation.start(name, bank.main)
+        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        for _ in range(self.chance.randint(*FAULTS_COUNT)):
+            self.call_some()
+            self.simulation.run_ms(self.chance.choice(PAUSES_MS))
+            self.fault()
+            self.check()
+        self.call_some()
+        self.simulation.run_ms(self.chance.choice(PAUSES_MS))
+        self.crash()  # no later order makes up for the hints and timers that this node takes with it
+        self.end_faults()
+        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        self.settle()  # first without calls, which would wake the accounts
+        self.simulation.run_on(self.survivor, self._repeat_orders, within_ms=60_000)
+        self.settle()
+        self.simulation.run_on(self.survivor, self._compare_statements, within_ms=60_000)
+        self.check()
+
+    # --- faults
+
+    def lose_store(self) -> None:
+        self.store.away = set(self.chance.sample(self.simulation.names, self.chance.randint(1, 3)))
+        self.simulation.trace.add("store", f"away from {sorted(self.store.away)}")
+
+    def find_store(self) -> None:
+        self.store.away = set()
+
+    def idle(self) -> None:
+        """The accounts go to sleep, some with cheques that are not due yet."""
+        self.simulation.run_ms(2_500)
+
+    def end_faults(self) -> None:
+        self.find_store()
+        self.store.loss_share = 0.0
+        super().end_faults()
+
+    # --- callers
+
+    def call_some(self) -> None:
+        for _ in range(self.chance.randint(*ORDERS_COUNT) if self.awake else 0):
+            node, payer = self.chance.choice(self.awake), self.chance.choice(KEYS)
+            style = self.chance.choice(["call", "call", "once", "enqueue", "enqueue once", "enqueue later", "visit"])
+            if style == "visit":
+                self.simulation.spawn(node, self._try, f"visit {payer}", ACCOUNTS[payer].visit)
+                continue
+            orders = [self._new_order(style) for _ in range(self.chance.randint(1, 3))]
+            self.repeated += [(style, payer, order) for order in orders if style.endswith("once")]
+            if style == "enqueue":
+                self.simulation.spawn(node, self._enqueue_in_order, payer, orders)
+            else:
+                for order in orders:
+                    self.simulation.spawn(node, self._order, style, payer, order)
+
+    def read_on(self, node: str) -> None:
+        self.simulation.spawn(node, self._try, "read", self._read, self.chance.choice(KEYS))
+
+    def _new_order(self, style: str) -> Order:
+        """A payer that raises gets only plain calls: it would park an order that was enqueued."""
+        fates = self.fates if style == "call" else self.fates | {"void": 0.0}
+        order = self.orders[len(self.orders) + 1] = bank.random_order(self.chance, len(self.orders) + 1, KEYS, fates)
+        return order
+
+    async def _try(self, what: str, method: Callable[..., Any], *arguments: Any) -> bool:
+        """Return whether it was acknowledged. After an error it may have counted, or will."""
+        try:
+            await method(*arguments)
+        except zc.ClusterError as error:
+            self.simulation.trace.add(here(), f"{what}: {type(error).__name__}")
+            return False
+        self.simulation.trace.add(here(), f"{what}: done")
+        return True
+
+    async def _order(self, style: str, payer: str, order: Order) -> bool:
+        method = ACCOUNTS[payer].pay.enqueue if style.startswith("enqueue") else ACCOUNTS[payer].pay
+        if style.endswith("once"):
+            method = method.once(f"order {order.number}")
+        elif style.endswith("later"):
+            method = method.after(0.5)
+        if is_done := await self._try(f"{style} of {payer}, {order}", method, order):
+            self.acknowledged.add(order.number)
+        return is_done
+
+    async def _enqueue_in_order(self, payer: str, orders: list[Order]) -> None:
+        done = [order.number for order in orders if await self._order("enqueue", payer, order)]
+        self.enqueued += [(payer, first, second) for first, second in pairwise(done)]
+
+    async def _repeat_orders(self) -> None:
+        """Repeat the orders that have an idempotency key, whether they were acknowledged or not."""
+        done = await asyncio.gather(*(self._order(*each) for each in self.repeated))
+        self.problems += [f"no answer to {each}" for each, ok in zip(self.repeated, done, strict=True) if not ok]
+
+    async def _read(self, key: str) -> Book:
+        """A statement never mixes an old balance with newer rows, and shows nothing that is not committed."""
+        book = Book(*await ACCOUNTS[key].statement())
+        is_committed = list(book.entries) == list(self.store.books[key].entries[: len(book.entries)])
+        if not is_committed or book.balance != bank.OPENING_BALANCE + sum(entry.change for entry in book.entries):
+            self.problems.append(f"{key}: the statement is {book}, and the store has {self.store.books[key]}")
+        return book
+
+    async def _compare_statements(self) -> None:
+        for key in KEYS:
+            committed = len(self.store.books[key].entries)
+            if len((await self._read(key)).entries) < committed:
+                self.problems.append(f"{key}: a statement is stale in a healed cluster")
+
+    # --- checks
+
+    def check(self) -> None:
+        problems = [*self.store.problems, *self.problems, *bank.wrong(self.store.books, self.orders)]
+        problems += self._overtaken()
+        assert not problems, "\n".join(problems)
+
+    def _overtaken(self) -> Iterable[str]:
+        for payer, first, second in self.enqueued:
+            paid = [entry.number for entry in self.store.books[payer].entries if entry.what == "paid"]
+            if second in paid and first not in paid[: paid.index(second)]:
+                yield f"{payer}: the enqueued order {first} was overtaken by {second}"
+
+    def settle(self) -> None:
+        self.simulation.holds(self._under_way, SETTLE_MS_MAX, step_ms=250)
+
+    def _under_way(self) -> list[str]:
+        self.check()
+        letters = [f"a letter is left: {letter}" for letter in self.store.mail_table.letters()]
+        return [*bank.unfinished(self.store.books, self.acknowledged), *letters]
+
+
+def run_seed(seed: int, *, prints: bool = False) -> BankStore:
+    """Run one seed, and return its store. Raises AssertionError if a promise does not hold."""
+    store = BankStore(random.Random(f"store {seed}"))
+    with Simulation(seed, 3, store=store, timing=TIMING) as simulation:
+        store.note = simulation.trace.add
+        try:
+            BankCampaign(simulation, store).run()
+        finally:
+            if prints:
+                print(simulation.trace.tail(100_000))
+    return store
+
+
+def run_seeds(seeds: range) -> int:
+    """Run all seeds, and print each that fails; return their number."""
+    logging.disable(logging.CRITICAL)
+    failed_count = 0
+    for seed in seeds:
+        try:
+            run_seed(seed)
+        except Exception as error:
+            failed_count += 1
+            print(f"seed {seed}: {type(error).__name__}: {str(error)[:400]}", flush=True)
+    print(f"{failed_count} of {len(seeds)} seeds have failed")
+    return failed_count
+
+
+if __name__ == "__main__":
+    if len(sys.argv) == 2:
+        run_seed(int(sys.argv[1]), prints=True)
+    else:
+        sys.exit(run_seeds(range(int(sys.argv[1]), int(sys.argv[2]))) > 0)
