@@ -11,6 +11,7 @@ import pytest
 from tests.support.readme import ROOT, run_python
 
 EXAMPLES = sorted([*(ROOT / "examples").glob("[0-9]*.py"), *(ROOT / "examples/seed").glob("*.py")])
+BANK = ROOT / "examples/bank"
 LINES_MAX = 120
 
 
@@ -23,7 +24,7 @@ def own_run_dir(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("own_run_dir")
-@pytest.mark.parametrize("example", EXAMPLES, ids=lambda example: example.stem)
+@pytest.mark.parametrize("example", [*EXAMPLES, BANK / "main.py"], ids=lambda example: example.stem)
 def test_example_prints_its_output(example: Path) -> None:
     ran = run_python(str(example))
     assert (ran.stdout.splitlines(), ran.returncode) == (promised(example.read_text(encoding="utf-8")), 0), ran.stderr
@@ -32,6 +33,12 @@ def test_example_prints_its_output(example: Path) -> None:
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda example: example.stem)
 def test_example_is_short(example: Path) -> None:
     assert len(example.read_text(encoding="utf-8").splitlines()) <= LINES_MAX
+
+
+def test_bank_is_short_and_passes_its_tests() -> None:
+    assert len((BANK / "bank.py").read_text(encoding="utf-8").splitlines()) < 80
+    ran = run_python("-m", "pytest", "-p", "no:cacheprovider", str(BANK))
+    assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
 @pytest.mark.parametrize("folder", sorted({example.parent for example in EXAMPLES}), ids=lambda folder: folder.name)
