@@ -33,7 +33,7 @@ def write_rows(path: Path, rows: list[str]) -> str:
 
 
 def test_demo_processes_all_donations_and_reports_bad_rows(tmp_path: Path) -> None:
-    rows = [f"{number},D-{number % 40},r,{number}.10,{('EUR', 'AED')[number % 2]}" for number in range(1, 401)]
+    rows = [f"{n},D-{n % 40},{('Europe', '')[n % 2]},{n}.10,{('EUR', 'AED')[n % 2]}" for n in range(1, 401)]
     rows.insert(100, "bad,D-1,r,ten,EUR")
     path = write_rows(tmp_path / "mine.csv", rows)
     ran = run_demo(path, "--rate", "0")
@@ -43,6 +43,10 @@ def test_demo_processes_all_donations_and_reports_bad_rows(tmp_path: Path) -> No
     totals = [line.split() for line in ran.stdout.splitlines() if line.startswith(("AED", "EUR"))]
     # AED: 1.10 + 3.10 + ... + 399.10, EUR: 2.10 + 4.10 + ... + 400.10
     assert totals == [["AED", "40,020.00", "40,020.00", "equal"], ["EUR", "40,220.00", "40,220.00", "equal"]]
+    assert [line.split() for line in ran.stdout.splitlines()[-4:-2]] == [
+        ["Europe", "EUR", "40,220.00", "40,220.00", "equal"],
+        ["general", "AED", "40,020.00", "40,020.00", "equal"],
+    ]
     assert ran.stdout.splitlines()[-1] == "all 400 donations count once, and the totals are right to the cent"
 
 

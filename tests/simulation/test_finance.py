@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.demo.finance import DONORS, Donation, Finance, all_totals, process
+from zmqcluster.demo.finance import DONORS, Donation, Finance, all_totals, fund_totals, process
 from zmqcluster.testing import Simulation
 
 Alerts = list[tuple[str, str]]
@@ -65,6 +65,7 @@ def test_node_of_the_worker_crashes_then_its_total_continues_and_the_others_aler
     ]  # each counts once
     assert cluster.run_on(caller, all_totals) == {"AED": Decimal("200.00")}
     cluster.run_ms(5_000)
+    assert cluster.run_on(caller, fund_totals) == {"Gulf": {"AED": Decimal("200.00")}}
     assert sorted(alerts) == [(cluster.full_name(place), name) for place in cluster.running]
 
 
@@ -83,3 +84,5 @@ def test_node_is_cut_off_then_both_sides_continue_and_no_donation_is_lost(cluste
     cluster.run_ms(10_000)
     assert [give(cluster, "a", 4), give(cluster, "b", 5)] == [4, 5]
     assert cluster.run_on("a", all_totals) == {"AED": Decimal("500.00")}
+    cluster.run_ms(1_000)
+    assert cluster.run_on("a", fund_totals) == {"Gulf": {"AED": Decimal("500.00")}}

@@ -1,6 +1,7 @@
 """Donations on a cluster: every donor has a worker, which runs on one of the nodes and outlives it with its totals.
 
     Finance                 the application, on every node
+      ├── FUNDS             a worker for each region, which gets each donation exactly once
       ├── DONORS            finds the worker of a donor from all nodes, and starts it at its first call
       └── ClusterMonitor    logs the nodes that join and leave, and alerts
 
@@ -19,6 +20,7 @@ import zmqcluster as zc
 
 TOPOLOGIES = [zc.Local()]  # on several machines: [zc.Static(["finance@10.0.0.5", "finance@10.0.0.6", ...])]
 PROCESS_S_MAX = 30.0  # longer than any worker needs to move to another node
+NO_REGION = "general"  # the fund of donations that name no region
 
 log = logging.getLogger("finance")
 
@@ -33,6 +35,21 @@ class Donation:
     currency: str
 
 
+class Fund(zc.GenServer, durable="finance.funds"):
+    """What one region has received."""
+
+    totals: dict[str, Decimal] = {}  # by currency
+    donations_count: int = 0
+
+    @zc.cast
+    def receive(self, amount: Decimal, currency: str) -> None:
+        self.totals[currency] = self.totals.get(currency, Decimal(0)) + amount
+        self.donations_count += 1
+
+
+FUNDS = zc.Workers(Fund)
+
+
 class DonationWorker(zc.GenServer, durable="finance.donors"):
     """What one donor has given. It is committed to the store before the reply is sent."""
 
@@ -44,9 +61,11 @@ class DonationWorker(zc.GenServer, durable="finance.donors"):
 
     @zc.call
     def process(self, donation: Donation) -> int:
-        """Add the donation, and return the number of its receipt."""
+        """Add the donation, pass it on to its fund, and return the number of its receipt."""
         self.totals[donation.currency] = self.totals.get(donation.currency, Decimal(0)) + donation.amount
         self.receipts_count += 1
+        # Committed with the totals, so the fund gets it if and only if it counts here.
+        FUNDS[donation.region or NO_REGION].receive.on_commit(donation.amount, donation.currency)
         return self.receipts_count
 
 
@@ -66,6 +85,11 @@ async def all_totals() -> dict[str, Decimal]:
         for currency, total in donor["totals"].items():
             found[currency] += total
     return found
+
+
+async def fund_totals() -> dict[str, dict[str, Decimal]]:
+    """Return what each region has received so far, by currency. A fund follows its donors by a moment."""
+    return {region: fund["totals"] async for region, fund in zc.states("finance.funds")}
 
 
 class ClusterMonitor(zc.GenServer):
@@ -92,4 +116,4 @@ class Finance(zc.Application):
     strategy = "rest_for_one"
 
     def tree(self) -> Sequence[zc.Child]:
-        return [DONORS, (ClusterMonitor, *self.arguments)]
+        return [FUNDS, DONORS, (ClusterMonitor, *self.arguments)]

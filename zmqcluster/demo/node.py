@@ -13,9 +13,11 @@ from decimal import Decimal
 from typing import Any
 
 import zmqcluster as zc
-from zmqcluster.demo.finance import DONORS, TOPOLOGIES, Donation, Finance, all_totals, process
+from zmqcluster.demo.finance import DONORS, TOPOLOGIES, Donation, Finance, all_totals, fund_totals, process
 
 TICK_S = 0.01
+FUNDS_STEP_S = 0.05
+FUNDS_SILENCE_S_MAX = 30.0  # without a donation that reaches a fund; then the rest counts as lost
 
 
 class Reports:
@@ -46,9 +48,28 @@ async def donate(donation: Donation, reports: Reports) -> None:
     reports.add("finished", id=donation.id, receipt=receipt, node=worker.node if worker else "")
 
 
+async def wait_for_funds(reports: Reports) -> None:
+    """Wait until the funds have as many donations as the donors, or get no further ones."""
+    given = sum([donor["receipts_count"] async for _, donor in zc.states("finance.donors")])
+    before, changed_s = 0, time.monotonic()
+    while time.monotonic() - changed_s < FUNDS_SILENCE_S_MAX:
+        received = sum([fund["donations_count"] async for _, fund in zc.states("finance.funds")])
+        if received >= given:
+            return
+        if received > before:
+            before, changed_s = received, time.monotonic()
+            reports.add("funding")
+        await asyncio.sleep(FUNDS_STEP_S)
+
+
 async def report_totals(reports: Reports) -> None:
-    totals = await all_totals()
-    reports.add("totals", totals={currency: str(total) for currency, total in totals.items()})
+    await wait_for_funds(reports)
+    funds = {region: as_text(totals) for region, totals in (await fund_totals()).items()}
+    reports.add("totals", totals=as_text(await all_totals()), funds=funds)
+
+
+def as_text(totals: dict[str, Decimal]) -> dict[str, str]:
+    return {currency: str(total) for currency, total in totals.items()}
 
 
 async def lines_of_stdin() -> asyncio.StreamReader:

@@ -1,6 +1,6 @@
 """Program of the demo: three nodes process a file of donations, and none is lost when one node is killed.
 
-Exit code: 0 each donation counts once in the totals that the workers have saved, 1 otherwise, 2 a file cannot be used.
+Exit code: 0 each donation counts once in the saved totals of donors and funds, 1 otherwise, 2 a file cannot be used.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from zmqcluster.demo.finance import Donation
 from zmqcluster.demo.nodes import make_nodes, new_settings
 from zmqcluster.demo.page import show_dashboard
 from zmqcluster.demo.reader import BadRow, UnreadableFile, read
-from zmqcluster.demo.report import Progress, miscounted, table, total_table, totals
+from zmqcluster.demo.report import Progress, fund_table, fund_totals, miscounted, table, total_table, totals
 from zmqcluster.demo.run import DemoRun
 
 SAMPLE = Path(__file__).with_name("donations.csv")
@@ -39,8 +39,8 @@ async def process(donations: list[Donation], rate: float | None, log_folder: Pat
 
 
 def report(run: DemoRun, donations: list[Donation], log_folder: Path) -> int:
-    found = totals(run, donations)
-    print("", *table(run), "", *total_table(found), "", sep="\n")
+    found, funds = totals(run, donations), fund_totals(run, donations)
+    print("", *table(run), "", *total_table(found), "", *fund_table(funds), "", sep="\n")
     problems = list(run.problems)
     if len(run.receipts) < run.total:
         problems.append(f"{run.total - len(run.receipts):,} donations are not finished")
@@ -53,6 +53,8 @@ def report(run: DemoRun, donations: list[Donation], log_folder: Path) -> int:
         problems.append(f"{len(wrong):,} donors have too few or too many receipts, including {', '.join(wrong[:5])}")
     if any(each.saved != each.donated for each in found):
         problems.append("the saved totals differ from the donated totals")
+    if any(each.saved != each.donated for _, each in funds):
+        problems.append("the funds differ from what was donated to their regions")
     for problem in problems:
         print(f"problem: {problem}", file=sys.stderr)
     if problems:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from zmqcluster.demo.finance import Donation
 
 COLUMNS = ("id", "donor", "region", "amount", "currency")
+REQUIRED = ("id", "donor", "amount", "currency")
 HEADER_LINES_MAX = 30  # titles and notes above the names of the columns
 QUOTED_LINES_MAX = 10  # an unclosed quote must not swallow the rest of the file
 SHOWN_MAX = 60  # characters of an invalid field in a message
@@ -92,13 +93,13 @@ def _header(path: Path, lines: list[str]) -> tuple[int, str]:
     """Return the index of the line that names the columns, and the separator."""
     for index, line in enumerate(lines[:HEADER_LINES_MAX]):
         for separator in ",;\t|":
-            if set(COLUMNS) <= set(_columns(line, separator)):
+            if set(REQUIRED) <= set(_columns(line, separator)):
                 return index, separator
     first = next((line for line in lines if line.strip()), None)
     if first is None:
         raise UnreadableFile(f"{path}: the file is empty; its first line names the columns {', '.join(COLUMNS)}")
     named = max((_columns(line, separator) for line in lines[:HEADER_LINES_MAX] for separator in ",;\t|"), key=_known)
-    missing = ", ".join(column for column in COLUMNS if column not in named)
+    missing = ", ".join(column for column in REQUIRED if column not in named)
     raise UnreadableFile(f"{path}: no line names the column {missing}; the first line is {_short(first)!r}")
 
 
@@ -140,9 +141,9 @@ def _donation(header: list[str], fields: list[str], usual_mark: str | None) -> D
         raise ValueError("a quote is not closed")
     if len(fields) != len(header):
         raise ValueError(f"{len(fields)} fields, not {len(header)}")
-    values = dict(zip(header, fields, strict=True))
+    values = {"region": "", **dict(zip(header, fields, strict=True))}
     for column in COLUMNS:
-        if not values[column]:
+        if not values[column] and column in REQUIRED:
             raise ValueError(f"{column} is empty")
         if any("\ud800" <= letter <= "\udfff" for letter in values[column]):
             raise ValueError(f"{column} is not valid UTF-8")

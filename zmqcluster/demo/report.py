@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import NamedTuple
 
-from zmqcluster.demo.finance import Donation
+from zmqcluster.demo.finance import NO_REGION, Donation
 from zmqcluster.demo.run import DemoRun
 
 BAR_COUNT = 40
+FUNDS_SHOWN = 12
+REGION_WIDTH = 20
 
 
 class Progress:
@@ -48,6 +50,10 @@ class Total(NamedTuple):
     donated: Decimal
     saved: Decimal
 
+    @property
+    def verdict(self) -> str:
+        return "equal" if self.saved == self.donated else "DIFFERENT"
+
 
 def totals(run: DemoRun, donations: list[Donation]) -> list[Total]:
     """Return the total of each currency."""
@@ -56,6 +62,17 @@ def totals(run: DemoRun, donations: list[Donation]) -> list[Total]:
         donated[each.currency] += each.amount
     currencies = sorted(donated.keys() | run.totals.keys())
     return [Total(each, donated[each], run.totals.get(each, Decimal(0))) for each in currencies]
+
+
+def fund_totals(run: DemoRun, donations: list[Donation]) -> list[tuple[str, Total]]:
+    """Return each region with its total in each currency."""
+    donated: defaultdict[tuple[str, str], Decimal] = defaultdict(Decimal)
+    for each in donations:
+        donated[each.region or NO_REGION, each.currency] += each.amount
+    return [
+        (region, Total(currency, donated[region, currency], run.funds.get((region, currency), Decimal(0))))
+        for region, currency in sorted(donated.keys() | run.funds.keys())
+    ]
 
 
 def miscounted(run: DemoRun, donations: list[Donation]) -> list[str]:
@@ -95,7 +112,13 @@ def _times(run: DemoRun) -> Iterator[tuple[str, str]]:
 def total_table(totals: list[Total]) -> list[str]:
     """Return the lines of the table: each total from the file and from the workers."""
     lines = [f"{'total':8}{'donated':>22}{'saved by the workers':>24}"]
-    for each in totals:
-        verdict = "equal" if each.saved == each.donated else "DIFFERENT"
-        lines.append(f"{each.currency:8}{each.donated:>22,}{each.saved:>24,}   {verdict}")
-    return lines
+    return lines + [f"{each.currency:8}{each.donated:>22,}{each.saved:>24,}   {each.verdict}" for each in totals]
+
+
+def fund_table(funds: list[tuple[str, Total]]) -> list[str]:
+    """Return the lines of the table: what each fund should have and has. Differences come first."""
+    lines = [f"{'fund':26}{'donated':>22}{'received':>22}"]
+    for region, each in sorted(funds, key=lambda fund: fund[1].saved == fund[1].donated)[:FUNDS_SHOWN]:
+        name = " ".join(region.split())[: REGION_WIDTH - 1]
+        lines.append(f"  {name:{REGION_WIDTH}} {each.currency}{each.donated:>22,}{each.saved:>22,}   {each.verdict}")
+    return lines + ([f"  and {len(funds) - FUNDS_SHOWN:,} more"] if len(funds) > FUNDS_SHOWN else [])

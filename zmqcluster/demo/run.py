@@ -104,6 +104,7 @@ class DemoRun:
         self.ready_count = self.hurried_from = 0
         self.repeated_count = 0  # donations that were retried
         self.totals: dict[str, Decimal] = {}  # that the workers have saved, by currency
+        self.funds: dict[tuple[str, str], Decimal] = {}  # that the funds have saved, by region and currency
         self.victim: DemoNode | None = None
         self.started_at = self.killed_at = self.hurried_at = self.processed_at = self.finished_at = 0.0
         self.nodedown_at: dict[str, float] = {}  # time of the nodedown on each surviving node
@@ -122,7 +123,9 @@ class DemoRun:
                 self._on_nodedown(node, name, at)
             case {"event": "ready"}:
                 self.ready_count += 1
-            case {"event": "totals", "totals": totals}:
+            case {"event": "totals", "totals": totals, "funds": funds}:
+                for region, fund in funds.items():
+                    self.funds |= {(region, currency): Decimal(total) for currency, total in fund.items()}
                 self.totals = {currency: Decimal(total) for currency, total in totals.items()}
             case {"event": "failed", "id": donation_id, "donor": donor, "problem": problem}:
                 self.problems.append(f"{donation_id} of {donor} failed: {problem}")

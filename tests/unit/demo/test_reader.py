@@ -131,3 +131,9 @@ def test_bad_row_when_read_then_it_is_reported_with_its_line_and_the_rest_is_kep
 def test_unusable_file_when_read_then_the_error_says_why(tmp_path: Path, text: str | bytes, problem: str) -> None:
     with pytest.raises(reader.UnreadableFile, match=problem):
         reader.read(written(tmp_path, text))
+
+
+@pytest.mark.parametrize("text", ["id,donor,amount,currency\nA,D-1,5,EUR\n", HEADER + "A,D-1,,5,EUR\n"])
+def test_region_may_be_left_out(tmp_path: Path, text: str) -> None:
+    good, bad, _ = reader.read(written(tmp_path, text))
+    assert ([(each.region, each.amount) for each in good], bad) == ([("", 5)], [])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 
 from zmqcluster.demo.finance import Donation
-from zmqcluster.demo.report import Total, miscounted, total_table, totals
+from zmqcluster.demo.report import FUNDS_SHOWN, Total, fund_table, fund_totals, miscounted, total_table, totals
 from zmqcluster.demo.run import DemoRun
 
 DONATIONS = [
@@ -29,6 +29,18 @@ def test_totals_compare_the_file_with_what_was_saved_in_each_currency() -> None:
         Total("JOD", Decimal(0), Decimal("1.00")),
     ]
     assert [line.split()[-1] for line in total_table(found)[1:]] == ["DIFFERENT", "equal", "DIFFERENT"]
+
+
+def test_funds_are_compared_by_region_and_a_difference_is_always_shown() -> None:
+    donations = [Donation(str(n), "aisha", f"region {n:02}", Decimal(1), "EUR") for n in range(FUNDS_SHOWN + 1)]
+    run = run_with({}, {})
+    run.funds = {(each.region, "EUR"): Decimal(1) for each in donations[:-1]} | {("general", "AED"): Decimal(5)}
+    lines = fund_table(fund_totals(run, [*donations, Donation("x", "bilal", "", Decimal(5), "AED")]))
+    assert [line.split() for line in (lines[1], lines[2], lines[-1])] == [
+        ["region", str(FUNDS_SHOWN), "EUR", "1", "0", "DIFFERENT"],
+        ["general", "AED", "5", "5", "equal"],
+        ["and", "2", "more"],
+    ]
 
 
 def test_a_donation_lost_or_counted_twice_then_the_receipts_of_its_donor_show_it() -> None:
