@@ -5,20 +5,28 @@ from __future__ import annotations
 import os
 import sqlite3
 import tempfile
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing
+from itertools import groupby, starmap
 from pathlib import Path
+from typing import Any
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupRow, Restore
+from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
+from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.sqlite.file import SqliteFile, check_log, explained_errors
 from zmqcluster.stores.sqlite.lock import LockFile
 from zmqcluster.stores.sqlite.pin import beside
-from zmqcluster.stores.sqlite.schema import check_format, check_library, create_tables
+from zmqcluster.stores.sqlite.row_writes import PUT_LETTERS, PUT_ROWS
+from zmqcluster.stores.sqlite.schema import change_stage, check_format, check_library, create_tables, read_stage
+from zmqcluster.stores.store import Key
 
 __all__ = ["read_rows", "restore_rows", "write_backup"]
 
 TABLES = "SELECT count(*) FROM sqlite_master WHERE name IN ('zmqcluster_store', 'zmqcluster_state')"
+HAS_ROWS = "SELECT count(*) FROM sqlite_master WHERE name = 'zmqcluster_stage'"
+LIFE_ROWS = "SELECT kind, name, life, collection, key, value FROM zmqcluster_rows"
+LETTERS = "SELECT kind, name, id, sender_kind, sender_name, due_ms, body FROM zmqcluster_mail"
 FORGET = "UPDATE zmqcluster_state SET writer = ?, revision = ?, state = NULL, wake_ms = ? WHERE state IS NOT NULL"
 PUT = """
 INSERT INTO zmqcluster_state (kind, name, revision, version, state, wake_ms, writer) VALUES (?, ?, ?, ?, ?, ?, ?)
@@ -27,7 +35,7 @@ ON CONFLICT (kind, name) DO UPDATE SET revision = excluded.revision, version = e
 """
 
 
-def read_rows(path: Path) -> Generator[BackupRow, None, None]:
+def read_rows(path: Path) -> Generator[BackupItem, None, None]:
     """Check a store or a backup, and return its rows as of one commit. Nodes that use it are not blocked.
 
     Raises:
@@ -49,12 +57,12 @@ def read_rows(path: Path) -> Generator[BackupRow, None, None]:
             pages = database.execute("PRAGMA page_size").fetchone()[0]
             if verdict != "ok" or path.stat().st_size % pages:
                 raise ConfigError(f"{path} is damaged or incomplete: {'it ends early' if verdict == 'ok' else verdict}")
-            yield from database.execute(ROWS)
+            yield from _items_of(database)
     except sqlite3.DatabaseError as error:
         raise ConfigError(f"{path} is damaged or incomplete, or cannot be read: {error}") from error
 
 
-def write_backup(path: Path, rows: Iterable[BackupRow]) -> None:
+def write_backup(path: Path, rows: Iterable[BackupItem]) -> None:
     """Write a file that only this user can read. It gets its name when it is complete and on the disk."""
     check_library()
     descriptor, name = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".partial", dir=path.parent)
@@ -66,7 +74,7 @@ def write_backup(path: Path, rows: Iterable[BackupRow]) -> None:
             create_tables(database, path)
             with database:
                 database.execute("BEGIN")
-                database.executemany(PUT, ((*row, "backup") for row in rows))
+                _put_items(database, rows, None, "backup")
         os.rename(name, path)
     finally:
         Path(name).unlink(missing_ok=True)
@@ -77,11 +85,40 @@ def write_backup(path: Path, rows: Iterable[BackupRow]) -> None:
         os.close(folder)
 
 
-def restore_rows(path: Path, rows: Iterable[BackupRow], *, may_replace: bool) -> None:
-    """Replace all states of a store in one transaction. Raises ConfigError, OSError."""
+def restore_rows(path: Path, rows: Iterable[BackupItem], *, may_replace: bool) -> None:
+    """Replace all states, rows and mail of a store in one transaction. Raises ConfigError, OSError."""
     with explained_errors(path), closing(SqliteFile(path)) as file, file.transaction() as database:
-        restore = Restore.after(path, database.execute(SUMMARY).fetchone(), may_replace=may_replace)
+        summary = database.execute(SUMMARY).fetchone()
+        (letters_count,) = database.execute("SELECT count(*) FROM zmqcluster_mail").fetchone()
+        restore = Restore.after(path, summary, may_replace=may_replace, letters_count=letters_count)
         database.execute(FORGET, (restore.writer, restore.revision, restore.forgotten_ms))
-        database.executemany(
-            PUT, ((kind, name, restore.revision, *rest, restore.writer) for kind, name, _, *rest in rows)
-        )
+        database.execute("DELETE FROM zmqcluster_rows")
+        database.execute("DELETE FROM zmqcluster_mail")
+        _put_items(database, rows, restore.revision, restore.writer)
+
+
+def _items_of(database: sqlite3.Connection) -> Iterator[BackupItem]:
+    (has_rows,) = database.execute(HAS_ROWS).fetchone()
+    yield read_stage(database) if has_rows else Stage.NO_ROWS
+    yield from database.execute(ROWS)
+    if has_rows:
+        yield from starmap(LifeRow, database.execute(LIFE_ROWS))
+        for kind, name, letter_id, sender_kind, sender_name, due_ms, body in database.execute(LETTERS):
+            yield Letter(Key(kind, name), letter_id, Key(sender_kind, sender_name), due_ms, body)
+
+
+def _put_items(database: sqlite3.Connection, items: Iterable[Any], revision: int | None, writer: str) -> None:
+    """Insert the items of a backup. Without a ``revision``, the states keep theirs."""
+    stage = present = read_stage(database)
+    for item_type, alike in groupby(items, type):
+        if item_type is Stage:
+            stage = restored_stage(present, next(alike))
+        elif item_type is LifeRow:
+            database.executemany(PUT_ROWS.format(rows="(?, ?, ?, ?, ?, ?)"), alike)
+        elif item_type is Letter:
+            letters = ((*to, letter_id, *sender, *rest) for to, letter_id, sender, *rest in alike)
+            database.executemany(PUT_LETTERS.format(rows="(?, ?, ?, ?, ?, ?, ?)"), letters)
+        else:
+            database.executemany(PUT, ((kind, name, revision or own, *rest, writer) for kind, name, own, *rest in alike))
+    if stage is not present:
+        change_stage(database, present, stage)

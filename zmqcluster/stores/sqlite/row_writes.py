@@ -14,7 +14,7 @@ from zmqcluster.stores.sqlite import batches
 from zmqcluster.stores.sqlite.statements import read, write
 from zmqcluster.stores.store import Change, Key
 
-__all__ = ["remove_life", "replace_letter", "save"]
+__all__ = ["PUT_LETTERS", "PUT_ROWS", "remove_life", "replace_letter", "save"]
 
 STALE_OR_REPEATED = """
 SELECT json_group_array(json_array(column1, NOT coalesce(saved.writer <> column4 AND revision <> column5, 0)))

@@ -1,0 +1,174 @@
+"""Rows and mail in SQLite, beyond the contract: cost, stages beside release 0.1.0, and backups."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.unit.stores.test_sqlite_files import OLD_TABLES
+from zmqcluster.errors import ConfigError
+from zmqcluster.stores import sql_rows
+from zmqcluster.stores.row_store import InboxRange, Stage, StoredRow
+from zmqcluster.stores.sqlite import SqliteStore, backup, row_reads
+from zmqcluster.stores.store import Key
+from zmqcluster.testing.row_store_contract import LIFE, all_of, inbox, letter, put, row_change, stored, whole
+from zmqcluster.testing.store_contract import KEY, OTHER_KEY, change, load
+
+OLD_SAVE = """
+INSERT INTO zmqcluster_state (kind, name, writer, revision, version) VALUES ('donors', 'aisha', 'old', 1, 1)
+ON CONFLICT (kind, name) DO UPDATE SET revision = revision + 1
+"""
+DUE_MS = {"immediate": 0, "delayed": 9, "due": 1, "parked": None}  # by kind, at the time 5
+
+
+def using(path: Path, action: Callable[[SqliteStore], Awaitable[Any]]) -> Any:
+    async def main() -> Any:
+        store = SqliteStore(path)
+        try:
+            return await action(store)
+        finally:
+            await store.close()
+
+    return asyncio.run(main())
+
+
+async def steps_among(count: int, store: SqliteStore) -> dict[str, int]:
+    """Return how many instructions SQLite runs for each request, with ``count`` rows and such inboxes."""
+    keys = [b"%08d" % number for number in range(count)]
+    sent = [letter(key, Key(kind, "x"), due_ms) for kind, due_ms in DUE_MS.items() for key in keys]
+    await store.save([row_change(1, written=put(*keys), sent=sent)])
+    trim = row_change(2, deleted=[("log", b"", keys[3])], written=put(b"z") + put(keys[5], value=None))
+    requests: dict[str, Awaitable[object]] = {
+        "read": store.read_rows([whole()._replace(count_max=9, is_reversed=each) for each in (False, True)]),
+        "count": store.count_rows([whole()._replace(start=keys[-9])]),
+        "trim": store.save([trim]),
+        "consume": store.save([row_change(1, key=Key("immediate", "x"), consumed=[keys[-1]])]),
+        "lives": all_of(store.lives(KEY.kind)),
+        "remove": store.remove_life(KEY, LIFE, 9, 2**62),
+        "list rows": store._run(store._read, row_reads.rows_of, KEY, LIFE, StoredRow("log", keys[-9], b"")),
+        "list mail": store._run(store._read, row_reads.letters, None, None, sent[-9]),
+        **{f"inboxes {kind}": all_of(store.inboxes(kind, 5)) for kind in ("delayed", "parked")},
+        **{f"mail {kind}": store.read_mail([InboxRange(Key(kind, "x"), 5, 9, keys[-90])]) for kind in DUE_MS},
+    }
+    steps = dict.fromkeys(requests, 0)
+    for name, request in requests.items():
+        store._reader().set_progress_handler(lambda name=name: steps.update({name: steps[name] + 1}), 1)
+        await request
+    return steps
+
+
+def test_requests_cost_the_same_among_many_rows_and_letters(tmp_path: Path) -> None:
+    few, many = (using(tmp_path / f"{n}.db", lambda store, n=n: steps_among(n, store)) for n in (600, 3_000))
+    assert {name: (few[name], many[name]) for name in few if not 0 < many[name] < 1.2 * few[name]} == {}
+
+
+def test_statements_are_few_and_a_plain_batch_uses_no_new_table(tmp_path: Path) -> None:
+    async def main(store: SqliteStore) -> None:
+        keys, statements = [Key("donors", str(number)) for number in range(64)], []
+        store._reader().set_trace_callback(statements.append)
+        await store.save([change("a", 0, b"1", key) for key in keys])
+        assert [each for each in statements if "zmqcluster_" in each.replace("zmqcluster_state", "")] == []
+        await store.save([row_change(1, key=key, written=put(b"k"), sent=[letter(b"1", key)]) for key in keys])
+        await store.read_rows([whole(key) for key in keys])
+        await store.read_mail([InboxRange(key, 0, 100) for key in keys])
+        await store.save([row_change(2, key=key, consumed=[b"1"]) for key in keys])
+        assert len(statements) < 40
+
+    using(tmp_path / "s.db", main)
+
+
+def test_many_delayed_letters_that_are_due_are_read_by_id(tmp_path: Path) -> None:
+    """They are too many to sort, so the query takes its other branch."""
+
+    async def main(store: SqliteStore) -> None:
+        times = [3, 1, 0, None, 9, 2]
+        sent = [letter(b"%04d" % n, due_ms=times[n % 6], sender=Key("k", f"\0{n % 5}")) for n in range(1_200)]
+        await store.save([row_change(1, sent=sent)])
+        (page,) = await store.read_mail([InboxRange(OTHER_KEY, 5, 50, b"0100", [Key("k", "\0" + "1")])])
+        due = [each for each in sent[101:] if each.due_ms not in (None, 9) and each.sender.name != "\0" + "1"]
+        assert page == (due[:50], True)
+
+    using(tmp_path / "s.db", main)
+
+
+def test_file_of_the_program_in_utf_16_has_rows_and_mail(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(tmp_path / "s.db")) as database:
+        database.executescript("PRAGMA encoding='UTF-16le'; CREATE TABLE own (x)")
+
+    async def main(store: SqliteStore) -> None:
+        sent = [letter(b"1"), letter(b"2", sender=OTHER_KEY)]
+        await store.save([row_change(1, written=put(b"k"), sent=sent)])
+        assert await store.read_mail([InboxRange(OTHER_KEY, 0, 9, skipped=[KEY])]) == [(sent[1:], False)]
+        assert await stored(store) == {b"k": b"v"}
+
+    using(tmp_path / "s.db", main)
+
+
+def test_number_of_a_forgotten_server_goes_with_its_tombstone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main(store: SqliteStore) -> None:
+        await store.save([row_change(1), row_change(1, key=OTHER_KEY)])
+        monkeypatch.setattr(sql_rows, "TOMBSTONE_MS", -1)
+        await store.save([change("tool", 0, None)])
+        assert store._reader().execute("SELECT name FROM zmqcluster_numbers").fetchall() == [(OTHER_KEY.name,)]
+
+    using(tmp_path / "s.db", main)
+
+
+def test_open_connection_of_the_release_writes_until_the_upgrade(tmp_path: Path) -> None:
+    path = tmp_path / "s.db"
+    with closing(sqlite3.connect(path, isolation_level=None)) as old:
+        old.executescript(OLD_TABLES)
+        assert using(path, lambda store: store.stage()) is Stage.SHARED
+        assert (old.execute(OLD_SAVE).rowcount, *old.execute("SELECT * FROM zmqcluster_store")) == (1, ("old", 1))
+        assert using(path, lambda store: store.change_stage(Stage.SHARED, Stage.UPGRADED)) is Stage.UPGRADED
+        assert old.execute("SELECT format FROM zmqcluster_store").fetchall() == [(2,)]
+        with pytest.raises(sqlite3.OperationalError, match="needs a later release of zmqcluster"):
+            old.execute(OLD_SAVE)
+        old.executescript("UPDATE zmqcluster_state SET version = 2; DELETE FROM zmqcluster_state; VACUUM")  # a shell
+        assert using(path, lambda store: store.save([change("a", 0, b"2")])) == [True]
+        old.execute("UPDATE zmqcluster_store SET format = 3")
+    with pytest.raises(ConfigError, match="later release of zmqcluster: its format is 3"):
+        using(path, lambda store: store.stage())
+
+
+@pytest.mark.parametrize("stage", [Stage.NEW, Stage.SHARED, Stage.UPGRADED])
+def test_restore_replaces_rows_and_mail_and_brings_the_stage(tmp_path: Path, stage: Stage) -> None:
+    source, file, target = (tmp_path / name for name in ("source.db", "backup.db", "target.db"))
+    sent = [letter(b"1"), letter(b"2", due_ms=None)]
+    using(source, lambda store: store.save([row_change(1, written=put(b"", b"k", value=b""), sent=sent)]))
+    if stage is not Stage.NEW:
+        using(source, lambda store: store.change_stage(Stage.NEW, stage))
+    using(target, lambda store: store.save([row_change(1, written=put(b"later"), sent=[letter(b"later")])]))
+    backup.write_backup(file, backup.read_rows(source))
+    backup.restore_rows(target, backup.read_rows(file), may_replace=True)
+
+    async def check(store: SqliteStore) -> None:
+        assert (await stored(store), await all_of(store.letters())) == ({b"": b"", b"k": b""}, sent)
+        assert (await store.stage(), await store.save([row_change(2)])) == (stage, [False])
+
+    using(target, check)
+
+
+def test_restore_keeps_mail_unless_it_may_replace(tmp_path: Path) -> None:
+    path = tmp_path / "s.db"
+    using(path, lambda store: store.save([row_change(1, key=Key("zc.node", "a"), sent=[letter(b"1")])]))
+    with pytest.raises(ConfigError, match="1 undelivered"):
+        backup.restore_rows(path, [], may_replace=False)
+    assert using(path, inbox) == [b"1"]
+
+
+def test_life_that_a_restore_has_brought_back_is_not_removed(tmp_path: Path) -> None:
+    path, file = tmp_path / "s.db", tmp_path / "backup.db"
+    using(path, lambda store: store.save([row_change(1, written=put(b"k"))]))
+    backup.write_backup(file, backup.read_rows(path))
+    using(path, lambda store: store.save([change("tool", 0, None)]))
+    forgotten = using(path, load).revision
+    backup.restore_rows(path, backup.read_rows(file), may_replace=True)
+    assert using(path, lambda store: store.remove_life(KEY, LIFE, 9, forgotten)) == 0
+    assert using(path, stored) == {b"k": b"v"}
