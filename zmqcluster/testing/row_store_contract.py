@@ -135,8 +135,8 @@ class RowStoreContract(ContractBase):
         sending, consuming = row_change(1, sent=[letter(b"1")]), row_change(1, key=OTHER_KEY, consumed=[b"1"])
         assert await save(store, sending) == [True]
         assert await save(store, consuming) == [True]
-        assert await save(self._open(), sending, consuming) == [True, True]
-        assert await inbox(store) == []
+        for repeated in (consuming, sending):
+            assert (await save(self._open(), repeated), await inbox(store)) == ([True], [])
 
     @row_rule
     async def test_late_change_does_not_undo_a_later_one(self, store: RowStore) -> None:

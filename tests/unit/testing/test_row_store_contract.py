@@ -120,7 +120,9 @@ class PlantedStore(MemoryStore):
     async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
         if self.bug == "includes the end":
             ranges = [each._replace(end=each.end + b"\0") for each in ranges]
-        return await super().read_rows([each._replace(life=1) if self.bug == "has one life" else each for each in ranges])
+        return await super().read_rows(
+            [each._replace(life=1) if self.bug == "has one life" else each for each in ranges]
+        )
 
     async def rows_of(self, key: Key, life: int) -> AsyncIterator[StoredRow]:
         async with self.lock:
@@ -182,4 +184,6 @@ def test_rule_bites_on_planted_bug(bug: str, test: str, monkeypatch: pytest.Monk
 
 
 def test_each_rule_has_a_planted_bug() -> None:
-    assert {name.removeprefix("test_") for name in dir(RowStoreContract) if name.startswith("test_")} == {*BUGS.values()}
+    assert {name.removeprefix("test_") for name in dir(RowStoreContract) if name.startswith("test_")} == {
+        *BUGS.values()
+    }

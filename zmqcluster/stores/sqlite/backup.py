@@ -119,6 +119,8 @@ def _put_items(database: sqlite3.Connection, items: Iterable[Any], revision: int
             letters = ((*to, letter_id, *sender, *rest) for to, letter_id, sender, *rest in alike)
             database.executemany(PUT_LETTERS.format(rows="(?, ?, ?, ?, ?, ?, ?)"), letters)
         else:
-            database.executemany(PUT, ((kind, name, revision or own, *rest, writer) for kind, name, own, *rest in alike))
+            database.executemany(
+                PUT, ((kind, name, revision or own, *rest, writer) for kind, name, own, *rest in alike)
+            )
     if stage is not present:
         change_stage(database, present, stage)
