@@ -22,7 +22,7 @@ from zmqcluster.commands.command import DONE, FAILED, Command, Options
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.program.settings import find_settings
-from zmqcluster.stores.backup_rows import BackupRow
+from zmqcluster.stores.backup_rows import BackupItem
 from zmqcluster.stores.open_store import COPIES, open_store
 from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path
 
@@ -131,9 +131,9 @@ def _check_backup(file: Path) -> None:
         )
 
 
-def _counted(rows: Iterable[BackupRow], counts: Counter[str]) -> Iterator[BackupRow]:
+def _counted(rows: Iterable[BackupItem], counts: Counter[str]) -> Iterator[BackupItem]:
     for row in rows:
-        if not row[0].startswith("zc."):  # internal rows, not servers
+        if type(row) is tuple and not row[0].startswith("zc."):  # the state of a server
             counts[row[0]] += 1
         yield row
 

@@ -49,9 +49,8 @@ def fill(name: str, state: bytes | None = None) -> None:
 
 
 def rows_of(name: str) -> Iterator[BackupRow]:
-    return (
-        sqlite_backup.read_rows(Path(name)) if name.endswith(".db") else postgres_backup.read_rows(name)
-    )
+    items = sqlite_backup.read_rows(Path(name)) if name.endswith(".db") else postgres_backup.read_rows(name)
+    return (item for item in items if type(item) is tuple)
 
 
 def content(rows: Iterator[BackupRow] | list[BackupRow]) -> list[object]:

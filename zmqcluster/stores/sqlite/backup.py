@@ -88,6 +88,7 @@ def write_backup(path: Path, rows: Iterable[BackupItem]) -> None:
 def restore_rows(path: Path, rows: Iterable[BackupItem], *, may_replace: bool) -> None:
     """Replace all states, rows and mail of a store in one transaction. Raises ConfigError, OSError."""
     with explained_errors(path), closing(SqliteFile(path)) as file, file.transaction() as database:
+        database.execute("PRAGMA temp_store=FILE")  # the undo journal of FORGET is as large as the states
         summary = database.execute(SUMMARY).fetchone()
         (letters_count,) = database.execute("SELECT count(*) FROM zmqcluster_mail").fetchone()
         restore = Restore.after(path, summary, may_replace=may_replace, letters_count=letters_count)

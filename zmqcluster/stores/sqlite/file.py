@@ -168,6 +168,7 @@ class SqliteFile:
             self._examine()  # other nodes may have it open, and have cached the pages of the file before
             create_tables(self._database, self._path)
             migrate(self._database, self._path)
+            self._database.execute("PRAGMA temp_store=MEMORY")  # each statement of a batch has an undo journal
             self._try_checkpoint("TRUNCATE")
         except BaseException:
             self._disconnect()
