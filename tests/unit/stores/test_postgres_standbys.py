@@ -17,6 +17,7 @@ from tests.support.running import until
 from zmqcluster.stores.postgres import client as postgres_client
 from zmqcluster.stores.postgres import primary as postgres_primary
 from zmqcluster.stores.postgres.store import PostgresStore
+from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowWrites
 from zmqcluster.stores.store import Change, Key
 
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
@@ -100,13 +101,18 @@ def test_a_standby_is_read_only_if_the_url_allows_it(pair: Pair, tmp_path: Path)
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("then", ["retry", "load", "check", "states"])
+@pytest.mark.parametrize("then", ["retry", "load", "check", "states", "retry with rows", "read_mail"])
 @pytest.mark.parametrize("ending", ["cancel", "terminate"])
 def test_a_commit_that_the_standby_lacks_is_not_acknowledged(pair: Pair, ending: str, then: str) -> None:
     change = Change(Key(f"{ending} {then}", "aisha"), "a", 0, 1, b"1")
+    letter = Letter(change.key, b"1", change.key, 0, b"")
+    if then in ("retry with rows", "read_mail"):
+        change = RowChange.of(change, RowWrites(1, 1, sent=[letter]))
 
     async def ask(writer: PostgresStore, reader: PostgresStore) -> object:
-        if then == "retry":
+        if then == "read_mail":
+            return await reader.read_mail([InboxRange(change.key, 0, 5)]) == [([letter], False)]
+        if then.startswith("retry"):
             return await writer.save([change]) == [True]
         if then == "load":
             return (await reader.load([change.key]))[0].state == b"1"

@@ -62,7 +62,12 @@ def read_rows(conninfo: str) -> Generator[BackupItem, None, None]:
             raise ConfigError(f"{url} has no tables of zmqcluster: name the database that the program uses")
         for (found,) in connection.execute("SELECT format FROM zmqcluster_store"):
             check_format(url, found)
+        stage = _stage(connection)
+        yield stage
         yield from _all(connection, ROWS)
+        if stage is not Stage.NO_ROWS:
+            yield from map(LifeRow._make, _all(connection, LIFE_ROWS))
+            yield from (letter_of(Key(kind, name), rest) for kind, name, *rest in _all(connection, LETTERS))
 
 
 def restore_rows(conninfo: str, rows: Iterable[BackupItem], *, may_replace: bool) -> None:
