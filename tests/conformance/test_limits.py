@@ -70,6 +70,11 @@ def figures() -> dict[str, list[float]]:
             of("native.process.durable_backlog.TURN_REPLY_BYTES") / MIB,
             of("native.process.durable_backlog.BACKLOG_LATE_S"),
         ],
+        "rows that one handler": [
+            of("otp.durable.rows.collection.WRITTEN_BYTES_MAX") / MIB,
+            of("otp.durable.rows.collection.VALUE_BYTES_MAX") / MIB,
+            of("otp.durable.rows.table_keys.KEY_BYTES_MAX"),
+        ],
         "one transaction": [
             of("otp.durable.state_writer.ROWS_MAX"),
             of("otp.durable.state_writer.SAVED_BYTES_MAX") / MIB,

@@ -35,6 +35,8 @@ log = logging.getLogger("zmqcluster.durable")
 IMMUTABLE = (type(None), bool, int, float, str, bytes)
 CLASS_VARIABLE = re.compile(r"(\w+\.)?ClassVar\b")  # an annotation that is text
 NOT_SAVED = ". If it is no state, such as a client, remove `{}: ...` from the body of the class, and set it in init"
+UNKNOWN_COLLECTION = re.compile(r"\b(Log|Table)\[")
+NOT_IMPORTED = ". If it is a Log or a Table of zmqcluster, import that class also outside of `if TYPE_CHECKING`"
 _classes: dict[str, str] = {}  # name in the store -> wire name of the class
 
 
@@ -197,7 +199,9 @@ class DurableFields:
         """Return the error for a state that cannot be saved; it names the field."""
         if not isinstance(error, EncodeError):
             missing = next(name for name in self.names if name not in attributes)
-            return UsageError(f"{self.cls.__qualname__}.{missing} has no value: give it one, or a default")
+            hints = " ".join(str(annotations_of(each).get(missing)) for each in self.cls.__mro__)
+            advice = NOT_IMPORTED if UNKNOWN_COLLECTION.search(hints) else ""
+            return UsageError(f"{self.cls.__qualname__}.{missing} has no value: give it one, or a default{advice}")
         for name in self.names:
             try:
                 encode(attributes.get(name))

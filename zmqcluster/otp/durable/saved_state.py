@@ -137,6 +137,8 @@ class SavedState(CommitTracker):
         """Save what ``init`` has changed, and all changes from now on."""
         if self._before_init:
             self.check_init(server)
+        if self.rows is not None and self.rows.reads is not None:
+            self.rows.reads.check(None)
         if self.extra_fields:
             warn_of_unknown(server, self.extra_fields, self.store_key.name)
         self.writer.add(self)

@@ -36,7 +36,7 @@ class WriteSet:
 
     def collections(self) -> set[str]:
         """Return the collections that have writes."""
-        return {row[0] for row in (*self.written, *self.deleted)}
+        return {row[0] for row in self.written} | {rows[0] for rows in self.deleted}
 
     def delete_range(self, collection: str, start: bytes, end: bytes) -> None:
         """Delete the rows with ``start <= key < end``. The caller bounds their number, which lengthens the commit."""

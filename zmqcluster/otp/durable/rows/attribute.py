@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Mapping
+from dataclasses import MISSING
+from inspect import getattr_static
+from types import SimpleNamespace
 from typing import Annotated, Any, Final, NoReturn, get_args, get_origin
 
 from zmqcluster.errors import ConfigError, UsageError
@@ -85,7 +88,7 @@ def install_collections(
     found = {}
     for name, (hint, scope) in hints.items():
         outer, arguments = _split(hint, scope)
-        place, present = f"{cls.__qualname__}.{name}", getattr(cls, name, CollectionAttribute)
+        place, present = f"{cls.__qualname__}.{name}", getattr_static(cls, name, MISSING)
         is_collection = outer is Log or outer is Table
         inner = arguments if is_collection else [hint] if is_durable else []
         if any(each is Log or each is Table for part in inner for each in named_by(part, scope)):
@@ -95,10 +98,12 @@ def install_collections(
             )
         if not is_collection:
             if isinstance(present, CollectionAttribute):
-                raise ConfigError(f"{place} is a {present.cls.__name__} in a parent class: give it another name")
+                if outer is not None:  # else the annotation has a name that was local to the parent's definition
+                    raise ConfigError(f"{place} is a {present.cls.__name__} in a parent class: give it another name")
+                found[name] = present
             continue
-        if present is not CollectionAttribute and not isinstance(present, CollectionAttribute):
-            problem = "has the name of a method" if callable(present) else "begins empty: remove its default"
+        if present is not MISSING and not isinstance(present, CollectionAttribute):
+            problem = "has the name of a method" if hasattr(present, "__get__") else "begins empty: remove its default"
             raise ConfigError(f"{place} is a {outer.__name__}, and {problem}")
         key_type = _split(arguments[0], scope)[0] if outer is Table and arguments else None
         found[name] = CollectionAttribute(outer, name, key_type if key_type in ORDERED_KEYS else None)
@@ -134,8 +139,12 @@ def _split_text(text: str, extra_names: dict[str, Any], scope: Scope, depth: int
             ast.unparse(each) for each in (node.slice.elts if isinstance(node.slice, ast.Tuple) else [node.slice])
         ]
         node = node.value
+    if not isinstance(node, ast.Name | ast.Attribute):
+        return None, []
     first, *others = ast.unparse(node).split(".")
     outer = extra_names.get(first, scope.get(first))
+    if outer is None and first in ("zc", "zmqcluster"):  # imported in a function, or only for type checkers
+        outer = SimpleNamespace(Log=Log, Table=Table)
     for name in others:
         outer = getattr(outer, name, None)
     if outer is Annotated or outer is Final:

@@ -16,7 +16,7 @@ from zmqcluster.errors import DecodeError, EncodeError, ProcessExit, ServerExite
 from zmqcluster.exits import Superseded
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.handler_reads import HandlerReads, StoredInRows
+from zmqcluster.otp.durable.rows.handler_reads import StoredInRows, reads_of
 from zmqcluster.otp.durable.rows.layout import DROPPED, ROWS, decode_value, encode_value
 from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.write_set import WriteSet
@@ -45,7 +45,8 @@ class Collection(StoredInRows):
         cls = type(self).__name__
         raise UsageError(
             f"a {cls} is not created or assigned: annotate an attribute of a durable server, as in "
-            f"`items: zc.{cls}[...]`, without a default. It begins empty"
+            f"`items: zc.{cls}[...]`, without a default. It begins empty; "
+            "in code_change, its take_old_value() returns the list or dict that was saved under its name"
         )
 
     @classmethod
@@ -53,7 +54,7 @@ class Collection(StoredInRows):
         made = object.__new__(cls)
         made._state, made._name = state, name
         if state.rows is None or state.rows.reads is None:
-            state.pending_rows().reads = HandlerReads()
+            reads_of(state)
         return made
 
     @classmethod
@@ -124,7 +125,9 @@ class Collection(StoredInRows):
 
     def _put(self, collection: str, key: bytes, value: object, encoded: bytes | None) -> None:
         self._writes().put(collection, key, encoded)
-        self._state.rows.reads.on_written((collection, key), value)
+        reads = self._state.rows.reads
+        if reads.values:
+            reads.on_written((collection, key), value)
 
     # --- reads
 

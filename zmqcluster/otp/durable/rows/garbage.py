@@ -1,7 +1,7 @@
 """Garbage collection of rows: a large trim or a dropped Table is deleted in steps, each in a commit of its own.
 
 The state lists the ranges that are left, so a later instance continues. A step begins after a commit, or in the idle
-round, and only between two handlers: it settles the state, which a running handler may have half changed.
+round. It deletes only between two handlers, because it settles the state, which a running one may have half changed.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Any
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
+from zmqcluster.otp.durable.rows.handler_reads import reads_of
 from zmqcluster.otp.durable.rows.layout import DROPPED, GARBAGE, ROWS, Head
 from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.stores.row_store import Page, RowRange
@@ -43,39 +44,41 @@ def _collect_soon(state: RowState) -> None:
 
 def collect_garbage(state: RowState) -> None:
     """Begin a step, if there is garbage: ask the store where its next rows end."""
-    if GARBAGE not in state.extra_fields or _resting_server(state) is None:
-        return
     rows = state.pending_rows()
-    if not rows.is_collecting:
+    if GARBAGE in state.extra_fields and not rows.is_collecting and _server_of(state) is not None:
         rows.is_collecting = True
         collection, (start, end) = next(iter(state.extra_fields[GARBAGE].items()))
         wanted = RowRange(state.store_key, rows.life, collection, start, end, DELETED_ROWS_MAX)
-        state.writer.queries.ask(state.writer.store.read_rows, wanted).add_done_callback(partial(_step, state, wanted))
+        answer = state.writer.queries.ask(state.writer.store.read_rows, wanted)
+        answer.add_done_callback(partial(_on_answer, state, wanted))
 
 
-def _step(state: RowState, wanted: RowRange, answer: asyncio.Future[Page[tuple[bytes, bytes]]]) -> None:
-    rows = state.pending_rows()
-    rows.is_collecting = False
-    if answer.cancelled() or answer.exception() is not None:
-        return  # the writer has logged it, and the idle round retries
-    server = _resting_server(state)
-    if server is None:
-        return
-    if state.extra_fields.get(GARBAGE, {}).get(wanted.collection) != [wanted.start, wanted.end]:
-        collect_garbage(state)  # the range has grown meanwhile
-        return
+def _on_answer(state: RowState, wanted: RowRange, answer: asyncio.Future[Page[tuple[bytes, bytes]]]) -> None:
+    state.rows.is_collecting = False
+    if answer.cancelled() or answer.exception() is not None or _server_of(state) is None:
+        return  # the writer has logged an error, and the idle round retries
     page = answer.result()
-    end = page.items[-1][0] + b"\0" if page.may_have_more else wanted.end
-    state.put(GARBAGE, wanted.collection, [end, wanted.end] if end < wanted.end else None)
-    writes = rows.writes()
-    writes.delete_range(wanted.collection, wanted.start, end)
+    step = partial(_delete, state, wanted, page.items[-1][0] + b"\0" if page.may_have_more else wanted.end)
+    if current_scheduler().coroutine_at(state.pid) is None:
+        step()
+    else:
+        reads_of(state).after_handler = step
+
+
+def _delete(state: RowState, wanted: RowRange, end: bytes) -> None:
+    """Delete the rows of ``wanted`` that are before ``end``."""
+    server = _server_of(state)
+    start, garbage_end = state.extra_fields.get(GARBAGE, {}).get(wanted.collection, (None, None))
+    if server is None or state.is_in_once or start != wanted.start:
+        return
+    state.put(GARBAGE, wanted.collection, [end, garbage_end] if end < garbage_end else None)
+    writes = state.rows.writes()
+    writes.delete_range(wanted.collection, start, end)
     writes.callbacks.append(partial(_collect_soon, state))
-    with suppress(ClusterError):  # it cannot be saved: the next message crashes the server with this error
+    with suppress(ClusterError):  # it cannot be saved: the server's own settle raises this error too
         state.take_state(server)
 
 
-def _resting_server(state: RowState) -> Any:
-    """Return the server if it is between two handlers, and all its rows are settled."""
-    scheduler = current_scheduler()
-    is_busy = scheduler.coroutine_at(state.pid) is not None or state.pending_rows().unsettled is not None
-    return None if is_busy or state.has_crashed or not state.has_begun else scheduler.server_of(state.pid)
+def _server_of(state: RowState) -> Any:
+    """Return the server, unless it starts or has crashed."""
+    return None if state.has_crashed or not state.has_begun else current_scheduler().server_of(state.pid)

@@ -5,14 +5,15 @@ They raise before the handler's change is settled, so nothing of it is saved. Se
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from inspect import CORO_CREATED, getcoroutinestate
 from typing import Any, NamedTuple
 
 from zmqcluster.errors import EncodeError, Refusal, UsageError
 from zmqcluster.otp.durable.rows.layout import encode_value
+from zmqcluster.otp.durable.rows.row_state import RowState
 
-__all__ = ["WATCHED_MAX", "HandlerReads", "StoredInRows"]
+__all__ = ["WATCHED_MAX", "HandlerReads", "StoredInRows", "reads_of"]
 
 WATCHED_MAX = 32  # the latest reads and values of a handler; a mistake in a loop is among them
 IMMUTABLE = frozenset((type(None), bool, int, float, str, bytes))
@@ -35,11 +36,12 @@ class ReadValue(NamedTuple):
 class HandlerReads:
     """What the running handler of one server has read."""
 
-    __slots__ = ("_reads", "_values")
+    __slots__ = ("_reads", "after_handler", "values")
 
     def __init__(self) -> None:
         self._reads: list[Coroutine[Any, Any, Any]] = []
-        self._values: dict[tuple[str, bytes], ReadValue] = {}  # by row
+        self.values: dict[tuple[str, bytes], ReadValue] = {}  # by row
+        self.after_handler: Callable[[], None] | None = None  # called once, if the checks pass
 
     def expect_await(self, read: Coroutine[Any, Any, Any]) -> None:
         self._reads.append(read)
@@ -49,24 +51,28 @@ class HandlerReads:
         if type(value) in IMMUTABLE:
             return
         try:
-            self._values[row] = ReadValue(source, value, encode_value(value))
+            self.values[row] = ReadValue(source, value, encode_value(value))
         except EncodeError:
             return  # it can be read, but this release of its class could not write it back
-        if len(self._values) > WATCHED_MAX:
-            del self._values[next(iter(self._values))]
+        if len(self.values) > WATCHED_MAX:
+            del self.values[next(iter(self.values))]
 
     def on_written(self, row: tuple[str, bytes], value: object) -> None:
         """The row is replaced, or a value that was read is saved in another one: changing it was no mistake."""
-        if self._values:
-            self._values = {key: read for key, read in self._values.items() if key != row and read.value is not value}
+        self.values = {key: read for key, read in self.values.items() if key != row and read.value is not value}
 
     def check(self, result: object) -> None:
         """Raise UsageError for a mistake of the handler, which has returned ``result``."""
         if isinstance(result, StoredInRows):
             raise UsageError(f"{result!r} stays in its server, and cannot be a reply: return what you read from it")
-        if not (self._reads or self._values):
-            return
-        reads, values, self._reads, self._values = self._reads, self._values, [], {}
+        if self._reads or self.values:
+            self._check_reads(result)
+        if self.after_handler is not None:
+            after_handler, self.after_handler = self.after_handler, None
+            after_handler()
+
+    def _check_reads(self, result: object) -> None:
+        reads, values, self._reads, self.values = self._reads, self.values, [], {}
         if forgotten := [read for read in reads if getcoroutinestate(read) == CORO_CREATED]:
             for read in forgotten:
                 read.close()
@@ -78,6 +84,15 @@ class HandlerReads:
                     f"a {type(value).__qualname__} that was read from {source!r} was changed, which does not change "
                     "what is saved: write it back, as in `self.table[key] = value`, or change a copy of it"
                 )
+
+
+def reads_of(state: RowState) -> HandlerReads:
+    """Return the reads of a server. From now on each of its handlers is checked."""
+    rows = state.pending_rows()
+    if rows.reads is None:
+        rows.reads = HandlerReads()
+    reads: HandlerReads = rows.reads
+    return reads
 
 
 def _differs(value: object, encoded: bytes) -> bool:

@@ -35,7 +35,7 @@ __all__ = [
 
 ROWS = "zc.rows"
 GARBAGE = "zc.garbage"
-DROPPED = "zc.dropped"  # how many collections this life has given up; new ones have it in their name
+DROPPED = "zc.rows.dropped"  # how many collections this life has given up; new ones have it in their name
 LOG, TABLE = "log", "table"
 
 

@@ -117,8 +117,9 @@ class Table(Collection, Generic[K, V]):
         if declared is not None and declared.key_type is not None:
             for name, bound in (("prefix", prefix), ("start", start), ("stop", stop)):
                 if bound is not None and not isinstance(bound, declared.key_type):
+                    kind = declared.key_type.__name__.removesuffix("s")
                     example = f": write {name}=({bound!r:.40},)" if declared.key_type is tuple else ""
-                    raise UsageError(f"{name} is a {declared.key_type.__name__}, as the keys of {self!r} are{example}")
+                    raise UsageError(f"{name} is {bound!r:.40}, but the keys of {self!r} are {kind}s{example}")
         first, end = (b"", AFTER_ALL_KEYS) if prefix is None else prefix_range(prefix)
         return (
             first if start is None else max(first, encode_table_key(start)),

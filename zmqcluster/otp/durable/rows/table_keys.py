@@ -58,7 +58,7 @@ def _encoded(key: object) -> bytes:
             raise UsageError(f"an int in a key of a Table has at most {INT_BYTES_MAX} bytes, and this has {size}")
         if key >= 0:
             return INT + bytes([size]) + key.to_bytes(size)
-        return NEGATIVE + bytes([INT_BYTES_MAX - size]) + (key + 256**size - 1).to_bytes(size)
+        return NEGATIVE + bytes([INT_BYTES_MAX - size]) + (key + (1 << 8 * size) - 1).to_bytes(size)
     if isinstance(key, tuple):
         return TUPLE + b"".join(map(_encoded, key)) + END
     if isinstance(key, bytes):
@@ -107,7 +107,7 @@ def _decoded(encoded: bytes, at: int) -> tuple[object, int]:
     if tag in (INT, NEGATIVE):
         size = encoded[at] if tag == INT else INT_BYTES_MAX - encoded[at]
         number = int.from_bytes(encoded[at + 1 : at + 1 + size])
-        return number if tag == INT else number - 256**size + 1, at + 1 + size
+        return number if tag == INT else number - (1 << 8 * size) + 1, at + 1 + size
     if tag == TUPLE:
         parts = []
         while not encoded.startswith(END, at):

@@ -15,9 +15,11 @@ from contextlib import contextmanager
 from typing import Any
 
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import Collection
 from zmqcluster.otp.durable.rows.garbage import drop
-from zmqcluster.otp.durable.rows.layout import DROPPED, GARBAGE, LOG, ROWS, heads_of
+from zmqcluster.otp.durable.rows.handler_reads import HandlerReads, reads_of
+from zmqcluster.otp.durable.rows.layout import DROPPED, GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.rows.table import Table
@@ -26,6 +28,7 @@ from zmqcluster.stores.row_store import Stage
 
 __all__ = ["changing_code", "open_collections"]
 
+CLASSES: dict[str, type[Collection]] = {Log._TYPE: Log, Table._TYPE: Table}
 STAYS = "Its saved state stays as it is"
 
 
@@ -50,7 +53,7 @@ def changing_code(server: Any) -> Generator[None]:
         yield
         return
     rows = state.pending_rows()
-    before = {name: copy.deepcopy(state.extra_fields.get(name)) for name in (ROWS, GARBAGE, DROPPED)}
+    before = {name: copy.deepcopy(state.extra_fields.get(name)) for name in (ROWS, GARBAGE, DROPPED, LIFE)}
     earlier, state.is_in_once = rows.unsettled, True  # nothing is settled half way
     if earlier is not None:
         rows.unsettled = WriteSet()
@@ -61,13 +64,13 @@ def changing_code(server: Any) -> Generator[None]:
         yield
         _check_moved(state, fields, vars(server))
         _drop_deleted(server, undeclared)
-        if rows.reads is not None:
-            rows.reads.check(None)
+        reads_of(state).check(None)
     except BaseException:
-        rows.unsettled, rows.reads = earlier, rows.reads and type(rows.reads)()
+        rows.unsettled, rows.reads = earlier, HandlerReads()
         for name, entry in before.items():
-            state.extra_fields.pop(name, None)
-            if entry is not None:
+            if entry is None:
+                state.extra_fields.pop(name, None)
+            else:
                 state.extra_fields[name] = entry
         raise
     finally:
@@ -111,7 +114,7 @@ def _show_undeclared(server: Any) -> list[str]:
     heads = {
         name: head for name, head in heads_of(state.extra_fields).items() if name not in server._durable.collections
     }
-    vars(server).update((name, (Log if head.type == LOG else Table)._of(state, name)) for name, head in heads.items())
+    vars(server).update((name, CLASSES[head.type]._of(state, name)) for name, head in heads.items())
     return list(heads)
 
 
