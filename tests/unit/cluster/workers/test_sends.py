@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Any, ClassVar
 
 import pytest
@@ -11,9 +11,10 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.cluster.workers.mail import bell, enqueuer, inbox_scan
 from zmqcluster.monitoring.metrics import METRICS
+from zmqcluster.otp.durable.store_requests import RETRY_S_MAX
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Stage
-from zmqcluster.stores.store import Change
+from zmqcluster.stores.store import Change, Key, Saved
 
 SCRIPTS: list[Callable[[], Any]] = []
 
@@ -28,6 +29,10 @@ class Purse(zc.GenServer, durable="test purses"):
     @zc.cast
     def note(self, entry: Any) -> None:
         self.entries += (entry,)
+
+    @zc.call(raises=ValueError)
+    def decline(self) -> None:
+        raise ValueError("declined")
 
     @zc.call
     def read(self) -> tuple[Any, ...]:
@@ -64,6 +69,16 @@ class FailingStore(MemoryStore):
         if self.loses_answers:
             raise ConnectionError("lost")
         return accepted
+
+    async def load(self, keys: list[Key]) -> list[Saved]:
+        if self.is_away:
+            raise ConnectionError("away")
+        return await super().load(keys)
+
+    def inboxes(self, kind: str, until_ms: int) -> AsyncIterator[tuple[str, int]]:
+        if self.is_away:
+            raise ConnectionError("away")
+        return super().inboxes(kind, until_ms)
 
 
 purses, gates = zc.Workers(Purse), zc.Workers(Gate)
@@ -235,3 +250,27 @@ async def test_the_scan_makes_up_for_hints_beyond_the_bound(node: zc.Node, monke
     assert len(store.mail_table.letters()) == 3
     await asyncio.sleep(5)
     assert store.mail_table.letters() == []
+
+
+@pytest.mark.parametrize("outage_s", [3, 21, 101])
+async def test_a_letter_is_handled_when_an_outage_ends(node: zc.Node, outage_s: float) -> None:
+    store = await start(node, FailingStore())
+    await purses["b"].put.enqueue.after(1)(1)
+    store.is_away = True
+    await asyncio.sleep(outage_s)
+    store.is_away = False
+    await asyncio.sleep(RETRY_S_MAX + 0.1)  # the longest pause of the state writer
+    assert store.mail_table.letters() == []
+
+
+async def test_a_refused_letter_of_enqueue_is_parked_and_counted(node: zc.Node) -> None:
+    store = await start(node)
+    await purses["b"].decline.enqueue()
+    await asyncio.sleep(6)
+    assert [letter.due_ms for letter in store.mail_table.letters()] == [None]
+    assert (metric("parked_total"), metric("waiting")) == ({"test purses": 1}, {"test purses": 0})
+
+
+async def test_a_forgotten_await_of_enqueue_warns(node: zc.Node) -> None:
+    with pytest.warns(RuntimeWarning, match=r"Enqueue.__call__' was never awaited"):
+        purses["b"].put.enqueue(1)  # type: ignore[unused-coroutine]
