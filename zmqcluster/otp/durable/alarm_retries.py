@@ -20,7 +20,7 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.alarm_tables import ALARMS, RETRIES, attempts_of
 from zmqcluster.otp.durable.tracked_state import TrackedState
 
-__all__ = ["last_settled", "pause_ms", "retry_later", "roll_back"]
+__all__ = ["PAUSE_MS_MAX", "last_settled", "pause_ms", "retry_later", "roll_back"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -36,11 +36,12 @@ from zmqcluster.exits import Crashed, Superseded
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.alarm_retries import last_settled, roll_back
+from zmqcluster.otp.durable.alarm_retries import PAUSE_MS_MAX, last_settled, roll_back
 from zmqcluster.otp.durable.mail.body import time_of
 from zmqcluster.otp.durable.mail.delivery import Delivery
 from zmqcluster.otp.durable.mail.posting import ring_bell
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import cancel_timer, send, send_after
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, Stage
 from zmqcluster.stores.store import Key
@@ -119,8 +120,8 @@ class Inbox:
         if due is RETRY_DUE:
             return self.on_hint()
         self._turns_count -= 1
-        if self._is_waiting or self._state.drain_reason is not None:
-            return None
+        if self._is_waiting or self._state.drain_reason is not None or is_stopping():
+            return None  # letters may never end, and the next instance gets them
         delivery, self._prepared = self._prepared, None
         if delivery is None and not self._letters:
             return self._read() if self._is_hinted else self._rest()
@@ -186,7 +187,8 @@ class Inbox:
             retry_ms = body.retry_ms
             if body.is_running:
                 retry_ms = max(retry_ms, self._opened_ms + hash64(letter.id) % (SPREAD_MS * max(1, body.attempts)))
-            if not retry_ms or retry_ms <= self._state.writer.unix_ms():
+            # A longer pause than any backoff comes from a clock that was ahead.
+            if not retry_ms or not 0 < retry_ms - self._state.writer.unix_ms() <= PAUSE_MS_MAX:
                 return delivery
             self._held[letter.sender] = retry_ms
         return None

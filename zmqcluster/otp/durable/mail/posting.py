@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from zmqcluster.core import UndroppableMessage, current_scheduler
+from zmqcluster.core import STATE_WRITER, UndroppableMessage, current_scheduler
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
@@ -25,7 +25,7 @@ __all__ = ["BELL", "MailHint", "new_body", "new_letter", "post", "post_body", "r
 CLOCK = "zc.clock"  # entry of the state: [Unix time in ms, letters sent]
 # Sends a hint to the worker with this key at this Unix time (0: now), and starts it if need be. None reports that
 # one of its letters was parked. It never raises.
-BELL: NodeKey[Callable[[Key, int | None], object]] = NodeKey("durable.mail_bell")
+BELL: NodeKey[Callable[[Key, int | None], object]] = NodeKey(f"{STATE_WRITER}.bell")
 
 
 class MailHint(UndroppableMessage):

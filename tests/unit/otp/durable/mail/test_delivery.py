@@ -279,6 +279,21 @@ async def test_a_letter_that_is_dropped_while_its_handler_runs_has_no_effect(
     assert office.saved("b") == [2]
 
 
+async def test_a_retry_time_from_a_clock_that_was_far_ahead_is_due(office: PostOffice, store: SlowStore) -> None:
+    put(store, new_body("credit", (1,), {})._replace(attempts=1, retry_ms=86_400_000))
+    await office.drain(10)
+    assert office.saved("b") == [1]
+
+
+def test_a_damaged_letter_can_be_described_and_retried() -> None:
+    body = new_body("credit", (Coin(5),), {"n": 1}, "key", 7)._replace(attempts=2, problem="failed")
+    letter = new_letter(Key("k", "a"), 7, [0, 0], B, body, 1000)
+    for position in range(len(letter.body)):
+        for damage in (b"", b"\x00", b"\x90", b"\xa1", b"\xc0", b"\xff"):
+            damaged = letter._replace(due_ms=None, body=letter.body[:position] + damage + letter.body[position + 1 :])
+            assert (describe(damaged).status, retried(damaged).due_ms) == ("parked", 0)
+
+
 def test_the_stored_format_is_frozen() -> None:
     letter = new_letter(Key("k", "a"), 7, [0, 0], B, new_body("credit", (Coin(5),), {"n": 1}, "key", 7), 1000)
     assert letter.id == b"".join(number.to_bytes(8) for number in (1000, 1, 7))

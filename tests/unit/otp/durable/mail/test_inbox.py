@@ -91,6 +91,23 @@ async def test_hints_do_not_repeat_a_letter_whose_commit_waits(office: PostOffic
     assert office.saved("b") == Account.runs == [1, 2]
 
 
+async def test_an_inbox_that_the_store_refuses_delays_no_other(office: PostOffice, store: SlowStore) -> None:
+    read_mail = store.read_mail
+
+    async def refusing(ranges: list[InboxRange]) -> Any:
+        if any(each.key.name == "b" for each in ranges):
+            raise ValueError("a damaged page")
+        return await read_mail(ranges)
+
+    store.read_mail = refusing
+    await asyncio.gather(office.send("a", "b", "credit", 1), office.send("d", "c", "credit", 2))
+    await asyncio.sleep(1)
+    assert (office.saved("b"), office.saved("c")) == ([], [2])
+    store.read_mail = read_mail
+    await office.drain()
+    assert office.saved("b") == [1]
+
+
 async def test_a_call_does_not_wait_for_a_page_of_slow_letters(office: PostOffice) -> None:
     Account.behaviour.update(dict.fromkeys(range(50), lambda _: asyncio.sleep(1)))
     await office.send("a", "b", "credit", *range(50))
@@ -185,9 +202,7 @@ async def test_a_backlog_costs_one_more_commit_and_leaves_no_mark(office: PostOf
     assert office.saved("b", DELIVERING) is None
 
 
-async def test_a_server_does_not_fall_asleep_while_it_reads(
-    office: PostOffice, store: SlowStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_server_does_not_fall_asleep_while_it_reads(office: PostOffice) -> None:
     account = await office.open("b")
     server = zc.core.current_scheduler().server_of(account.pid)
     ring(account.pid)
