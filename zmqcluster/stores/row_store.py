@@ -78,7 +78,7 @@ class RowChange(Change):
         made.rows = rows
         return made
 
-    def _replace(self, **fields: Any) -> Self:
+    def _replace(self, **fields: Any) -> Self:  # pyright: ignore[reportIncompatibleMethodOverride]
         return self.of(Change._make(self)._replace(**fields), self.rows)
 
 

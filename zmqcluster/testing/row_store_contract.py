@@ -258,10 +258,11 @@ class RowStoreContract(ContractBase):
         rows = [(b"%d" % position, value) for position, value in enumerate(values)]
         sent = [letter(key)._replace(body=value) for key, value in rows]
         assert await save(store, row_change(1, written=[("log", *row) for row in rows], sent=sent)) == [True]
-        pages = [*await store.read_rows([whole()] * 2), *await store.read_mail([InboxRange(OTHER_KEY, 0, 9)])]
+        pages: list[Page[Any]] = [*await store.read_rows([whole()] * 2)]
+        pages += await store.read_mail([InboxRange(OTHER_KEY, 0, 9)])
         assert [(len(page.items), page.may_have_more) for page in pages] == [(3, True)] * 3
-        listings = [await all_of(store.rows_of(KEY, LIFE)), await all_of(store.letters())]
-        are_whole = [page.items == items[:3] for page, items in zip(pages, (rows, rows, sent), strict=True)]
+        listings: list[list[Any]] = [await all_of(store.rows_of(KEY, LIFE)), await all_of(store.letters())]
+        are_whole = [pages[0].items == rows[:3], pages[1].items == rows[:3], pages[2].items == sent[:3]]
         are_whole += [[item[-1] for item in items] == values for items in listings]
         assert are_whole == [True] * 5
 

@@ -172,3 +172,13 @@ def test_life_that_a_restore_has_brought_back_is_not_removed(tmp_path: Path) -> 
     backup.restore_rows(path, backup.read_rows(file), may_replace=True)
     assert using(path, lambda store: store.remove_life(KEY, LIFE, 9, forgotten)) == 0
     assert using(path, stored) == {b"k": b"v"}
+
+
+def test_file_of_the_release_is_a_backup_and_a_target_of_a_restore(tmp_path: Path) -> None:
+    for name in ("backup.db", "old.db"):
+        with closing(sqlite3.connect(tmp_path / name)) as old:
+            old.executescript(OLD_TABLES)
+    for name in ("old.db", "new.db"):
+        backup.restore_rows(tmp_path / name, backup.read_rows(tmp_path / "backup.db"), may_replace=True)
+        assert using(tmp_path / name, lambda store: store.stage()) is Stage.SHARED
+        assert using(tmp_path / name, load).state == b"1"

@@ -9,12 +9,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
+from tests.unit.stores import test_stores
 from zmqcluster.stores import memory_tables
 from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.postgres import PostgresStore
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.store import Change, Key
-from zmqcluster.testing import RowStoreContract
+from zmqcluster.testing import RowStoreContract, ServerRowStoreContract
 
 HANGS_S = 0.1
 BUGS = {  # and the test that finds each
@@ -44,6 +47,11 @@ BUGS = {  # and the test that finds each
     "replaces by id": "letter_is_replaced_only_if_it_is_unchanged",
     "hangs in a listing": "rows_and_mail_are_written_during_a_listing",
     "ignores the old stage": "stage_changes_only_from_the_expected_one",
+}
+
+SERVER_BUGS = {
+    "commits the state first": "interrupted_change_is_committed_as_a_whole_or_not_at_all",
+    "numbers each attempt": "retry_after_a_lost_answer_sends_no_letter_twice",
 }
 
 
@@ -170,9 +178,34 @@ class TestStoreWithoutBug(RowStoreContract):
         return database
 
 
-@pytest.mark.parametrize(("bug", "test"), BUGS.items(), ids=list(BUGS))
+class PlantedPostgresStore(PostgresStore):
+    bug = ""
+    saves_count = 0
+
+    async def save(self, changes: list[Any]) -> Any:
+        self.saves_count += 1
+        if self.bug == "commits the state first":
+            await super().save([Change._make(each) for each in changes])
+        else:
+            changes = [RowChange.of(each, each.rows._replace(number=self.saves_count)) for each in changes]
+        return await super().save(changes)
+
+
+class PlantedPostgresContract(ServerRowStoreContract):
+    bug = ""
+    create_database = test_stores.TestPostgresStore.create_database
+    open_store = test_stores.TestPostgresStore.open_store
+    server_address = test_stores.TestPostgresStore.server_address
+
+    def open_store_at(self, database: str, host: str, port: int) -> PostgresStore:
+        store = PlantedPostgresStore(f"postgresql://test@{host}:{port}/{conninfo_to_dict(database)['dbname']}")
+        store.bug = self.bug
+        return store
+
+
+@pytest.mark.parametrize(("bug", "test"), (BUGS | SERVER_BUGS).items(), ids=[*BUGS, *SERVER_BUGS])
 def test_rule_bites_on_planted_bug(bug: str, test: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    contract = TestStoreWithoutBug()
+    contract: Any = TestStoreWithoutBug() if bug in BUGS else PlantedPostgresContract()
     contract.bug = bug
     failure: type[Exception] = AssertionError
     if bug == "hangs in a listing":
@@ -184,6 +217,5 @@ def test_rule_bites_on_planted_bug(bug: str, test: str, monkeypatch: pytest.Monk
 
 
 def test_each_rule_has_a_planted_bug() -> None:
-    assert {name.removeprefix("test_") for name in dir(RowStoreContract) if name.startswith("test_")} == {
-        *BUGS.values()
-    }
+    rules = {name.removeprefix("test_") for name in dir(ServerRowStoreContract) if name.startswith("test_")}
+    assert rules == {*BUGS.values(), *SERVER_BUGS.values()}

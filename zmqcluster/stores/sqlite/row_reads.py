@@ -148,12 +148,13 @@ def inboxes(database: sqlite3.Connection, kind: str, until_ms: int) -> list[tupl
 def letters(database: sqlite3.Connection, kind: str | None, name: str | None, last: Letter | None) -> Page[Letter]:
     """Return the letters that follow ``last``."""
     start = (kind or "", name or "", b"") if last is None else (*last.to, last.id + b"\0")
+    values: tuple[object, ...]
     if kind is None:
         condition, values = "(kind, name, id) >= (?, ?, ?) AND name = coalesce(?, name)", (*start, name)
     elif name is None:
-        condition, values = "kind = ? AND (name, id) >= (?, ?)", (*start,)
+        condition, values = "kind = ? AND (name, id) >= (?, ?)", start
     else:
-        condition, values = "kind = ? AND name = ? AND id >= ?", (*start,)
+        condition, values = "kind = ? AND name = ? AND id >= ?", start
     found = _answer(database, LIST_LETTERS.format(condition), (*values, LISTED_COUNT))
     return _load_letters(database, [_page_of(found, LISTED_COUNT)])[0]
 

@@ -64,7 +64,7 @@ AND NOT EXISTS (SELECT 1 FROM zmqcluster_state WHERE kind = ? AND name = ? AND r
 
 def save(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
     """Save changes with their rows and mail; return which were accepted."""
-    if RowChange not in map(type, changes):
+    if set(map(type, changes)) <= {Change}:
         return batches.save(database, changes)
     return [answer for part in _independent_parts(changes) for answer in _save_part(database, part)]
 
