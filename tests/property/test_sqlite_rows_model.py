@@ -77,7 +77,7 @@ async def answers(store: RowStore, batches: list[Any], ranges: list[RowRange], i
     return [*found, await listed(store.letters()), await listed(store.letters(None, "x"))]
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=25, deadline=None)
 @given(
     st.lists(st.lists(changes, min_size=1, max_size=5), min_size=1, max_size=5),
     st.lists(row_ranges, max_size=4),

@@ -2,6 +2,8 @@
 
 A query has two steps, each with few statements and JSON for a result (see batches.py). The first finds the row ids and
 sizes for all ranges, which says where each page ends. The second loads just these rows.
+
+A limit is ``? + 0``, because recent versions of SQLite prepare a statement again whenever a bare limit is bound.
 """
 
 from __future__ import annotations
@@ -36,10 +38,9 @@ WHERE kind = column2 AND name = column3 AND life = column4 AND collection = colu
 """
 RANGE = "(?, ?, ?, ?, ?, ?, ?)"
 COUNT_ROWS = FOR_EACH_RANGE.format(f"(SELECT count(*) {IN_RANGE})")
-FIND_ROWS, FIND_ROWS_REVERSED = (
-    FOR_EACH_RANGE.format(f"({FOUND} (SELECT rowid AS place, length(value) AS size {IN_RANGE} ORDER BY {by} LIMIT ?))")
-    for by in ("key", "key DESC")
-)
+ROWS = "SELECT rowid AS place, length(value) AS size"
+FIND_ROWS = FOR_EACH_RANGE.format(f"({FOUND} ({ROWS} {IN_RANGE} ORDER BY key LIMIT ? + 0))")
+FIND_ROWS_REVERSED = FOR_EACH_RANGE.format(f"({FOUND} ({ROWS} {IN_RANGE} ORDER BY key DESC LIMIT ? + 0))")
 LETTERS = "SELECT id, rowid AS place, length(body) AS size FROM zmqcluster_mail"
 IN_INBOX = """
 kind = column2 AND name = column3 AND id > column5
@@ -55,16 +56,16 @@ THEN ({FOUND} (
     {LETTERS} INDEXED BY zmqcluster_mail_due WHERE {IN_INBOX} AND due_ms = 0 AND 0 <= column4
     UNION ALL
     {LETTERS} INDEXED BY zmqcluster_mail_delayed WHERE {IN_INBOX} AND due_ms <> 0 AND due_ms <= column4
-    ORDER BY id LIMIT ?))
+    ORDER BY id LIMIT ? + 0))
 ELSE ({FOUND} (
-    {LETTERS} INDEXED BY zmqcluster_mail_ids WHERE {IN_INBOX} AND due_ms <= column4 ORDER BY id LIMIT ?))
+    {LETTERS} INDEXED BY zmqcluster_mail_ids WHERE {IN_INBOX} AND due_ms <= column4 ORDER BY id LIMIT ? + 0))
 END
 """)
 LIST_ROWS = f"""
-{FOUND} (SELECT rowid AS place, length(value) AS size FROM zmqcluster_rows
-    WHERE kind = ? AND name = ? AND life = ? AND (collection, key) >= (?, ?) ORDER BY collection, key LIMIT ?)
+{FOUND} ({ROWS} FROM zmqcluster_rows
+    WHERE kind = ? AND name = ? AND life = ? AND (collection, key) >= (?, ?) ORDER BY collection, key LIMIT ? + 0)
 """
-LIST_LETTERS = f"{FOUND} ({LETTERS} WHERE {{}} ORDER BY kind, name, id LIMIT ?)"
+LIST_LETTERS = f"{FOUND} ({LETTERS} WHERE {{}} ORDER BY kind, name, id LIMIT ? + 0)"
 LOAD = """
 SELECT json_group_array(json_array({columns}, CASE WHEN length({value}) <= {size_max} THEN hex({value}) END))
 FROM json_each(?) AS wanted CROSS JOIN {table} AS stored ON stored.rowid = wanted.value
