@@ -23,8 +23,10 @@ from zmqcluster.commands.cookie import COOKIE
 from zmqcluster.commands.dashboard import DASHBOARD
 from zmqcluster.commands.demo import DEMO
 from zmqcluster.commands.doctor import DOCTOR
+from zmqcluster.commands.forget import FORGET
 from zmqcluster.commands.lab import LAB
 from zmqcluster.commands.ls import LS
+from zmqcluster.commands.mail import MAIL
 from zmqcluster.commands.node import NODE
 from zmqcluster.commands.ping import PING
 from zmqcluster.commands.spawn import SPAWN
@@ -47,6 +49,8 @@ COMMANDS: Mapping[str, Command] = {
     "spawn": SPAWN,
     "top": TOP,
     "states": STATES,
+    "forget": FORGET,
+    "mail": MAIL,
     "backup": BACKUP,
     "restore": RESTORE,
     "upgrade": UPGRADE,

@@ -1,4 +1,4 @@
-"""``backup`` and ``restore``: all states of a store, with their alarms and kept replies, also while nodes run.
+"""``backup`` and ``restore``: all states of a store, with their rows, replies and mail, also while nodes run.
 
 $ python -m zmqcluster backup monday.db --store state.db
 $ python -m zmqcluster restore monday.db --store postgresql://app@db/shop
@@ -19,11 +19,13 @@ from pathlib import Path
 from typing import Any
 
 from zmqcluster.commands.command import DONE, FAILED, Command, Options
+from zmqcluster.commands.readable_state import is_internal
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.program.settings import find_settings
-from zmqcluster.stores.backup_rows import BackupItem
+from zmqcluster.stores.backup_rows import BackupItem, LifeRow
 from zmqcluster.stores.open_store import COPIES, open_store
+from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path
 
 __all__ = ["BACKUP", "RESTORE"]
@@ -58,10 +60,10 @@ def _back_up(options: Options) -> None:
             raise ConfigError(f"{taken} exists, and a backup overwrites nothing: name a new file")
     from zmqcluster.stores.sqlite import backup as sqlite_backup  # slow to import
 
-    counts: Counter[str] = Counter()
+    contents = Contents()
     with closing(module.read_rows(store)) as rows:
-        sqlite_backup.write_backup(file, _counted(rows, counts))
-    print(f"{file} has {_described(counts)}")
+        sqlite_backup.write_backup(file, contents.count(rows))
+    print(f"{file} has {contents}")
 
 
 def _restore(options: Options) -> None:
@@ -71,11 +73,11 @@ def _restore(options: Options) -> None:
     _check_backup(file)
     if isinstance(store, Path) and store.exists() and store.samefile(file):
         raise ConfigError(f"{file} is the store itself: name a backup, or another store with --store")
-    counts: Counter[str] = Counter()
+    contents = Contents()
     with closing(sqlite_backup.read_rows(file)) as rows:
         first = list(islice(rows, 1))  # which checks the file, before a new store is created
-        module.restore_rows(store, _counted(chain(first, rows), counts), may_replace=options.replace)
-    print(f"restored {_described(counts)}")
+        module.restore_rows(store, contents.count(chain(first, rows)), may_replace=options.replace)
+    print(f"restored {contents}")
     if options.replace:
         print(f"zmqcluster: running nodes switch to these states within {CHECK_S:g} s", file=sys.stderr)
     if Path(f"{file}-wal").exists():
@@ -131,16 +133,31 @@ def _check_backup(file: Path) -> None:
         )
 
 
-def _counted(rows: Iterable[BackupItem], counts: Counter[str]) -> Iterator[BackupItem]:
-    for row in rows:
-        if type(row) is tuple and not row[0].startswith("zc."):  # the state of a server
-            counts[row[0]] += 1
-        yield row
+class Contents:
+    """Counts what passes: the states of servers by kind, the rows of their Logs and Tables, and the messages."""
+
+    def __init__(self) -> None:
+        self._states: Counter[str] = Counter()
+        self._others = {"row": 0, "message": 0}
+
+    def count(self, items: Iterable[BackupItem]) -> Iterator[BackupItem]:
+        for item in items:
+            if isinstance(item, LifeRow):
+                self._others["row"] += not is_internal(item.collection)
+            elif isinstance(item, Letter):
+                self._others["message"] += 1
+            elif isinstance(item, tuple) and not is_internal(item[0]):
+                self._states[item[0]] += 1
+            yield item
+
+    def __str__(self) -> str:
+        kinds = ", ".join(f"{count} {kind}" for kind, count in sorted(self._states.items()))
+        others = "".join(f"; {_plural(count, noun)}" for noun, count in self._others.items() if count)
+        return _plural(self._states.total(), "state") + (f": {kinds}" if kinds else "") + others
 
 
-def _described(counts: Counter[str]) -> str:
-    total = "1 state" if counts.total() == 1 else f"{counts.total()} states"
-    return f"{total}: {', '.join(f'{count} {kind}' for kind, count in sorted(counts.items()))}" if counts else total
+def _plural(count: int, noun: str) -> str:
+    return f"1 {noun}" if count == 1 else f"{count} {noun}s"
 
 
 BACKUP = Command("write all saved states of a store to a file", _configure_backup, partial(_perform, _back_up))

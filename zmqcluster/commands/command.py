@@ -37,6 +37,7 @@ __all__ = [
     "non_negative",
     "non_negative_int",
     "print_text",
+    "printable",
     "security_of",
     "to_json",
     "writes_utf_8",
@@ -125,7 +126,17 @@ def writes_utf_8() -> bool:
 
 def to_json(value: object) -> str:
     """Return ``value`` as JSON for stdout. Raises TypeError or ValueError."""
-    return json.dumps(value, ensure_ascii=not writes_utf_8())
+    text = json.dumps(value, ensure_ascii=not writes_utf_8())
+    return printable(text) if sys.stdout.isatty() else text
+
+
+def printable(text: str) -> str:
+    """Return ``text`` as one line that cannot control a terminal. Its escapes are those of JSON."""
+    return text if text.isprintable() else "".join(_escaped(each) for each in text)
+
+
+def _escaped(character: str) -> str:
+    return character if character.isprintable() else json.dumps(character)[1:-1]
 
 
 def print_text(text: str, *, is_repeated: bool = False) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 from zmqcluster.constants import DEPTH_MAX
@@ -13,7 +14,7 @@ from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.shapes.library_shape import SECRET
 from zmqcluster.otp.durable.state_format import noted_entries
 
-__all__ = ["readable_state"]
+__all__ = ["is_internal", "readable_state", "readable_value", "shown"]
 
 CLASS = "$class"
 HIDDEN = "**********"
@@ -23,6 +24,25 @@ HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
 def readable_state(encoded: bytes) -> dict[str, Any]:
     """Return the entries of a state. Secrets of pydantic are hidden. Raises DecodeError."""
     return {name: _readable(content, 0) for name, content in noted_entries(encoded).items()}
+
+
+def is_internal(name: str) -> bool:
+    """Whether an entry of a state, or a collection of rows, is that of zmqcluster and not of the program."""
+    return name.startswith("zc.")
+
+
+def readable_value(encoded: bytes) -> Any:
+    """As ``readable_state``, for one value with its notes: that of a row, or the arguments of a letter."""
+    if not encoded:
+        raise DecodeError(0, "it is empty")
+    return _readable(encoded, 0)
+
+
+def shown(value: object) -> Any:
+    """Return ``value`` with strings in place of what JSON does not have, such as a Decimal or NaN."""
+    if type(value) in (str, int):
+        return value
+    return json.loads(json.dumps(value, default=str), parse_constant=str)
 
 
 def _readable(content: bytes, depth: int) -> Any:

@@ -67,7 +67,8 @@ class AlarmClock(GenServer):
         self._unrepaired: list[str] = []  # workers with a stalled alarm that have not started yet
         self._is_watching = False  # whether a StoreChanged will come
         if node().store is not None:
-            current_writer()  # which compares the stores of the nodes, before any worker saves something
+            writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
+            writer.row_sweep.kinds.add(workers.names.scope)
 
     async def handle_info(self, message: Any) -> None:
         if isinstance(message, AlarmsDue):

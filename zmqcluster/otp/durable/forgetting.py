@@ -1,4 +1,6 @@
-"""Deletion of a saved state: ``forget`` writes a tombstone, then has each node check the instance that it runs."""
+"""Deletion of a saved state: ``forget`` writes a tombstone, has each node check the instance that it runs, and
+removes the rows. Mail belongs to the key, and stays.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +13,16 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.errors import CallTimeout, ClusterError, UsageError
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.mail.inbox import find_inbox
+from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.row_sweep import remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, current_writer
 from zmqcluster.protocol.session.handshake import RECEIPTS
 from zmqcluster.runtime.current_node import node
-from zmqcluster.stores.store import Change, Key
+from zmqcluster.runtime.process import spawn
+from zmqcluster.stores.store import Change, Key, Saved, Store
 
-__all__ = ["OUTBOX", "forget"]
+__all__ = ["OUTBOX", "delete_state", "forget", "remove_rows"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -35,10 +40,11 @@ class UnconfirmedCasts(Protocol):
 
 
 async def forget(kind: str, name: str) -> bool:
-    """Delete the saved state of a server; return whether there was one.
+    """Delete the saved state of a server, with its Logs and Tables; return whether there was one.
 
     When this returns, the running instance has stopped if its node is reachable, and the next message starts from the
-    defaults. A server that forgets itself stops after the current handler, whose changes are not saved.
+    defaults. A server that forgets itself stops after the current handler, whose changes are not saved; its rows
+    are removed in the background. Messages of ``on_commit`` and ``enqueue`` that wait for it are still delivered.
 
     Raises:
         ConfigError: this node has no store. OSError: the store is unreachable; the state may have been deleted.
@@ -54,16 +60,37 @@ async def forget(kind: str, name: str) -> bool:
         await own.wait()
     elif outbox is not None:
         await outbox.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
-    (found,) = await writer.store.load([key])
-    if found.state is None:
-        return False
-    await writer.store.save([Change(key, f"forget {uuid4()}", found.revision, found.version, None)])
-    if own is not None:
-        own.end_after_handler()
-    else:
-        await writer.end_if_stale(key)
-    await _end_on_other_nodes(key)
-    return True
+    found = await delete_state(writer.store, key)
+    if found.state is not None:
+        if own is not None:
+            own.end_after_handler()
+        else:
+            await writer.end_if_stale(key)
+        await _end_on_other_nodes(key)
+    if own is None:
+        await remove_rows(writer.store, key, found, writer.unix_ms())
+    elif _may_have_rows(found):
+        spawn(remove_rows, writer.store, key, found, writer.unix_ms())  # a caller waits for the handler
+    return found.state is not None
+
+
+async def delete_state(store: Store, key: Key) -> Saved:
+    """Write the tombstone of ``key`` if it has a state; return what was saved before."""
+    (found,) = await store.load([key])
+    if found.state is not None:
+        await store.save([Change(key, f"forget {uuid4()}", found.revision, found.version, None)])
+    return found
+
+
+async def remove_rows(store: Store, key: Key, deleted: Saved, now_ms: int) -> None:
+    """Remove the rows of a state that ``delete_state`` has returned. The sweep finds those that a failure leaves."""
+    if _may_have_rows(deleted) and (rows := await row_store_of(store)) is not None:
+        await remove_ended_lives(rows, key, now_ms)
+
+
+def _may_have_rows(deleted: Saved) -> bool:
+    """A tombstone may be that of a ``forget`` that was interrupted."""
+    return deleted.revision != 0 if deleted.state is None else LIFE.encode() in deleted.state
 
 
 async def _end_on_other_nodes(key: Key) -> None:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import Any, cast
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.otp.durable.own_state import own_state
+from zmqcluster.otp.durable.saved_rows import saved_collections
+from zmqcluster.otp.durable.state_entries import is_placeholder
 from zmqcluster.otp.durable.state_format import decode_state
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.stores.row_store import RowStore
+from zmqcluster.stores.store import Key
 
 __all__ = ["own_key", "saved", "states"]
 
@@ -37,10 +41,15 @@ async def saved() -> None:
 async def states(kind: str, after: str = "") -> AsyncIterator[tuple[str, dict[str, Any]]]:
     """Iterate over the saved states of a kind, by name: ``async for name, state in zc.states("donors")``.
 
+    A Log or a Table in a state is a read-only view, which loads its rows only when you read them.
+
     Raises:
         ConfigError: this node has no store. OSError: the store is unreachable.
     """
-    async for name, found in current_writer().store.states(kind, after):
+    store = current_writer().store
+    async for name, found in store.states(kind, after):
         assert found.state is not None
-        state = decode_state(found.state)
-        yield name, {field: value for field, value in state.items() if "." not in field}
+        if not is_placeholder(found.state):
+            entries = decode_state(found.state)
+            fields = {field: value for field, value in entries.items() if "." not in field}
+            yield name, fields | saved_collections(cast("RowStore", store), Key(kind, name), entries)

@@ -95,6 +95,7 @@ class SavedState(CommitTracker):
         """Return the rows and mail that wait for a commit. Only a server that calls this pays for them."""
         if self.rows is None:
             self.rows = PendingRows(self)
+            self.writer.row_sweep.kinds.add(self.store_key.kind)
         rows: PendingRows = self.rows
         return rows
 

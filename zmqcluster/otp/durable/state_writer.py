@@ -38,6 +38,7 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
+from zmqcluster.otp.durable.row_sweep import RowSweep
 from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.store_queries import StoreQueries
 from zmqcluster.otp.durable.store_requests import StoreRequests
@@ -134,6 +135,7 @@ class StateWriter(ChangeQueue):
         self._other_stores = OtherStores(store)
         self._latest: dict[Key, TrackedState] = {}  # of the instances that are awake; rarely two have one key
         self.orphaned_casts = OrphanedCasts()
+        self.row_sweep = RowSweep(store, self.unix_ms, self.instance_of)
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
         self._is_duplicate_told = False
@@ -457,6 +459,7 @@ class StateWriter(ChangeQueue):
         now_s, epoch_s = self.now_s(), self.epoch_s()
         idle_round, self._checked_s = IdleRound(now_s, self._checked_s, self._warned), now_s
         has_jumped, self._epoch_s = abs(epoch_s - self._epoch_s) > JUMP_S_MIN, epoch_s
+        self.row_sweep.start_if_due(now_s)
         awake = list(self._awake)
         for first in range(0, len(awake), ROWS_MAX):
             states = [state for state in awake[first : first + ROWS_MAX] if state in self._awake]

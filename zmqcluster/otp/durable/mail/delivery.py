@@ -24,6 +24,7 @@ from zmqcluster.otp.durable.mail.undelivered import Undelivered
 from zmqcluster.otp.durable.once import call_once
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_entries import FORMER_LIVES
 from zmqcluster.stores.row_store import Letter
 
 __all__ = ["Delivery"]
@@ -79,7 +80,8 @@ class Delivery:
         return error
 
     def _return_to(self, server: Any, undelivered: Undelivered) -> Any:
-        if self.body.life not in (0, self._state.extra_fields.get(LIFE)):
+        entries = self._state.extra_fields
+        if self.body.life not in (0, entries.get(LIFE), *entries.get(FORMER_LIVES, ())):
             raise Refusal(UsageError(FORGOTTEN))
         return server.handle_undelivered(undelivered)
 

@@ -1,0 +1,71 @@
+"""The commands ``mail`` and ``forget``, with the workers that see their results."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.accounts import KIND, LATER_S, accounts, balances, run_accounts
+from tests.unit.commands.stored_business import Terminal
+from zmqcluster.stores.row_store import Letter, Stage
+from zmqcluster.stores.store import Key
+
+
+def id_of(terminal: Terminal, status: str) -> str:
+    (letter,) = terminal.lines("mail", "--json", "--status", status)
+    return str(letter["id"])
+
+
+def test_letters_are_listed_with_sender_call_and_problem_as_text(terminal: Terminal) -> None:
+    waiting, _, _, parked = terminal.lines("mail", "--json")
+    assert (waiting["name"], waiting["status"], waiting["sender"]) == ("bob", "waiting", {"kind": KIND, "name": "ada"})
+    assert (waiting["method"], waiting["arguments"]) == ("gone", [1]) and "NoSuchMethod" in waiting["problem"]
+    assert (parked["sender"], parked["keywords"]) == (None, {"memo": "\x1b[2J\x9b\nnew"})
+    assert terminal.run("mail", KIND, "ice") == 0
+    name, call, problem = terminal.out.splitlines()
+    assert name == f"{KIND} 'ice'" and r'parked    credit(7, memo="\u001b[2J\u009b\nnew")  from enqueue' in call
+    assert problem.strip() == r"PermissionError: frozen: \u001b[2J\u009b\nnew"
+    assert terminal.run("mail") == 0 and "1 waiting, 1 parked" in terminal.err and "--return ID" in terminal.err
+
+
+def test_a_parked_letter_is_retried_once(terminal: Terminal) -> None:
+    store, parked = terminal.stores["old"], id_of(terminal, "parked")
+    run_accounts(store, lambda: accounts["ice"].freeze(False))
+    assert terminal.run("mail", KIND, "--retry", "all") == 0 and terminal.err == "1 message(s) retried\n"
+    assert terminal.run("mail", "--retry", parked) == 1 and "not parked" in terminal.err
+    assert run_accounts(store, balances)["ice"] == 7
+    assert terminal.run("mail", "--retry", parked) == 1 and "may have been handled" in terminal.err
+
+
+def test_only_parked_letters_are_dropped_and_they_are_printed(terminal: Terminal) -> None:
+    waiting = id_of(terminal, "waiting")
+    assert terminal.run("mail", "--drop", waiting) == 1 and "--park first" in terminal.err
+    assert terminal.run("mail", "--drop", "all") == 2
+    assert [each["arguments"] for each in terminal.lines("mail", KIND, "--drop", "all", "--json")] == [[7]]
+    assert len(terminal.lines("mail", "--json")) == 3
+
+
+@pytest.mark.parametrize(("action", "ada"), [("--return", 86), ("--park", 85)])
+def test_a_letter_for_a_method_that_is_gone_can_be_taken_out_of_the_way(
+    terminal: Terminal, action: str, ada: int
+) -> None:
+    store = terminal.stores["old"]
+    assert run_accounts(store, balances, 2 * LATER_S)["bob"] == 0
+    assert terminal.run("mail", "--return", id_of(terminal, "parked")) == 1 and "no worker has sent" in terminal.err
+    assert terminal.run("mail", KIND, action, "all") == 0
+    assert run_accounts(store, balances, 2 * LATER_S) == {"ada": ada, "bob": 4, "cy": 10, "ice": 0}
+
+
+def test_a_malformed_letter_is_listed_and_a_store_without_mail_says_so(terminal: Terminal) -> None:
+    letter = Letter(Key("a\x1b", "b\n"), b"\xff" * 24, Key("c", "d"), 0, b"\xc1")
+    terminal.stores["new"].mail_table.write(letter.to, [], [letter])
+    assert terminal.run("mail", store="new") == 0 and "Malformed" in terminal.out and "\x1b" not in terminal.out
+    terminal.stores["new"].present_stage = Stage.NO_ROWS
+    assert terminal.run("mail", store="new") == 2 and "has no mail" in terminal.err
+
+
+def test_forget_removes_state_and_rows_and_keeps_mail(terminal: Terminal) -> None:
+    assert terminal.run("forget", KIND, "ada") == 0 and not terminal.stores["old"].row_table.lives()
+    assert terminal.run("forget", KIND, "ada") == 1
+    assert terminal.run("forget", KIND, "ice") == 0 and "keeps 1 message" in terminal.err
+    assert terminal.run("forget", "zc.clusters", KIND) == 2
+    assert len(terminal.lines("mail", "--json")) == 4

@@ -1,0 +1,46 @@
+"""``forget``: delete the saved state of a durable server, with its Logs and Tables, as ``zc.forget`` does.
+
+$ python -m zmqcluster forget donors aisha --store donors.db
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
+from zmqcluster.commands.command import DONE, FAILED, Command, Options
+from zmqcluster.otp.durable.forgetting import delete_state, remove_rows
+from zmqcluster.otp.durable.row_sweep import row_store_of
+from zmqcluster.otp.durable.state_writer import CHECK_S
+from zmqcluster.stores.sql_rows import now_ms
+from zmqcluster.stores.store import Key, Store
+
+__all__ = ["FORGET"]
+
+
+def _configure(options: argparse.ArgumentParser) -> None:
+    options.add_argument("kind", help='durable="KIND" of the class')
+    options.add_argument("name", help="name of the server")
+    add_store(options)
+
+
+def _perform(options: Options) -> int:
+    check_kind(options.kind)
+    return run_with_store(_forget, options)
+
+
+async def _forget(store: Store, options: Options) -> int:
+    key = Key(options.kind, options.name)
+    found = await delete_state(store, key)
+    await remove_rows(store, key, found, now_ms())
+    if found.state is None:
+        print(f"zmqcluster: {key.kind} {key.name!r} has no saved state", file=sys.stderr)
+    else:
+        print(f"{key.kind} {key.name!r} is forgotten; if it is running, it stops within {CHECK_S:g} s")
+    if (rows := await row_store_of(store)) is not None and (count := sum([1 async for _ in rows.letters(*key)])):
+        print(f"zmqcluster: its inbox keeps {count} message(s), which the command mail lists", file=sys.stderr)
+    return FAILED if found.state is None else DONE
+
+
+FORGET = Command("delete the saved state of a durable server", _configure, _perform)

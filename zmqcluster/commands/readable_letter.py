@@ -1,0 +1,51 @@
+"""A stored letter for people to read, without the classes of the program."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from hashlib import blake2b
+from typing import Any
+
+from zmqcluster.commands.readable_state import readable_value, shown
+from zmqcluster.core import encode
+from zmqcluster.errors import DecodeError
+from zmqcluster.otp.durable.alarm_schedule import time_of
+from zmqcluster.otp.durable.mail.body import body_of
+from zmqcluster.otp.durable.mail.descriptions import describe
+from zmqcluster.stores.row_store import Letter
+
+__all__ = ["readable_letter", "short_id"]
+
+
+def short_id(letter: Letter) -> str:
+    """Return the name of a letter on the command line. It is the same in each store."""
+    return blake2b(encode([*letter.to, letter.id]), digest_size=6).hexdigest()
+
+
+def readable_letter(letter: Letter, now_ms: int) -> dict[str, Any]:
+    """Return the fields of a letter as values of JSON. ``arguments`` and ``keywords`` are None if it is malformed."""
+    found, sender = describe(letter), letter.sender
+    arguments = keywords = None
+    with suppress(DecodeError, TypeError, ValueError):  # its problem says so
+        arguments, keywords, *_ = shown(readable_value(body_of(letter).arguments))
+    is_delayed = found.status == "pending" and (letter.due_ms or 0) > now_ms
+    return {
+        "id": short_id(letter),
+        "status": "delayed" if is_delayed else found.status,
+        "sender": None if sender.kind.startswith("zc.") else {"kind": sender.kind, "name": sender.name},
+        "method": found.method,
+        "arguments": arguments,
+        "keywords": keywords,
+        "is_undelivered": found.is_undelivered,
+        "due": _time(found.sent_ms),
+        "attempts": found.attempts,
+        "retry": _time(found.retry_ms) if found.retry_ms else None,
+        "problem": found.problem,
+    }
+
+
+def _time(unix_ms: int) -> str:
+    try:
+        return time_of(unix_ms).strftime("%Y-%m-%dT%H:%M:%SZ")
+    except OverflowError:
+        return f"{unix_ms} ms"
