@@ -97,6 +97,12 @@ def figures() -> dict[str, list[float]]:
         "large casts": [of("cluster.workers.route.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
         "messages of `on_commit` and `enqueue` that are due": [of("cluster.workers.mail.inbox_scan.INBOX_MAX")],
         "messages of `enqueue` that wait": [of("cluster.workers.mail.enqueuer.WAITING_BYTES_MAX") / MIB],
+        "messages that a worker has read": [
+            of("otp.durable.mail.inbox.PAGE_LETTERS_MAX"),
+            of("stores.row_store.PAGE_BYTES_MAX") / MIB,
+        ],
+        "arguments of one message": [of("constants.STATE_BYTES_MAX") / MIB],
+        "senders whose first message": [of("otp.durable.mail.inbox.HELD_SENDERS_MAX")],
         "hints that an inbox": [
             of("cluster.workers.mail.bell.HINTS_MAX"),
             of("cluster.workers.mail.bell.STARTS_MAX"),

@@ -62,7 +62,7 @@ class Delivery:
             undelivered = Undelivered(*self.letter.sender, body.method, arguments, keywords, self._returned_error())
             return partial(self._return_to, server, undelivered)
         method = getattr(type(server), body.method, None)
-        if not isinstance(method, CallMethod | CastMethod):
+        if not isinstance(method, (CallMethod, CastMethod)):
             raise NoSuchMethod(type(server).__qualname__, "call or cast", body.method)
         function = method.handler if isinstance(method, CallMethod) else method.function
         if body.has_once_key:

@@ -126,8 +126,15 @@ class Inbox:
         if delivery is None and not self._letters:
             return self._read() if self._is_hinted else self._rest()
         result = self._deliver(server, delivery or self._take())
-        self._ask_for_turns()
+        if self._letters or self.is_busy or self._held or self._timer or DELIVERING in self._state.extra_fields:
+            self._ask_for_turns()
+        elif (writes := self._state.pending_rows().unsettled) is not None:  # saves the turn that would only rest
+            writes.callbacks.append(self._drop_returned)
         return result
+
+    def _drop_returned(self) -> None:
+        """Free the last letter. No handler is between its return and its settlement when a commit is answered."""
+        self._returned = None
 
     def _ask_for_turns(self) -> None:
         """Give letters as many places in the mailbox as other messages have, and one at least."""
