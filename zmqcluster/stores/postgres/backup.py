@@ -12,7 +12,7 @@ import psycopg
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
-from zmqcluster.stores.postgres.schema import ADVICE, CHANGE_STAGE, LOCK, STAGE
+from zmqcluster.stores.postgres.schema import ADVICE, CHANGE_STAGE, FENCE, LOCK, STAGE
 from zmqcluster.stores.postgres.statement_parts import (
     FULL_NAME,
     LETTER,
@@ -115,6 +115,7 @@ def _put(connection: Connection, page: list[Any], restore: Restore, present: Sta
         if (stage := restored_stage(present, page[0])) is not present:
             change = CHANGE_STAGE.replace("$1", "%(old)s").replace("$2", "%(new)s")
             connection.execute(change.encode(), {"old": present.value, "new": stage.value})
+            connection.execute(FENCE.text.encode())
     elif isinstance(page[0], LifeRow):
         connection.execute(PUT_ROWS.encode(), _columns(page))
     elif isinstance(page[0], Letter):

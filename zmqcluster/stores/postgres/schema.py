@@ -9,7 +9,7 @@ import logging
 
 from zmqcluster.stores.postgres.connection import Connection, Rejected, Statement
 
-__all__ = ["ADVICE", "CHANGE_STAGE", "HAS_ROWS", "IDENTITY", "LOCK", "NEW_IDENTITY", "STAGE", "prepare_tables"]
+__all__ = ["ADVICE", "CHANGE_STAGE", "FENCE", "HAS_ROWS", "IDENTITY", "LOCK", "NEW_IDENTITY", "STAGE", "prepare_tables"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -115,6 +115,27 @@ WITH formats AS (
 )
 DELETE FROM zmqcluster_stage WHERE ({STAGE.text}) = $1
 """
+# It follows CHANGE_STAGE. A node of 0.1.0 reads the format only when it connects; it ends a writer with 15 digits.
+FENCE = Statement(f"""
+DO $fence$ BEGIN
+    IF ({PRESENT_FORMAT.text}) > {FIRST_FORMAT} AND (
+        SELECT has_table_privilege(oid, 'TRIGGER') AND has_schema_privilege(relnamespace, 'CREATE')
+            AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname = 'zmqcluster_upgraded')
+        FROM pg_class c WHERE oid = 'zmqcluster_state'::regclass
+    ) THEN
+        PERFORM * FROM ({BESIDE_STATES.text}) AS settings;
+        CREATE OR REPLACE FUNCTION zmqcluster_upgraded() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF ({PRESENT_FORMAT.text}) > {FIRST_FORMAT} THEN
+                RAISE 'the store was upgraded, and this node needs a later release of zmqcluster';
+            END IF;
+            RETURN NEW;
+        END $$;
+        CREATE TRIGGER zmqcluster_upgraded BEFORE INSERT ON zmqcluster_state FOR EACH ROW
+        WHEN (right(NEW.writer, 16) LIKE '#%' AND NEW.writer NOT LIKE 'restore %')
+        EXECUTE FUNCTION zmqcluster_upgraded();
+    END IF;
+END $fence$
+""")
 ADVICE = "Run the DDL of docs/guides/postgresql.md as a role that may create tables, and check search_path"
 
 

@@ -22,7 +22,7 @@ from zmqcluster.stores.postgres import row_queries
 from zmqcluster.stores.postgres.batch import LETTER_IS_GONE, is_committed, statements_for, writer_in
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Rejected, Statement
-from zmqcluster.stores.postgres.schema import CHANGE_STAGE, HAS_ROWS, IDENTITY, LOCK, NEW_IDENTITY, STAGE
+from zmqcluster.stores.postgres.schema import CHANGE_STAGE, FENCE, HAS_ROWS, IDENTITY, LOCK, NEW_IDENTITY, STAGE
 from zmqcluster.stores.postgres.statement_parts import BY_INDEX, LETTER_TYPES, ROW_TYPES, letter_of, row_of_letter
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, Value, columns_of
@@ -176,7 +176,7 @@ class PostgresStore:
         return Stage((await self._read(STAGE))[0][0])
 
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
-        rows = await self._read(LOCK, Statement(CHANGE_STAGE, (old.value, new.value)), STAGE)
+        rows = await self._read(LOCK, Statement(CHANGE_STAGE, (old.value, new.value)), FENCE, STAGE)
         return Stage(rows[0][0])
 
     async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
