@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sqlite3
 from collections import Counter
+from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import datetime
+from decimal import Decimal
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
+import pytest
 from pydantic import BaseModel
 
 import zmqcluster as zc
+from tests.support.accounts import KIND, Entry, accounts, balances
 from tests.support.running import run_real
+from zmqcluster.__main__ import main as command
 from zmqcluster.otp.durable.state_format import decode_state
 from zmqcluster.otp.state_machine import Elapsed, Event, Next, Result, State
 
+FROZEN = Path(__file__).with_name("saved_formats")  # see tests/support/freeze_store.py
 STATE_1 = (  # {"zc.replies": {"card 1": 7}, "zc.alarms": {"gift": 625000000000}, "total": 5, "note": "hi"}
     "84aa7a632e7265706c69657381a663617264203107a97a632e616c61726d7381a467696674cf0000009184e72a00"
     "a5746f74616c05a46e6f7465a26869"
@@ -136,3 +143,44 @@ def test_state_with_notes_opens_whole() -> None:
     profile = state.pop("profile")
     assert repr(state) == repr({"zc.replies": {"k": transfer}, "transfers": [transfer], "seen": Counter(a=2)})
     assert (profile.name, profile.city, profile._visits, profile.model_fields_set) == ("Ada", "Fez", 3, {"name"})
+
+
+@pytest.mark.parametrize("source", ["sql", "jsonl"])
+def test_store_and_export_of_format_2_open_whole(
+    source: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """They have a trimmed Log, a cleared and refilled Table, a reply of ``once``, and a letter in each status."""
+
+    async def main() -> None:
+        supervisor = await zc.Supervisor.start([accounts])
+        assert await accounts["ada"].credit.once("card 1")(100, "salary") == 100  # the reply that was saved
+        _, audit, limits = await accounts["ada"].read()
+        assert audit == [*(Entry(Decimal(number)) for number in range(3, 12)), Entry(Decimal(100), "salary")]
+        assert limits == [(("day", number), 10 * number) for number in range(5)]
+        async with asyncio.timeout(60):  # ada has 82, and gets back what was returned and what fails again
+            while await balances() != {"ada": 86, "bob": 4, "cy": 10, "ice": 0}:
+                await asyncio.sleep(0.02)
+        await zc.stop(supervisor)
+
+    def mail(*arguments: str) -> list[dict[str, object]]:
+        assert command(["mail", KIND, *arguments, "--json", "--store", store]) == 0
+        return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+
+    store = str(tmp_path / "state.db")
+    if source == "sql":
+        with closing(sqlite3.connect(store)) as database:
+            database.executescript((FROZEN / "format_2.sql").read_text("utf-8"))
+    else:
+        assert command(["states", "--import", str(FROZEN / "format_2.jsonl"), "--store", store]) == 0
+    assert [(each["status"], each["method"], each["arguments"], each["attempts"]) for each in mail()] == [
+        ("waiting", "gone", [1], 0),
+        ("delayed", "credit", [4], 0),
+        ("delayed", "credit", [10], 0),
+        ("parked", "credit", [7], 0),
+        ("retrying", "crash", [3], 1),
+    ]
+    for delayed in mail("--status", "delayed"):
+        assert mail("--park", str(delayed["id"])) and mail("--retry", str(delayed["id"]))
+    assert mail("--return", "all")
+    run_real(main, store=store)
+    assert [each["status"] for each in mail()] == ["parked"]

@@ -1,4 +1,7 @@
-"""Accounts that use all that a store holds: a Log, a Table, replies of ``once``, and letters in each status."""
+"""Accounts that use all that a store holds: a Log, a Table, replies of ``once``, and letters in each status.
+
+The frozen stores in tests/conformance/saved_formats hold these accounts: only add to them.
+"""
 
 from __future__ import annotations
 
@@ -54,6 +57,10 @@ class Account(zc.GenServer, durable=KIND):
         self.limits.update({("day", number): 10 * number for number in range(5)})
 
     @zc.call
+    def crash(self, amount: int) -> None:
+        raise RuntimeError(f"no ledger for {amount}")
+
+    @zc.call
     def freeze(self, is_frozen: bool) -> None:
         self.is_frozen = is_frozen
 
@@ -85,12 +92,12 @@ async def balances() -> dict[str, int]:
     return {name: state["balance"] async for name, state in zc.states(KIND)}
 
 
-async def do_business() -> None:
+async def do_business(delay_s: float = LATER_S) -> None:
     """Leave 100 in the store: 85 of ada, 1 waiting for bob, 4 for bob and 10 for cy later; and 7 parked."""
     await accounts["ada"].fill(12, keep=9)
     await accounts["ada"].credit.once("card 1")(100, "salary")
     await accounts["ada"].send("bob", 1, "gone")
-    await accounts["ada"].send("bob", 4, delay_s=LATER_S)
-    await accounts["ada"].send("cy", 10, delay_s=LATER_S)
+    await accounts["ada"].send("bob", 4, delay_s=delay_s)
+    await accounts["ada"].send("cy", 10, delay_s=delay_s)
     await accounts["ice"].freeze(True)
     await accounts["ice"].credit.enqueue(7, memo="\x1b[2J\x9b\nnew")

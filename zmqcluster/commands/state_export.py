@@ -213,7 +213,8 @@ class StateExport:
         life = _entries(saved).get(LIFE)
         if self._rows is None or saved.state is None or not life:
             return
-        readable, internal, size_bytes = ReadableRows(saved.state), [], 0
+        readable, size_bytes = ReadableRows(saved.state), 0
+        internal: list[list[str | bytes]] = []
         async for row in self._rows.rows_of(Key(self._kind, name), life):
             counts["rows"] += 1
             fields = readable.fields_of(*row)
