@@ -28,7 +28,7 @@ from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.alarm_tables import next_wake_ms
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.row_sweep import IMPORT_MS_MAX, remove_ended_lives, row_store_of
+from zmqcluster.otp.durable.row_sweep import IMPORT_MS_MAX, names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.state_entries import FORMER_LIVES, IMPORTING, entry_of, with_entries
 from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites, Stage
 from zmqcluster.stores.sql_rows import now_ms
@@ -191,8 +191,7 @@ class StateImport:
         pairs = zip(batch.values(), before, strict=True)
         await self._save([self._change_of(server, (server.loaded or saved).revision) for server, saved in pairs])
         for key, saved in zip(batch, before, strict=True):
-            had_rows = any(entry.encode() in (saved.state or b"") for entry in (LIFE, IMPORTING))
-            if had_rows and self._rows is not None:
+            if self._rows is not None and names_a_life(saved.state or b""):
                 await remove_ended_lives(self._rows, key, now_ms())
 
     def _change_of(self, server: Server, loaded: int) -> Change:

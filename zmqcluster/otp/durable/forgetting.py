@@ -13,8 +13,7 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.errors import CallTimeout, ClusterError, UsageError
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.mail.inbox import find_inbox
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.row_sweep import remove_ended_lives, row_store_of
+from zmqcluster.otp.durable.row_sweep import names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, current_writer
 from zmqcluster.protocol.session.handshake import RECEIPTS
@@ -90,7 +89,7 @@ async def remove_rows(store: Store, key: Key, deleted: Saved, now_ms: int) -> No
 
 def _may_have_rows(deleted: Saved) -> bool:
     """A tombstone may be that of a ``forget`` that was interrupted."""
-    return deleted.revision != 0 if deleted.state is None else LIFE.encode() in deleted.state
+    return deleted.revision != 0 if deleted.state is None else names_a_life(deleted.state)
 
 
 async def _end_on_other_nodes(key: Key) -> None:

@@ -20,7 +20,7 @@ from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.store import Key, Saved, Store
 
-__all__ = ["IMPORT_MS_MAX", "RowSweep", "remove_ended_lives", "row_store_of"]
+__all__ = ["IMPORT_MS_MAX", "RowSweep", "names_a_life", "remove_ended_lives", "row_store_of"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -33,6 +33,11 @@ FIRST_SWEEP_S, SWEEP_S = 600.0, 86_400.0  # after the start of the node, or a fa
 async def row_store_of(store: Store) -> RowStore | None:
     """Return ``store`` if it has rows and mail."""
     return store if isinstance(store, RowStore) and await store.stage() is not Stage.NO_ROWS else None
+
+
+def names_a_life(state: bytes) -> bool:
+    """Whether a state may have rows: its own, or those of an unfinished import. It does not decode the state."""
+    return LIFE.encode() in state or IMPORTING.encode() in state
 
 
 async def remove_ended_lives(store: RowStore, key: Key, now_ms: int) -> None:

@@ -71,6 +71,12 @@ async def test_a_second_forget_completes_one_that_was_interrupted(store: SlowSto
     assert not await zc.forget(KIND, "ada") and not counts(store)
 
 
+async def test_forget_removes_the_rows_of_an_unfinished_import(store: SlowStore) -> None:
+    await save(store, "ada", 7, {IMPORTING: [7, current_writer().unix_ms()]})
+    await zc.forget(KIND, "ada")
+    assert not counts(store)
+
+
 async def test_the_sweep_removes_ended_lives_only(store: SlowStore) -> None:
     living, deleted = await Diary.start(name="living"), await Diary.start(name="deleted with SQL")
     await living.write(3)
