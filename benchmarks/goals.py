@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from benchmarks.contender import serve
+from benchmarks.plan import GROWTH, MEASURES
 
 GOALS = {
+    **{name: 1.5 for names in GROWTH.values() for name in names},
+    "commit.lone_send_postgres": 1.0,
+    "commit.lone_send_sqlite": 1.0,
     "detect.sigstop_over_timeout": 1.10,
     "names.idle_bytes": 1_000.0,
     "otp.memory_100k_servers_mb": 60.0,
@@ -15,4 +19,4 @@ GOALS = {
 }
 
 if __name__ == "__main__":
-    serve({name: lambda name=name: {name: GOALS[name]} for name in GOALS})  # type: ignore[misc]
+    serve({each.request: lambda each=each: {name: GOALS[name] for name in each.figures()} for each in MEASURES})

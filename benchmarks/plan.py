@@ -161,6 +161,24 @@ MEASURES += [  # plain: a loop that commits the same rows, 1,000 at a time; for 
     Measure("durable.takeover_ms", TIME, "ms", ("plain",), row_s=25.0),
 ]
 
+GROWTH = {  # each cost with 1,000,000 items over that with 10
+    f"commit.{name}": tuple(f"commit.{name}_{cost}" for cost in ("time", "written", "memory"))
+    for name in ("append", "read", "start", "failover")
+}
+
+MEASURES += [Measure(request, SIZE, "x", ("goal",), names=names, row_s=8.0) for request, names in GROWTH.items()]
+
+MEASURES += [  # plain: a loop that commits the same rows; changes: 1,000 workers that send nothing
+    Measure("commit.appends_sqlite", RATE, "appends/s", ("plain",)),
+    Measure("commit.appends_postgres", RATE, "appends/s", ("plain",), needs="initdb"),
+    Measure("commit.transfers_2_sqlite", RATE, "transfers/s", ("changes",)),
+    Measure("commit.transfers_2_postgres", RATE, "transfers/s", ("changes", "dbos"), needs="initdb"),
+    Measure("commit.transfers_1000_sqlite", RATE, "transfers/s", ("changes",)),
+    Measure("commit.transfers_1000_postgres", RATE, "transfers/s", ("changes",), needs="initdb"),
+    Measure("commit.lone_send_sqlite", TIME, "x", ("goal",)),  # over three commits and two remote calls
+    Measure("commit.lone_send_postgres", TIME, "x", ("goal",), needs="initdb"),
+]
+
 MEASURES += [  # link_calls: as link.call_100, which saves nothing
     Measure("copies.change", RATE, "changes/s", ("link_calls",)),
 ]
@@ -219,6 +237,11 @@ FLOORS: dict[tuple[str, str], float] = {
     ("durable.sqlite", "plain"): 0.6,
     ("durable.postgres", "plain"): 0.75,
     ("durable.takeover_ms", "plain"): 1.41,
+    ("commit.appends_sqlite", "plain"): 0.6,
+    ("commit.appends_postgres", "plain"): 0.6,
+    ("commit.transfers_2_sqlite", "changes"): 0.25,
+    ("commit.transfers_2_postgres", "changes"): 0.25,
+    ("commit.transfers_2_postgres", "dbos"): 15,
     ("detect.kill9_ms", "beam"): 4,
     ("mesh.20_ms", "beam"): 1.5,
     ("strong.register_p50_ms", "beam"): 1,

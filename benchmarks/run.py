@@ -45,6 +45,7 @@ ANSWER_S_MAX = 60.0
 OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = ("pyzmq", "msgpack", "uvloop")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
+DBOS_PYTHON = Path(__file__).parents[1] / ".venv-dbos/bin/python"  # its dependencies stay out of our tests
 MODULES = {
     ("local", OURS): "benchmarks.local_ours",
     ("local", "asyncio_queue"): "benchmarks.local_queue",
@@ -74,6 +75,10 @@ MODULES = {
     ("detect", OURS): "benchmarks.detect_ours",
     ("durable", OURS): "benchmarks.durable_ours",
     ("durable", "plain"): "benchmarks.durable_plain",
+    ("commit", OURS): "benchmarks.commit_ours",
+    ("commit", "plain"): "benchmarks.commit_plain",
+    ("commit", "changes"): "benchmarks.commit_changes",
+    ("commit", "dbos"): "benchmarks.commit_dbos",
     ("copies", OURS): "benchmarks.copies_ours",
     ("copies", "link_calls"): "benchmarks.copies_link",
     ("mesh", OURS): "benchmarks.mesh_ours",
@@ -90,6 +95,7 @@ SHARED_MODULES = {  # baselines of several families
 }
 PEERS = {  # optional baselines: the interpreter of each, and a file that is there where it is installed
     "casty": (CASTY_PYTHON, CASTY_PYTHON),
+    "dbos": (DBOS_PYTHON, DBOS_PYTHON.with_name("dbos")),
     "nats": (Path(sys.executable), Path(sys.executable).with_name("nats-server")),
 }
 NEEDS: dict[str, tuple[Callable[[str], object], str]] = {  # of some rows: what finds it, and how to get it
@@ -348,7 +354,7 @@ def measure_with(options: argparse.Namespace, measures: list[Measure], beam_fold
     """Print all rows, write them to the results file unless only a part was measured, and return the exit code."""
     versions, missing = versions_here(), [name for name, (_, program) in PEERS.items() if not program.exists()]
     if options.against is None and missing:
-        print(f"not installed: the rows against {' and '.join(missing)} are left out (make bench-peers installs them)")
+        print(f"not installed: the rows against {', '.join(missing)} are left out (make bench-peers installs them)")
     needs_beam = options.against is None and any("beam" in each.baselines for each in measures)
     if needs_beam and (release := prepare_beam(beam_folder, options.timeout)) is not None:
         versions["otp"] = release
