@@ -116,7 +116,7 @@ class PostgresStore:
         """Commit changes with distinct keys. Return the keys of those that were refused."""
         self._saves_count += 1
         last_key = self._last_commit.key_for(changes)
-        last = ("", "", 0) if last_key is None else (*last_key, self._last_commit.revision)
+        last = ("", "", 0) if last_key is None else (last_key.kind, last_key.name, self._last_commit.revision)
         answer = await self._fetch(*statements_for(changes, self._saves_count, last))
         revisions = {(kind, name): revision for position, kind, name, revision in answer if position is None}
         last_revision = revisions.pop((None, None))
