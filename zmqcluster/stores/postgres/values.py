@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from itertools import repeat
 from typing import Any, NamedTuple
 
 from psycopg.pq.abc import PGresult
@@ -14,11 +15,12 @@ BOOLEAN, BYTEA, BIGINT, SMALLINT, INTEGER, TEXT, TIMESTAMPTZ = 16, 17, 20, 21, 2
 ARRAY_OF = {BYTEA: 1001, TEXT: 1009, BIGINT: 1016}
 ARRAY_HEAD = struct.Struct("!iiIii")  # dimensions, has NULL, type of the items, their count, the first index
 LENGTH = struct.Struct("!i").pack
+BIGINT_ITEM = struct.Struct("!iq").pack  # with its length
 NULL = LENGTH(-1)
 
 
 class Array(NamedTuple):
-    """A parameter with ``items`` of one type; None is NULL."""
+    """A parameter with ``items`` of one type; None is NULL, except in text."""
 
     item_type: int
     items: Sequence[Any]
@@ -32,9 +34,7 @@ def _integer(field: bytes) -> int:
     return int.from_bytes(field, signed=True)
 
 
-ENCODERS: dict[int, Callable[[Any], bytes]] = {BYTEA: bytes, TEXT: str.encode, BIGINT: struct.Struct("!q").pack}
 DECODERS: dict[int, Callable[[bytes], Any]] = {
-    BYTEA: bytes,
     BOOLEAN: any,
     **dict.fromkeys((SMALLINT, INTEGER, BIGINT, TIMESTAMPTZ), _integer),
 }
@@ -42,18 +42,18 @@ DECODERS: dict[int, Callable[[bytes], Any]] = {
 
 def encode(value: Value) -> tuple[int, bytes]:
     """Return the type and the bytes of a parameter."""
+    if isinstance(value, str):
+        return TEXT, value.encode()
     if not isinstance(value, Array):
-        value_type = TEXT if isinstance(value, str) else BIGINT if isinstance(value, int) else BYTEA
-        return value_type, ENCODERS[value_type](value)
-    encoder = ENCODERS[value.item_type]
-    parts = [ARRAY_HEAD.pack(1, None in value.items, value.item_type, len(value.items), 1)]
-    for item in value.items:
-        if item is None:
-            parts.append(NULL)
-        else:
-            field = encoder(item)
-            parts += (LENGTH(len(field)), field)
-    return ARRAY_OF[value.item_type], b"".join(parts)
+        return (BIGINT, value.to_bytes(8, signed=True)) if isinstance(value, int) else (BYTEA, value)
+    item_type, items = value
+    head = ARRAY_HEAD.pack(1, None in items, item_type, len(items), 1)
+    if item_type == BIGINT:
+        parts = [NULL if item is None else BIGINT_ITEM(8, item) for item in items]
+    else:
+        fields = [item.encode() for item in items] if item_type == TEXT else items
+        parts = [NULL if field is None else LENGTH(len(field)) + field for field in fields]
+    return ARRAY_OF[item_type], head + b"".join(parts)
 
 
 def columns_of(rows: Sequence[Row], types: Sequence[int]) -> list[Array]:
@@ -64,9 +64,12 @@ def columns_of(rows: Sequence[Row], types: Sequence[int]) -> list[Array]:
 
 def rows_in(result: PGresult) -> list[Row]:
     """Return the rows of a result in the binary format."""
-    columns = []
+    columns: list[list[Any]] = []
     for column in range(result.nfields):
-        decoder = DECODERS.get(result.ftype(column), bytes.decode)
-        fields = (result.get_value(row, column) for row in range(result.ntuples))
-        columns.append([None if field is None else decoder(field) for field in fields])
+        fields = map(result.get_value, range(result.ntuples), repeat(column))
+        if result.ftype(column) == BYTEA:
+            columns.append(list(fields))
+        else:
+            decoder = DECODERS.get(result.ftype(column), bytes.decode)
+            columns.append([None if field is None else decoder(field) for field in fields])
     return list(zip(*columns, strict=True))
