@@ -120,14 +120,17 @@ async def listed(items: AsyncIterator[Any]) -> list[Any]:
 @pytest.mark.parametrize("order", ["abandoned first", "retry first"])
 @pytest.mark.parametrize("has_state", [True, False])
 def test_a_request_and_its_retry_that_overlap_write_once(run: Run, order: str, has_state: bool) -> None:
-    """Both snapshots have the letter, and neither has the other's commit."""
+    """Neither snapshot has the other's commit. The first change of a server consumes nothing: only its number tells."""
+    repeated = forward()
+    if not has_state:
+        repeated.rows = repeated.rows._replace(consumed=())
 
     async def test(nodes: Nodes, other: PostgresStore, abandoned: PostgresStore, retry: PostgresStore) -> None:
-        first = change(A if has_state else B, 1, sent=[letter(A, b"in"), letter(B, b"w")])
+        first = change(A if has_state else B, 1, sent=[letter(A, b"in")] * has_state + [letter(B, b"w")])
         assert await other.save([first]) == [True]
         stores = [abandoned, retry] if order == "abandoned first" else [retry, abandoned]
         with nodes.holding("SELECT 1 FROM zmqcluster_mail WHERE id = 'w' FOR UPDATE"):  # the last write of the first
-            requests = [await nodes.blocked(store.save([forward()])) for store in stores]
+            requests = [await nodes.blocked(store.save([repeated])) for store in stores]
             writing = sql(nodes.url, "SELECT backend_xid::text FROM pg_stat_activity ORDER BY query_start")
         assert await asyncio.gather(*requests) == [[True], [True]]
         assert (nodes.mail(), nodes.rows()) == ([("b", b"w")], [b"w"])
@@ -187,11 +190,12 @@ def test_a_sender_does_not_wait_for_its_receiver(run: Run) -> None:
     run(test)
 
 
-def test_a_batch_locks_its_states_in_key_order_and_before_its_letters(run: Run) -> None:
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_batch_locks_its_states_in_key_order_and_before_its_letters(run: Run, step: int) -> None:
     async def test(nodes: Nodes, store: PostgresStore, *_: PostgresStore) -> None:
         assert await store.save([change(B, 1, sent=[letter(B, b"1")]), change(A, 1)]) == [True, True]
         with nodes.holding(lock_of(A)):
-            saving = await nodes.blocked(store.save([change(B, 2, consumed=[b"1"]), change(A, 2)]))
+            saving = await nodes.blocked(store.save([change(B, 2, consumed=[b"1"]), change(A, 2)][::step]))
             assert sql(nodes.url, f"{lock_of(B)} SKIP LOCKED") == [(1,)]
             assert sql(nodes.url, "SELECT 1 FROM zmqcluster_mail FOR UPDATE SKIP LOCKED") == [(1,)]
         assert await saving == [True, True]
