@@ -15,8 +15,11 @@ from zmqcluster.otp.durable.rows.row_state import RowState
 
 __all__ = ["WATCHED_MAX", "HandlerReads", "StoredInRows", "reads_of"]
 
-WATCHED_MAX = 32  # the latest reads and values of a handler; a mistake in a loop is among them
+WATCHED_MAX = 1_000  # the latest reads and values of a handler
+WATCHED_BYTES_MAX = 4 * 1024 * 1024
 IMMUTABLE = frozenset((type(None), bool, int, float, str, bytes))
+
+RowId = tuple[str, bytes]  # collection and key
 
 
 class StoredInRows:
@@ -29,6 +32,7 @@ class ReadValue(NamedTuple):
     """A value that the handler has got, and its bytes at that time."""
 
     source: object  # for the error
+    row: RowId
     value: object
     encoded: bytes
 
@@ -36,30 +40,44 @@ class ReadValue(NamedTuple):
 class HandlerReads:
     """What the running handler of one server has read."""
 
-    __slots__ = ("_reads", "after_handler", "values")
+    __slots__ = ("_of_rows", "_reads", "_size_bytes", "after_handler", "values")
 
     def __init__(self) -> None:
         self._reads: list[Coroutine[Any, Any, Any]] = []
-        self.values: dict[tuple[str, bytes], ReadValue] = {}  # by row
+        self.values: dict[int, ReadValue] = {}  # by id
+        self._of_rows: dict[RowId, list[int]] = {}
+        self._size_bytes = 0
         self.after_handler: Callable[[], None] | None = None  # called once, if the checks pass
 
     def expect_await(self, read: Coroutine[Any, Any, Any]) -> None:
         self._reads.append(read)
         del self._reads[:-WATCHED_MAX]
 
-    def on_read(self, source: object, row: tuple[str, bytes], value: object) -> None:
-        if type(value) in IMMUTABLE:
+    def on_read(self, source: object, row: RowId, value: object) -> None:
+        if type(value) in IMMUTABLE or id(value) in self.values:
             return
         try:
-            self.values[row] = ReadValue(source, value, encode_value(value))
+            encoded = encode_value(value)
         except EncodeError:
             return  # it can be read, but this release of its class could not write it back
-        if len(self.values) > WATCHED_MAX:
-            del self.values[next(iter(self.values))]
+        self.values[id(value)] = ReadValue(source, row, value, encoded)
+        self._of_rows.setdefault(row, []).append(id(value))
+        self._size_bytes += len(encoded)
+        while len(self.values) > WATCHED_MAX or self._size_bytes > WATCHED_BYTES_MAX:
+            self._unwatch(next(iter(self.values)))
 
-    def on_written(self, row: tuple[str, bytes], value: object) -> None:
+    def on_written(self, row: RowId, value: object) -> None:
         """The row is replaced, or a value that was read is saved in another one: changing it was no mistake."""
-        self.values = {key: read for key, read in self.values.items() if key != row and read.value is not value}
+        for value_id in (id(value), *self._of_rows.get(row, ())):
+            if value_id in self.values:
+                self._unwatch(value_id)
+
+    def _unwatch(self, value_id: int) -> None:
+        read = self.values.pop(value_id)
+        self._size_bytes -= len(read.encoded)
+        self._of_rows[read.row].remove(value_id)
+        if not self._of_rows[read.row]:
+            del self._of_rows[read.row]
 
     def check(self, result: object) -> None:
         """Raise UsageError for a mistake of the handler, which has returned ``result``."""
@@ -73,12 +91,13 @@ class HandlerReads:
 
     def _check_reads(self, result: object) -> None:
         reads, values, self._reads, self.values = self._reads, self.values, [], {}
+        self._of_rows, self._size_bytes = {}, 0
         if forgotten := [read for read in reads if getcoroutinestate(read) == CORO_CREATED]:
             for read in forgotten:
                 read.close()
             name = getattr(forgotten[0], "__qualname__", "").replace("._", ".")
             raise UsageError(f"{name}() reads from the store, and was not awaited: write `await`, in an `async def`")
-        for source, value, encoded in () if isinstance(result, Refusal) else values.values():
+        for source, _, value, encoded in () if isinstance(result, Refusal) else values.values():
             if _differs(value, encoded):
                 raise UsageError(
                     f"a {type(value).__qualname__} that was read from {source!r} was changed, which does not change "

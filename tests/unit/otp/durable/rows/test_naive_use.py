@@ -50,9 +50,12 @@ MISTAKES = {
     "return {'turns': self.turns.last(2)}": "Log.last() reads from the store, and was not awaited",
     "(await self.notes.get('a')).text = 'y'": "a Note that was read from <Table Chat.notes> was changed",
     "(await self.turns.last(2))[0].append(2)": "a list that was read from <Log Chat.turns> was changed",
+    "self.turns.extend([[0]] * 500); (await self.turns.slice())[0].clear()": "write it back",
+    "(await self.notes.get('a')).text = 'y'; await self.notes.get('a')": "write it back",
     "async for note in self.notes.values(): note.text = 'y'": "write it back",
 }
 RIGHT = {
+    "self.turns.extend([[0]] * 1_200); return len([turn async for turn in self.turns])": 1_201,
     "return self.turns.last(2)": [[1]],
     "return bool(self.turns), len(self.turns)": (True, 1),
     "return [key async for key in self.notes]": ["a"],
