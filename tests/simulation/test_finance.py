@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from decimal import Decimal
 
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.demo.finance import DONORS, Donation, Finance, all_totals, fund_totals, process
+from zmqcluster.demo.finance import DONORS, FUNDS, NO_REGION, Donation, Finance, all_totals, fund_totals, process
 from zmqcluster.testing import Simulation
 
 Alerts = list[tuple[str, str]]
@@ -67,6 +68,36 @@ def test_node_of_the_worker_crashes_then_its_total_continues_and_the_others_aler
     cluster.run_ms(5_000)
     assert cluster.run_on(caller, fund_totals) == {"Gulf": {"AED": Decimal("200.00")}}
     assert sorted(alerts) == [(cluster.full_name(place), name) for place in cluster.running]
+
+
+def test_fund_is_far_behind_then_donors_wait_and_each_donation_counts_once(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zmqcluster.cluster.workers.mail.inbox_scan.INBOX_MAX", 5)
+
+    async def donate(donor: str) -> list[int]:
+        return [await process(Donation(str(n), donor, "", Decimal(1), "AED")) for n in range(10)]
+
+    async def donate_while_the_fund_is_suspended() -> list[list[int]]:
+        await FUNDS.start(NO_REGION)
+        fund = FUNDS.names.via(NO_REGION)
+        await zc.sys.suspend(fund)
+        donors = asyncio.gather(*(donate(f"donor {number}") for number in range(10)))
+        await asyncio.sleep(3)
+        assert not donors.done()
+        await zc.sys.resume(fund)
+        return await donors
+
+    assert cluster.run_on("a", donate_while_the_fund_is_suspended, 60_000) == [list(range(1, 11))] * 10
+    cluster.run_ms(1_000)
+    assert cluster.run_on("a", fund_totals) == {NO_REGION: {"AED": Decimal(100)}}
+
+
+def test_region_of_any_length_has_a_fund(cluster: Simulation) -> None:
+    donation = Donation("DON-1", "aisha", "🌍" * 5_000, Decimal(1), "AED")
+    assert cluster.run_on("a", lambda: process(donation)) == 1
+    cluster.run_ms(1_000)
+    assert cluster.run_on("a", fund_totals) == {donation.fund: {"AED": Decimal(1)}}
 
 
 def test_node_leaves_in_order_then_nobody_is_alerted(cluster: Simulation, alerts: Alerts) -> None:

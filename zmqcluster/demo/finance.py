@@ -10,6 +10,7 @@
 This is the whole production system. Copy it and begin with your own.
 """
 
+import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -20,6 +21,8 @@ import zmqcluster as zc
 
 TOPOLOGIES = [zc.Local()]  # on several machines: [zc.Static(["finance@10.0.0.5", "finance@10.0.0.6", ...])]
 PROCESS_S_MAX = 30.0  # longer than any worker needs to move to another node
+FULL_FUND_PAUSE_S = 1.0
+FUND_LENGTH_MAX = 500  # the key of an inbox has at most 2,000 bytes
 NO_REGION = "general"  # the fund of donations that name no region
 
 log = logging.getLogger("finance")
@@ -33,6 +36,10 @@ class Donation:
     region: str
     amount: Decimal
     currency: str
+
+    @property
+    def fund(self) -> str:
+        return self.region[:FUND_LENGTH_MAX] or NO_REGION
 
 
 class Fund(zc.GenServer, durable="finance.funds"):
@@ -59,13 +66,13 @@ class DonationWorker(zc.GenServer, durable="finance.donors"):
     def init(self) -> None:
         zc.telemetry.emit("finance.worker.started")  # for your metrics
 
-    @zc.call
+    @zc.call(raises=zc.InboxFull)
     def process(self, donation: Donation) -> int:
-        """Add the donation, pass it on to its fund, and return the number of its receipt."""
+        """Pass the donation on to its fund, add it, and return the number of its receipt."""
+        # Committed with the totals, so the fund gets it if and only if it counts here. It comes first: it may refuse.
+        FUNDS[donation.fund].receive.on_commit(donation.amount, donation.currency)
         self.totals[donation.currency] = self.totals.get(donation.currency, Decimal(0)) + donation.amount
         self.receipts_count += 1
-        # Committed with the totals, so the fund gets it if and only if it counts here.
-        FUNDS[donation.region or NO_REGION].receive.on_commit(donation.amount, donation.currency)
         return self.receipts_count
 
 
@@ -75,7 +82,11 @@ DONORS = zc.Workers(DonationWorker, supervisor=zc.ClusterSupervisor("finance.don
 
 async def process(donation: Donation) -> int:
     """Let the worker of the donor process the donation. After a failover the call is retried, and counts once."""
-    return await DONORS[donation.donor].process.once(donation.id).within(PROCESS_S_MAX)(donation)
+    while True:
+        try:
+            return await DONORS[donation.donor].process.once(donation.id).within(PROCESS_S_MAX)(donation)
+        except zc.InboxFull:  # the fund is far behind, so the donors wait for it
+            await asyncio.sleep(FULL_FUND_PAUSE_S)
 
 
 async def all_totals() -> dict[str, Decimal]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import NamedTuple
 
-from zmqcluster.demo.finance import NO_REGION, Donation
+from zmqcluster.demo.finance import Donation
 from zmqcluster.demo.run import DemoRun
 
 BAR_COUNT = 40
@@ -68,7 +68,7 @@ def fund_totals(run: DemoRun, donations: list[Donation]) -> list[tuple[str, Tota
     """Return each region with its total in each currency."""
     donated: defaultdict[tuple[str, str], Decimal] = defaultdict(Decimal)
     for each in donations:
-        donated[each.region or NO_REGION, each.currency] += each.amount
+        donated[each.fund, each.currency] += each.amount
     return [
         (region, Total(currency, donated[region, currency], run.funds.get((region, currency), Decimal(0))))
         for region, currency in sorted(donated.keys() | run.funds.keys())
