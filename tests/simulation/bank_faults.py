@@ -28,7 +28,7 @@ from tests.support.bank import ACCOUNTS, KIND, Book, Order
 from zmqcluster.core import decode
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.state_format import decode_state
-from zmqcluster.stores.row_store import RowChange
+from zmqcluster.stores.row_store import RowChange, Stage
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation
 
@@ -37,6 +37,7 @@ __all__ = ["BankStore", "run_seed"]
 KEYS = [f"account {number}" for number in range(4)]
 FAULTS = ["cut", "cut_one_way", "blip", "reset", "crash", "crash", "restart", "bounce", "leave", "stall", "heal"]
 FAULTS += ["lose_store", "find_store", "freeze_minority", "block_minority", "cut_minority", "cut_minority", "idle"]
+FAULTS += ["blackout", "rolling_restart"]
 FAULTS_COUNT = (1, 4)  # per run, from and to
 ORDERS_COUNT = (1, 4)  # at a time
 PAUSES_MS = (5, 20, 50, 100, 400, 1_500)  # from the orders to the fault, which mostly meets them under way
@@ -55,6 +56,7 @@ class BankStore(FaultyStore):
     def __init__(self, chance: random.Random) -> None:
         super().__init__(chance)
         self.loss_share = chance.choice(LOSS_SHARES)
+        self.present_stage = chance.choice([Stage.NEW, Stage.SHARED, Stage.UPGRADED])  # where ``once`` keeps replies
         self.books = {key: Book() for key in KEYS}
         self.problems: list[str] = []  # of the first commit that had any
         self.counts: Counter[str] = Counter()  # of what has happened
@@ -177,6 +179,22 @@ class BankCampaign(FaultsUnderLoad):
     def idle(self) -> None:
         """The accounts go to sleep, some with cheques that are not due yet."""
         self.simulation.run_ms(2_500)
+
+    def blackout(self) -> None:
+        """All nodes are killed, and only the store remains."""
+        if self.stalled is not None:
+            self.stall()
+        for name in self.simulation.running:
+            self.simulation.crash(name)
+        self.simulation.run_ms(self.chance.choice(PAUSES_MS))
+        self.simulation.restart(self.survivor)
+
+    def rolling_restart(self) -> None:
+        for name in self.awake:
+            self.call_some()
+            self.simulation.run_ms(self.chance.choice(PAUSES_MS[:4]))
+            self.simulation.stop(name)
+            self.simulation.restart(name)
 
     def end_faults(self) -> None:
         self.find_store()
