@@ -12,7 +12,7 @@ from decimal import Decimal
 from uuid import uuid4
 
 import zmqcluster as zc
-from zmqcluster.demo.finance import DONORS, TOPOLOGIES, Donation, Finance, process
+from zmqcluster.demo.finance import DONORS, TOPOLOGIES, Donation, FinanceWithFunds, process_and_fund
 
 GIVERS = ("aisha", "bilal", "citra", "dawud", "emine")
 
@@ -23,11 +23,11 @@ def alert(node: str, reason: str) -> None:
 
 
 async def main() -> None:
-    await Finance.start(alert)
+    await FinanceWithFunds.start(alert)
     while True:
         receipts = []
         for donor in GIVERS:
-            receipt = await process(Donation(str(uuid4()), donor, "Gulf", Decimal("1000.00"), "AED"))
+            receipt = await process_and_fund(Donation(str(uuid4()), donor, "Gulf", Decimal("1000.00"), "AED"))
             worker = DONORS.names.whereis(donor)
             receipts.append(f"{donor} {receipt} on {worker.node.partition('@')[0] if worker else 'its way'}")
         print(", ".join(receipts), flush=True)

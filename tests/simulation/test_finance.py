@@ -9,7 +9,16 @@ from decimal import Decimal
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.demo.finance import DONORS, FUNDS, NO_REGION, Donation, Finance, all_totals, fund_totals, process
+from zmqcluster.demo.finance import (
+    DONORS,
+    FUNDS,
+    NO_REGION,
+    Donation,
+    FinanceWithFunds,
+    all_totals,
+    fund_totals,
+    process_and_fund,
+)
 from zmqcluster.testing import Simulation
 
 Alerts = list[tuple[str, str]]
@@ -24,7 +33,7 @@ def alerts() -> Alerts:
 def cluster(alerts: Alerts) -> Iterator[Simulation]:
     async def node() -> None:
         here = zc.node().name
-        await Finance.start(lambda node, reason: alerts.append((here, node)))
+        await FinanceWithFunds.start(lambda node, reason: alerts.append((here, node)))
         await zc.forever()
 
     with Simulation(seed=11, nodes=3) as simulation:
@@ -37,7 +46,7 @@ def cluster(alerts: Alerts) -> Iterator[Simulation]:
 def give(cluster: Simulation, place: str, number: int) -> int:
     """Let aisha give 100 AED; return the number of the receipt."""
     donation = Donation(f"DON-{number}", "aisha", "Gulf", Decimal("100.00"), "AED")
-    return cluster.run_on(place, lambda: process(donation))
+    return cluster.run_on(place, lambda: process_and_fund(donation))
 
 
 def place_of_worker(cluster: Simulation) -> str:
@@ -76,7 +85,7 @@ def test_fund_is_far_behind_then_donors_wait_and_each_donation_counts_once(
     monkeypatch.setattr("zmqcluster.cluster.workers.mail.inbox_scan.INBOX_MAX", 5)
 
     async def donate(donor: str) -> list[int]:
-        return [await process(Donation(str(n), donor, "", Decimal(1), "AED")) for n in range(10)]
+        return [await process_and_fund(Donation(str(n), donor, "", Decimal(1), "AED")) for n in range(10)]
 
     async def donate_while_the_fund_is_suspended() -> list[list[int]]:
         await FUNDS.start(NO_REGION)
@@ -95,7 +104,7 @@ def test_fund_is_far_behind_then_donors_wait_and_each_donation_counts_once(
 
 def test_region_of_any_length_has_a_fund(cluster: Simulation) -> None:
     donation = Donation("DON-1", "aisha", "🌍" * 5_000, Decimal(1), "AED")
-    assert cluster.run_on("a", lambda: process(donation)) == 1
+    assert cluster.run_on("a", lambda: process_and_fund(donation)) == 1
     cluster.run_ms(1_000)
     assert cluster.run_on("a", fund_totals) == {donation.fund: {"AED": Decimal(1)}}
 

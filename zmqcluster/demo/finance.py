@@ -1,11 +1,12 @@
 """Donations on a cluster: every donor has a worker, which runs on one of the nodes and outlives it with its totals.
 
     Finance                 the application, on every node
-      ├── FUNDS             a worker for each region, which gets each donation exactly once
       ├── DONORS            finds the worker of a donor from all nodes, and starts it at its first call
       └── ClusterMonitor    logs the nodes that join and leave, and alerts
+    FinanceWithFunds        the same, and FUNDS: a worker for each region
 
-    receipt = await process(donation)     # on any node
+    receipt = await process(donation)             # on any node
+    receipt = await process_and_fund(donation)    # it also reaches its region's fund, exactly once
 
 This is the whole production system. Copy it and begin with your own.
 """
@@ -66,11 +67,18 @@ class DonationWorker(zc.GenServer, durable="finance.donors"):
     def init(self) -> None:
         zc.telemetry.emit("finance.worker.started")  # for your metrics
 
-    @zc.call(raises=zc.InboxFull)
+    @zc.call
     def process(self, donation: Donation) -> int:
-        """Pass the donation on to its fund, add it, and return the number of its receipt."""
+        """Add the donation, and return the number of its receipt."""
+        return self._add(donation)
+
+    @zc.call(raises=zc.InboxFull)
+    def process_and_fund(self, donation: Donation) -> int:
         # Committed with the totals, so the fund gets it if and only if it counts here. It comes first: it may refuse.
         FUNDS[donation.fund].receive.on_commit(donation.amount, donation.currency)
+        return self._add(donation)
+
+    def _add(self, donation: Donation) -> int:
         self.totals[donation.currency] = self.totals.get(donation.currency, Decimal(0)) + donation.amount
         self.receipts_count += 1
         return self.receipts_count
@@ -82,9 +90,14 @@ DONORS = zc.Workers(DonationWorker, supervisor=zc.ClusterSupervisor("finance.don
 
 async def process(donation: Donation) -> int:
     """Let the worker of the donor process the donation. After a failover the call is retried, and counts once."""
+    return await DONORS[donation.donor].process.once(donation.id).within(PROCESS_S_MAX)(donation)
+
+
+async def process_and_fund(donation: Donation) -> int:
+    """As ``process``, and the donor passes the donation on to its fund. The nodes run ``FinanceWithFunds``."""
     while True:
         try:
-            return await DONORS[donation.donor].process.once(donation.id).within(PROCESS_S_MAX)(donation)
+            return await DONORS[donation.donor].process_and_fund.once(donation.id).within(PROCESS_S_MAX)(donation)
         except zc.InboxFull:  # the fund is far behind, so the donors wait for it
             await asyncio.sleep(FULL_FUND_PAUSE_S)
 
@@ -127,4 +140,11 @@ class Finance(zc.Application):
     strategy = "rest_for_one"
 
     def tree(self) -> Sequence[zc.Child]:
-        return [FUNDS, DONORS, (ClusterMonitor, *self.arguments)]
+        return [DONORS, (ClusterMonitor, *self.arguments)]
+
+
+class FinanceWithFunds(Finance):
+    """Also runs the funds. It needs SQLite or PostgreSQL."""
+
+    def tree(self) -> Sequence[zc.Child]:
+        return [FUNDS, *super().tree()]

@@ -13,7 +13,15 @@ from decimal import Decimal
 from typing import Any
 
 import zmqcluster as zc
-from zmqcluster.demo.finance import DONORS, TOPOLOGIES, Donation, Finance, all_totals, fund_totals, process
+from zmqcluster.demo.finance import (
+    DONORS,
+    TOPOLOGIES,
+    Donation,
+    FinanceWithFunds,
+    all_totals,
+    fund_totals,
+    process_and_fund,
+)
 
 TICK_S = 0.01
 FUNDS_STEP_S = 0.05
@@ -40,7 +48,7 @@ class Reports:
 async def donate(donation: Donation, reports: Reports) -> None:
     """Process a donation, and report its receipt with the node of the worker."""
     try:
-        receipt = await process(donation)
+        receipt = await process_and_fund(donation)
     except zc.ClusterError as error:
         reports.add("failed", id=donation.id, donor=donation.donor, problem=str(error))
         return
@@ -85,7 +93,7 @@ async def main(nodes_count: int) -> None:
         reports.add("started", donor=DONORS.names.keys()[0], at=time.monotonic())
 
     zc.telemetry.attach("demo", "finance.worker.started", on_started)
-    await Finance.start(lambda node, _: reports.add("nodedown", node=node, at=time.monotonic()))
+    await FinanceWithFunds.start(lambda node, _: reports.add("nodedown", node=node, at=time.monotonic()))
     while len(DONORS.supervisor.members()) < nodes_count:
         await asyncio.sleep(TICK_S)
     reports.add("ready")
