@@ -100,6 +100,11 @@ class Bell:
         self._failed: set[str] = set()  # not started again before the next scan
         self._logged: set[str] = set()  # the warnings that are not repeated until a scan finds no letter
 
+    @property
+    def _has_ended(self) -> bool:
+        """A node that stops ends its processes first, and leaves the cluster later."""
+        return self._scheduler.has_left or not self._scheduler.process_count
+
     def on_sent(self) -> None:
         self.sent_count += 1
 
@@ -150,7 +155,7 @@ class Bell:
 
     def _on_timer(self, name: str, due_ms: int) -> None:
         self._timers.discard((name, due_ms))
-        if not self._scheduler.has_left:
+        if not self._has_ended:
             self.hint(name, due_ms)
 
     def _follow(self, name: str, due_ms: int) -> None:
@@ -160,7 +165,7 @@ class Bell:
     # --- their delivery
 
     def _deliver(self) -> None:
-        if self._scheduler.has_left:
+        if self._has_ended:
             return
         hints, self._hints = list(self._hints.items()), dict[str, int]()
         for name, due_ms in hints[HINTS_AT_ONCE:]:
@@ -199,7 +204,7 @@ class Bell:
 
     def _on_exit(self, name: str, _: Pid) -> None:
         """The worker may have gone to sleep, moved or crashed before it has handled its letters."""
-        if self._scheduler.has_left:
+        if self._has_ended:
             return
         writer = current_writer()
         store: Any = writer.store
