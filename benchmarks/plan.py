@@ -169,8 +169,8 @@ GROWTH = {  # each cost with 1,000,000 items over that with 10
 MEASURES += [Measure(request, SIZE, "x", ("goal",), names=names, row_s=8.0) for request, names in GROWTH.items()]
 
 MEASURES += [  # plain: a loop that commits the same rows; changes: 1,000 workers that send nothing
-    Measure("commit.appends_sqlite", RATE, "appends/s", ("plain",)),
-    Measure("commit.appends_postgres", RATE, "appends/s", ("plain",), needs="initdb"),
+    Measure("commit.appends_sqlite", RATE, "appends/s", ("plain", "changes")),
+    Measure("commit.appends_postgres", RATE, "appends/s", ("plain", "changes"), needs="initdb"),
     Measure("commit.transfers_2_sqlite", RATE, "transfers/s", ("changes",)),
     Measure("commit.transfers_2_postgres", RATE, "transfers/s", ("changes", "dbos"), needs="initdb"),
     Measure("commit.transfers_1000_sqlite", RATE, "transfers/s", ("changes",)),
