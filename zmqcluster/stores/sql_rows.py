@@ -45,14 +45,14 @@ def now_ms() -> int:
     return int(time.time() * 1000)
 
 
-def rows_of(changes: Iterable[Change]) -> list[SqlRow]:
+def rows_of(changes: Iterable[Change]) -> Iterator[SqlRow]:
     """Return the values of each change, with the loaded revision in place of the new one."""
     first_revision = now_ms() << REVISION_BITS
     forgotten_ms = FORGOTTEN_MS + now_ms()
-    return [
+    return (
         (kind, name, writer, loaded or first_revision, version, state, forgotten_ms if state is None else wake_ms)
         for (kind, name), writer, loaded, version, state, wake_ms in changes
-    ]
+    )
 
 
 def expired_tombstones(changes: Iterable[Change]) -> list[tuple[str, int, int]]:

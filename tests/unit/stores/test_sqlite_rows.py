@@ -83,6 +83,23 @@ def test_statements_are_few_and_a_plain_batch_uses_no_new_table(tmp_path: Path) 
     using(tmp_path / "s.db", main)
 
 
+def test_batch_that_is_rolled_back_keeps_its_earlier_part_and_writes_once(tmp_path: Path) -> None:
+    async def main(store: SqliteStore) -> None:
+        third = Key("donors", "third")
+        batch = [
+            row_change(1, written=put(b"a"), sent=[letter(b"1")]),
+            row_change(1, writer="stale", written=put(b"b")),  # its key begins a second part
+            row_change(1, key=OTHER_KEY, consumed=[b"1", b"1"], written=put(b"c")),
+            change("a", 0, b"plain", third),
+        ]
+        assert await store.save(batch) == [True, False, True, True]
+        assert ([*await stored(store)], [*await stored(store, OTHER_KEY)]) == ([b"a"], [b"c"])
+        assert await store.read_mail([InboxRange(OTHER_KEY, 0, 9)]) == [([], False)]
+        assert [saved.state for saved in await store.load([KEY, third])] == [b"a1", b"plain"]
+
+    using(tmp_path / "s.db", main)
+
+
 def test_many_delayed_letters_that_are_due_are_read_by_id(tmp_path: Path) -> None:
     """They are too many to sort, so the query takes its other branch."""
 

@@ -46,11 +46,10 @@ CHECKED_ROW = "({position}, ?, ?, ?, ?)"
 
 def save(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
     """Save changes; return which were accepted."""
-    rows = [
-        (kind, name, writer, loaded, version, state and bytearray(state), -1 if wake_ms is None else wake_ms)
-        for kind, name, writer, loaded, version, state, wake_ms in rows_of(changes)
-    ]
-    saved_count = write(database, SAVE, SAVED_ROW, rows)
+    values: list[object] = []
+    for kind, name, writer, loaded, version, state, wake_ms in rows_of(changes):
+        values += kind, name, writer, loaded, version, state and bytearray(state), -1 if wake_ms is None else wake_ms
+    saved_count = write(database, SAVE, SAVED_ROW, values)
     if saved_count == len(changes):
         return [True] * saved_count
     return [database.execute(WRITER, change.key).fetchone() == (change.writer,) for change in changes]

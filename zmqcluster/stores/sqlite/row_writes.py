@@ -1,6 +1,7 @@
 """Writes of rows and mail, for SQLite: a few statements for each table, however many changes a batch has.
 
-The transaction is the only writer of the file, so it first asks which changes count, and then writes these.
+A batch is written optimistically: the counts of written rows show whether a change was stale or repeated, or has missed
+a letter. Only then is it rolled back, and written again without the changes that a query finds.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ AND NOT EXISTS (SELECT 1 FROM zmqcluster_mail WHERE kind = column2 AND name = co
 PUT_NUMBERS = """
 INSERT INTO zmqcluster_numbers (kind, name, writer, number) VALUES {rows}
 ON CONFLICT (kind, name) DO UPDATE SET writer = excluded.writer, number = excluded.number
+WHERE writer <> excluded.writer OR number < excluded.number
 """
 DELETE_ROWS = """
 DELETE FROM zmqcluster_rows WHERE rowid IN (
@@ -94,13 +96,15 @@ def _independent_parts(changes: list[Change]) -> Iterator[list[Change]]:
 
 
 def _save_part(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
-    known = _answers_without_writing(database, changes)
-    new = [change for position, change in enumerate(changes) if position not in known] if known else changes
-    accepted = batches.save(database, new)
-    _write_rows(database, [change for change in new if isinstance(change, RowChange)])
-    if not known:
+    database.execute("SAVEPOINT part")  # the commit releases it
+    if _write_rows(database, changes) and all(accepted := batches.save(database, changes)):
         return accepted
-    answers = iter(accepted)
+    database.execute("ROLLBACK TO part")
+    known = _answers_without_writing(database, changes)
+    new = [change for position, change in enumerate(changes) if position not in known]
+    if not _write_rows(database, new):
+        raise sqlite3.IntegrityError("a trigger ignores writes of numbers or of mail")
+    answers = iter(batches.save(database, new))
     return [known[position] if position in known else next(answers) for position in range(len(changes))]
 
 
@@ -117,35 +121,42 @@ def _answers_without_writing(database: sqlite3.Connection, changes: list[Change]
     return known
 
 
-def _write_rows(database: sqlite3.Connection, changes: list[RowChange]) -> None:
-    numbers: list[tuple[object, ...]] = []
-    deleted: list[tuple[object, ...]] = []
-    written: list[tuple[object, ...]] = []
-    consumed: list[tuple[object, ...]] = []
+def _write_rows(database: sqlite3.Connection, changes: list[Change]) -> bool:
+    """Write all but the states. Return False, with a part written, if a change is repeated or misses a letter."""
+    numbers: list[object] = []
+    deleted: list[object] = []
+    written: list[object] = []
+    consumed: list[object] = []
     letters: list[Letter] = []
     for change in changes:
+        if not isinstance(change, RowChange):
+            continue
         kind, name = change.key
         number, life, ranges, rows, letter_ids, sent = change.rows
-        numbers.append((kind, name, change.writer, number))
+        numbers += kind, name, change.writer, number
         for collection, start, end in ranges:
-            deleted.append((kind, name, life, collection, bytearray(start), bytearray(end)))
+            deleted += kind, name, life, collection, bytearray(start), bytearray(end)
         for collection, key, value in rows:
             if value is None:
-                deleted.append((kind, name, life, collection, bytearray(key), bytearray(key + b"\0")))
+                deleted += kind, name, life, collection, bytearray(key), bytearray(key + b"\0")
             else:
-                written.append((kind, name, life, collection, bytearray(key), bytearray(value)))
-        for letter_id in letter_ids:
-            consumed.append((kind, name, bytearray(letter_id)))
+                written += kind, name, life, collection, bytearray(key), bytearray(value)
+        if letter_ids:
+            for letter_id in dict.fromkeys(letter_ids):
+                consumed += kind, name, bytearray(letter_id)
         letters += sent
-    write(database, PUT_NUMBERS, "(?, ?, ?, ?)", numbers)
+    if 4 * write(database, PUT_NUMBERS, "(?, ?, ?, ?)", numbers) < len(numbers):
+        return False
+    if 3 * write(database, DELETE_LETTERS, "(?, ?, ?)", consumed) < len(consumed):
+        return False
     write(database, DELETE_ROWS, "(?, ?, ?, ?, ?, ?)", deleted)
     write(database, PUT_ROWS, "(?, ?, ?, ?, ?, ?)", written)
-    write(database, DELETE_LETTERS, "(?, ?, ?)", consumed)
     _put_letters(database, letters)
+    return True
 
 
 def _put_letters(database: sqlite3.Connection, letters: Iterable[Letter]) -> None:
-    rows = [
-        (*to, bytearray(letter_id), *sender, due_ms, bytearray(body)) for to, letter_id, sender, due_ms, body in letters
-    ]
-    write(database, PUT_LETTERS, "(?, ?, ?, ?, ?, ?, ?)", rows)
+    values: list[object] = []
+    for (kind, name), letter_id, (sender_kind, sender_name), due_ms, body in letters:
+        values += kind, name, bytearray(letter_id), sender_kind, sender_name, due_ms, bytearray(body)
+    write(database, PUT_LETTERS, "(?, ?, ?, ?, ?, ?, ?)", values)

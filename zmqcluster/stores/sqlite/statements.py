@@ -35,14 +35,18 @@ def read(
         yield first, json.loads(database.execute(prepared(statement, row, count), values).fetchone()[0])
 
 
-def write(database: sqlite3.Connection, statement: str, row: str, rows: Sequence[tuple[Any, ...]]) -> int:
-    """Execute a statement with all rows, in parts of 1, 2, 4, 8 ... rows. Return how many it has written."""
+def write(database: sqlite3.Connection, statement: str, row: str, values: list[object]) -> int:
+    """Execute a statement with all rows, in parts of 1, 2, 4, 8 ... rows. Return how many it has written.
+
+    ``values`` are those of one row after another: a tuple for each row would keep the garbage collector busy.
+    """
     first = written_count = 0
-    while first < len(rows):
-        count = 1 << min(len(rows) - first, _rows_max(database, len(rows[0]))).bit_length() - 1
-        values = [*chain.from_iterable(rows[first : first + count])]
-        written_count += database.execute(prepared(statement, row, count), values).rowcount
-        first += count
+    width = row.count("?")
+    while first < len(values):
+        count = 1 << min((len(values) - first) // width, _rows_max(database, width)).bit_length() - 1
+        part = values[first : first + count * width]
+        written_count += database.execute(prepared(statement, row, count), part).rowcount
+        first += len(part)
     return written_count
 
 
