@@ -74,7 +74,7 @@ class RowChange(Change):
     @classmethod
     def of(cls, change: Change, rows: RowWrites) -> Self:
         """Return ``change``, which has a state, with these writes."""
-        made = cls._make(change)
+        made = tuple.__new__(cls, change)
         made.rows = rows
         return made
 

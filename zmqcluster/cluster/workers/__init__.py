@@ -28,7 +28,7 @@ from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
-from zmqcluster.core import CallMethod, CastMethod
+from zmqcluster.core import CallMethod, CastMethod, new_pair
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
@@ -173,7 +173,7 @@ class WorkerCast(partial[None]):
 
     def _address(self) -> tuple[Key, CastMethod[...]]:
         handle, method = self.args
-        return Key(handle._workers.names.scope, handle._key), method
+        return new_pair(Key, handle._workers.names.scope, handle._key), method
 
 
 def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:

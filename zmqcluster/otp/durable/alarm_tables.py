@@ -21,8 +21,6 @@ RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
 
 def next_wake_ms(state: dict[str, Any]) -> int | None:
     """Return when a server with this state must be started, if it sleeps: for its first alarm or timeout."""
-    if ALARMS not in state and TIMEOUTS not in state:  # called at each change of a server with rows
-        return None
     due_ms = [due_ms for due_ms, _ in state.get(TIMEOUTS, {}).values()]
     return min([*state.get(ALARMS, {}).values(), *due_ms], default=None)
 

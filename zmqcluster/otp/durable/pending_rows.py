@@ -8,6 +8,7 @@ The core makes these steps: see native/process/commit_tracker.pxi.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from zmqcluster.core import hash64
@@ -29,33 +30,28 @@ class PendingRows:
     """``unsettled`` is None while the running handler has written nothing."""
 
     __slots__ = (
-        *("_life", "_number", "_sent", "_settled", "_state"),
-        *("created", "is_collecting", "reads", "sent_bytes", "settled_count", "unsettled"),
+        *("_callbacks", "_number", "_settled", "_state"),
+        *("created", "is_collecting", "life", "reads", "sent_bytes", "settled_count", "unsettled"),
     )
 
     def __init__(self, state: TrackedState) -> None:
         self._state = state
         self.unsettled: WriteSet | None = None
         self._settled: WriteSet | None = None
-        self._sent: WriteSet | None = None
+        self._callbacks: Sequence[Callable[[], object]] = ()  # of the writes that were sent
         self.sent_bytes = 0
         self.settled_count = 0  # of write sets
         self.reads: Any = None  # the HandlerReads of rows/handler_reads.py, once a Log or a Table is used
         self.created: list[str] | None = None  # the Logs and Tables that are new; None outside of ``code_change``
         self.is_collecting = False  # see rows/garbage.py
         self._number = 0
-        self._life: int = state.extra_fields.get(LIFE) or _new_life(state)
-
-    @property
-    def life(self) -> int:
-        """The number of this life of the server. It is saved with the first write."""
-        return self._life
+        self.life: int = state.extra_fields.get(LIFE) or _new_life(state)  # it is saved with the first write
 
     def writes(self) -> WriteSet:
         """Return the write set of the running handler, which from now on counts as a change."""
         if self.unsettled is None:
             self.unsettled = WriteSet()
-            self._state.extra_fields[LIFE] = self._life
+            self._state.extra_fields[LIFE] = self.life
         return self.unsettled
 
     def discard(self) -> None:
@@ -82,16 +78,17 @@ class PendingRows:
 
     def attach(self, change: Change) -> Change:
         """Return the change for the next request, with the settled writes."""
-        self._sent, self._settled = self._settled, None
-        self.sent_bytes = 0 if self._sent is None else self._sent.size_bytes
-        if self._sent is None:
+        sent, self._settled = self._settled, None
+        if sent is None:
+            self._callbacks, self.sent_bytes = (), 0
             return change
+        self._callbacks, self.sent_bytes = sent.callbacks or (), sent.size_bytes
         self._number += 1
-        return RowChange.of(change, self._sent.for_store(self._number, self._life))
+        return RowChange.of(change, sent.for_store(self._number, self.life))
 
     def on_saved(self) -> None:
-        sent, self._sent = self._sent, None
-        for callback in () if sent is None else sent.callbacks:
+        callbacks, self._callbacks = self._callbacks, ()
+        for callback in callbacks:
             callback()
 
 

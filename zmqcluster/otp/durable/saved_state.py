@@ -27,7 +27,7 @@ from zmqcluster.core import (
 from zmqcluster.errors import NotSaved, ProcessExit, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, Shutdown, Superseded
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.alarm_tables import TIMEOUTS, next_wake_ms
+from zmqcluster.otp.durable.alarm_tables import ALARMS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.lost_casts import lost_casts
@@ -218,7 +218,8 @@ class SavedState(CommitTracker):
 
     def next_wake_ms(self) -> int | None:
         """Return when a server that sleeps must be started again."""
-        return next_wake_ms(self.extra_fields)
+        entries = self.extra_fields  # this is called at each change of a server with rows or mail
+        return next_wake_ms(entries) if ALARMS in entries or TIMEOUTS in entries else None
 
     # --- waiting for the store
 

@@ -154,7 +154,7 @@ class StateWriter(ChangeQueue):
 
     def unix_ms(self) -> int:
         """Return the current Unix time, by which alarms are scheduled."""
-        return int((self.epoch_s() + self.now_s()) * 1000)
+        return int((self.epoch_s() + self.now_s() if self._is_virtual else time.time()) * 1000)
 
     def unix_ms_after(self, delay_s: float) -> int:
         """Return the time after ``delay_s``, capped at a hundred years so that a store can save it."""

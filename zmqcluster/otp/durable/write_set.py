@@ -13,14 +13,17 @@ ROW_BYTES = 128  # memory of a waiting row or letter beside its contents
 
 
 class WriteSet:
-    """The attributes have the meaning of those in ``RowWrites``. ``callbacks`` run after the commit."""
+    """The attributes have the meaning of those in ``RowWrites``. ``callbacks`` run after the commit.
+
+    ``deleted`` and ``consumed`` become lists at their first entry, because each list costs garbage collection.
+    """
 
     __slots__ = ("callbacks", "consumed", "deleted", "sent", "size_bytes", "written")
 
     def __init__(self) -> None:
-        self.deleted: list[tuple[str, bytes, bytes]] = []
+        self.deleted: tuple[tuple[str, bytes, bytes], ...] | list[tuple[str, bytes, bytes]] = ()
         self.written: dict[tuple[str, bytes], bytes | None] = {}
-        self.consumed: list[bytes] = []
+        self.consumed: tuple[bytes, ...] | list[bytes] = ()
         self.sent: dict[tuple[Key, bytes], Letter] = {}
         self.callbacks: list[Callable[[], object]] = []
         self.size_bytes = 0  # an upper bound
@@ -42,7 +45,9 @@ class WriteSet:
         """Delete the rows with ``start <= key < end``. The caller bounds their number, which lengthens the commit."""
         for row in [row for row in self.written if row[0] == collection and start <= row[1] < end]:
             del self.written[row]
-        if self.deleted and self.deleted[-1][0] == collection and self.deleted[-1][2] == start:
+        if not isinstance(self.deleted, list):
+            self.deleted = []
+        elif self.deleted[-1][0] == collection and self.deleted[-1][2] == start:
             start = self.deleted.pop()[1]
         self.deleted.append((collection, start, end))
         self.size_bytes += ROW_BYTES
@@ -53,21 +58,26 @@ class WriteSet:
 
     def consume(self, key: Key, letter_id: bytes) -> None:
         """Delete a letter from the inbox of ``key``, the server's own. ``send`` may then replace it."""
-        if self.sent.pop((key, letter_id), None) is None:  # else the store never gets that replacement
+        if self.sent and self.sent.pop((key, letter_id), None) is not None:
+            return  # the store never gets that replacement
+        if isinstance(self.consumed, list):
             self.consumed.append(letter_id)
+        else:
+            self.consumed = [letter_id]
 
     def extend(self, key: Key, later: WriteSet) -> None:
         """Add the writes that the server ``key`` has made after these."""
         size_bytes = self.size_bytes + later.size_bytes
         for deleted in later.deleted:
             self.delete_range(*deleted)
-        self.written.update(later.written)
+        self.written |= later.written
         for letter_id in later.consumed:
             self.consume(key, letter_id)
-        self.sent.update(later.sent)
+        self.sent |= later.sent
         self.callbacks += later.callbacks
         self.size_bytes = size_bytes
 
     def for_store(self, number: int, life: int) -> RowWrites:
-        written = [(collection, key, value) for (collection, key), value in self.written.items()]
-        return RowWrites(number, life, self.deleted, written, self.consumed, list(self.sent.values()))
+        written = [(of, key, value) for (of, key), value in self.written.items()] if self.written else ()
+        sent = [*self.sent.values()] if self.sent else ()
+        return tuple.__new__(RowWrites, (number, life, self.deleted, written, self.consumed, sent))

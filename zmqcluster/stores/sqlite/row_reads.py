@@ -11,8 +11,10 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Any
 
+from zmqcluster.core import new_pair
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowRange, StoredRow
 from zmqcluster.stores.sql_rows import PART_BYTES_MAX
 from zmqcluster.stores.sqlite.statements import read
@@ -187,10 +189,10 @@ def _load_letters(database: sqlite3.Connection, pages: list[tuple[Found, bool]])
     columns = "kind, name, hex(stored.id), sender_kind, sender_name, due_ms"
     loaded = _load(database, "zmqcluster_mail", columns, "body", pages)
     made = (
-        Letter(Key(kind, name), bytes.fromhex(letter_id), Key(sender_kind, sender_name), due_ms, body)
-        for kind, name, letter_id, sender_kind, sender_name, due_ms, body in loaded
+        tuple.__new__(Letter, (new_pair(Key, kind, name), bytes.fromhex(own_id), new_pair(Key, of, by), due_ms, body))
+        for kind, name, own_id, of, by, due_ms, body in loaded
     )
-    return [Page([next(made) for _ in found], may_have_more) for found, may_have_more in pages]
+    return [Page([*islice(made, len(found))], may_have_more) for found, may_have_more in pages]
 
 
 def _load(

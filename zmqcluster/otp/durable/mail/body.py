@@ -18,7 +18,7 @@ from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["FORMAT", "Body", "body_of", "encode_arguments", "letter_id", "time_of", "with_body"]
+__all__ = ["FORMAT", "Body", "body_of", "encode_arguments", "letter_id", "plain_body", "time_of", "with_body"]
 
 FORMAT = 1
 ID = struct.Struct(">QQQ")
@@ -42,7 +42,7 @@ class Body(NamedTuple):
 
     def encoded(self) -> bytes:
         entries = {"method": self.method, "arguments": self.arguments, "life": self.life}
-        if self[3:] != PLAIN[3:]:
+        if self[3:] != DEFAULTS:
             entries.update(entry for entry in zip(TYPES, self, strict=False) if entry[1] != getattr(PLAIN, entry[0]))
             entries.update(self.unknown)
         return encode(entries)
@@ -56,7 +56,13 @@ class Body(NamedTuple):
 
 
 PLAIN = Body("", b"")
+DEFAULTS = PLAIN[3:]  # of the fields that a plain letter leaves out
 TYPES = {name: type(getattr(PLAIN, name)) for name in Body._fields[:-1]}
+
+
+def plain_body(method: str, arguments: bytes, life: int) -> Body:
+    """Return the body that most letters have, in half the time that its class takes."""
+    return tuple.__new__(Body, (method, arguments, life) + DEFAULTS)  # noqa: RUF005
 
 
 def body_of(letter: Letter) -> Body:
@@ -64,6 +70,9 @@ def body_of(letter: Letter) -> Body:
     entries: Any = decode(letter.body)
     if type(entries) is not dict or "method" not in entries or "arguments" not in entries:
         raise DecodeError(0, "a letter has no method or no arguments")
+    method, arguments, life = entries["method"], entries["arguments"], entries.get("life")
+    if len(entries) == 3 and type(method) is str and type(arguments) is bytes and type(life) is int:
+        return plain_body(method, arguments, life)
     unknown: list[tuple[str, Any]] = []
     for name, value in entries.items():
         if TYPES.get(name) is not type(value):

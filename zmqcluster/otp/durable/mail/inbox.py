@@ -13,11 +13,11 @@ and removes it when its inbox is empty. A successor that finds the mark commits 
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
 from collections import deque
 from collections.abc import Coroutine
 from functools import partial
+from types import CoroutineType
 from typing import Any
 
 from zmqcluster.core import (
@@ -225,7 +225,7 @@ class Inbox:
             result = handler()
         except Refusal as refusal:
             result = refusal
-        if inspect.iscoroutine(result):
+        if isinstance(result, CoroutineType):
             return self._finish_later(server, delivery, result)
         return self._finish(server, delivery, result)
 

@@ -14,7 +14,7 @@ from zmqcluster.core import STATE_WRITER, UndroppableMessage, current_scheduler
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.mail.body import Body, encode_arguments, letter_id
+from zmqcluster.otp.durable.mail.body import Body, encode_arguments, letter_id, plain_body
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.row_store import Letter, Stage
@@ -51,7 +51,8 @@ def new_body(
     method: str, arguments: tuple[Any, ...], keywords: dict[str, Any], once_key: str | None = None, life: int = 0
 ) -> Body:
     """Return the body of a new letter. Raises EncodeError."""
-    return Body(method, encode_arguments(method, arguments, keywords), life, once_key or "", once_key is not None)
+    body = plain_body(method, encode_arguments(method, arguments, keywords), life)
+    return body if once_key is None else body._replace(once_key=once_key, has_once_key=True)
 
 
 def new_letter(sender: Key, life: int, clock: list[int], to: Key, body: Body, now_ms: int, due_ms: int = 0) -> Letter:
@@ -63,7 +64,7 @@ def new_letter(sender: Key, life: int, clock: list[int], to: Key, body: Body, no
         clock[0] = now_ms
     clock[1] += 1
     time_ms = max(clock[0], due_ms) if due_ms else clock[0]
-    return Letter(to, letter_id(time_ms, clock[1], life), sender, due_ms, body.encoded())
+    return tuple.__new__(Letter, (to, letter_id(time_ms, clock[1], life), sender, due_ms, body.encoded()))
 
 
 def post(
