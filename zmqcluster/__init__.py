@@ -77,6 +77,8 @@ NAMES_OF_MODULES = {
     "otp.registry": "Registered Registry Unregistered",
     "otp.requests": "Request Requests abcast multi_call send_request",
     "otp.state_machine": "StateMachine",
+    "otp.streams.method": "stream",
+    "otp.streams.stream": "Stream",
     "otp.supervision.child_table": "Strategy",
     "otp.supervisor": "Supervisor",
     "otp.task": "Exited Finished Task TaskResult",

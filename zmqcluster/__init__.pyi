@@ -86,6 +86,8 @@ from zmqcluster.otp.partition_supervisor import PartitionSupervisor
 from zmqcluster.otp.registry import Registered, Registry, Unregistered
 from zmqcluster.otp.requests import Request, Requests, abcast, multi_call, send_request
 from zmqcluster.otp.state_machine import StateMachine
+from zmqcluster.otp.streams.method import stream
+from zmqcluster.otp.streams.stream import Stream
 from zmqcluster.otp.supervision.child_table import Strategy
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.otp.task import Exited, Finished, Task, TaskResult
@@ -228,6 +230,7 @@ __all__ = [
     "Static",
     "Stop",
     "Strategy",
+    "Stream",
     "StrongRegistry",
     "Superseded",
     "Supervisor",
@@ -312,6 +315,7 @@ __all__ = [
     "start_timer",
     "states",
     "stop",
+    "stream",
     "stream_tasks",
     "sys",
     "telemetry",

@@ -17,7 +17,7 @@ TOPICS = {
     "Servers": (
         "GenServer call cast reply caller time_left_s stop Call Reply NoReply Continue Stop Ignore StateMachine "
         "Agent Task TaskResult Finished Exited stream_tasks TaskSupervisor TaskServer send_request Request Requests "
-        "multi_call abcast sys"
+        "multi_call abcast sys stream Stream"
     ),
     "Supervision": (
         "Supervisor ChildSpec Child Strategy Backoff DynamicSupervisor PartitionSupervisor Registry Registered "

@@ -40,6 +40,11 @@ def figures() -> dict[str, list[float]]:
         ],
         "postponed events": [postponed, round(budget * postponed / 100)],
         "functions that run": [of("constants.REMOTE_CALLS_MAX"), budget],
+        "unread items of a": [
+            of("otp.streams.source.BUFFERED_ITEMS_MAX"),
+            of("otp.streams.source.BUFFERED_BYTES_MAX") / KIB,
+        ],
+        "what a [listener": [of("cluster.groups.listener.TAKEN_BYTES_MAX") / KIB],
         "outcomes of a task stream": [of("otp.task_stream_server.BUFFERED_MAX")],
         "sent to a peer": [of("constants.WINDOW_BYTES_MAX") / MIB],
         "waiting for one peer": [

@@ -26,7 +26,7 @@ from zmqcluster.cluster.replica import notify_replica, replica_core, replica_nam
 from zmqcluster.cluster.replica_keys import PRESENCES
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ConfigError, NoProcessError, UsageError
+from zmqcluster.errors import ConfigError, NoProcessError, NotInProcess, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
@@ -173,7 +173,13 @@ class Presence:
 
 def _own(pid: Pid | None) -> Pid:
     here = current_scheduler().node
-    own = current_pid() if pid is None else pid
+    try:
+        own = current_pid() if pid is None else pid
+    except NotInProcess as error:
+        error.add_note(
+            "In a plain asyncio task pass pid=messages.pid, in `async with pubsub.listen(topic) as messages`"
+        )
+        raise
     if not isinstance(own, Pid) or own.node != here:
         raise ConfigError(f"{own!r} is not a process of {here}: a presence is written on the node of its process")
     return own

@@ -23,10 +23,11 @@ from functools import lru_cache, partial
 from typing import Any
 
 from zmqcluster.cluster.groups.broadcast import Fanout, broadcast, deliver_locally, receiver_lookup
+from zmqcluster.cluster.groups.listener import Listener
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.errors import ConfigError, NotInProcess, UsageError
 from zmqcluster.ids import NodeName, Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry import Registry
@@ -74,8 +75,19 @@ class PubSub:
     # --- subscriptions
 
     def subscribe(self, topic: str) -> None:
-        """Subscribe the running process to ``topic``; each call adds a subscription."""
-        self._subscribers.register(_checked_topic(topic))
+        """Subscribe the running process to ``topic``; each call adds a subscription. Elsewhere use ``listen``."""
+        try:
+            self._subscribers.register(_checked_topic(topic))
+        except NotInProcess as error:
+            error.add_note("In a plain asyncio task write `async with pubsub.listen(topic) as messages:`")
+            raise
+
+    def listen(self, topic: str) -> Listener:
+        """Subscribe in any asyncio task: ``async with pubsub.listen(topic) as messages: async for … in messages``.
+
+        A listener that falls behind gets ``Lagged`` in place of the lost messages, like every subscriber.
+        """
+        return Listener(_checked_topic(topic), self.subscribe)
 
     def unsubscribe(self, topic: str) -> None:
         """Remove all subscriptions of the running process to ``topic``; it may have none."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Any, cast
 
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import current_scheduler, dictionary
 from zmqcluster.core import self as current_pid
 from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.saved_rows import saved_collections
@@ -15,7 +15,9 @@ from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 
-__all__ = ["own_key", "saved", "states"]
+__all__ = ["OWN_KEY", "own_key", "saved", "states"]
+
+OWN_KEY = "zmqcluster.own_key"  # in the dictionary of a process that runs beside a durable server
 
 
 def own_key() -> str:
@@ -24,7 +26,9 @@ def own_key() -> str:
     Its state is saved under this key. Outside of ``Workers`` it is the id of the child of a cluster supervisor, or the
     name with which the server was started.
     """
-    return own_state("own_key()").key
+    is_server = current_scheduler().server_of(current_pid()) is not None
+    key: str | None = None if is_server else dictionary().get(OWN_KEY)
+    return key or own_state("own_key()").key
 
 
 async def saved() -> None:

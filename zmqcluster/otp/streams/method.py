@@ -1,0 +1,131 @@
+"""``@stream``: the decorator, its descriptor, and the hidden call with which a reader opens a stream."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncIterator, Callable
+from functools import partial, wraps
+from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Protocol, TypeVar, overload
+
+from zmqcluster.core import CallMethod
+from zmqcluster.errors import ConfigError, NoSuchMethod, Refusal, UsageError
+from zmqcluster.ids import Pid
+from zmqcluster.native.declared_errors import declare
+from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.otp.streams.reading import Opener, Reading
+from zmqcluster.otp.streams.server_view import is_view
+from zmqcluster.otp.streams.source import Source
+from zmqcluster.otp.streams.stream import Stream
+from zmqcluster.runtime.process import is_duration, spawn_link
+
+__all__ = ["BoundStream", "StreamMethod", "stream"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+Raises = type[Exception] | tuple[type[Exception], ...]
+
+
+class BoundStream(Generic[P, T_co]):
+    """A stream method of one server. Call it, or use ``within`` for a timeout."""
+
+    __slots__ = ("_name", "_opener", "_timeout_s")
+
+    def __init__(self, name: str, opener: Opener, timeout_s: float | None = None) -> None:
+        self._name = name
+        self._opener = opener
+        self._timeout_s = timeout_s
+
+    def __call__(self, /, *arguments: P.args, **keywords: P.kwargs) -> Stream[T_co]:
+        """Return the items, for ``async for``. Nothing is sent until the first one is awaited."""
+        return Stream(Reading(self._name, self._opener, arguments, keywords, self._timeout_s))
+
+    def within(self, timeout_s: float | None) -> BoundStream[P, T_co]:
+        """Return the same method with a timeout in seconds for the start, and for each item."""
+        if timeout_s is not None and not is_duration(timeout_s):
+            raise ConfigError(f"a timeout is None or a number of seconds of at least 0, not {timeout_s!r}")
+        return BoundStream(self._name, self._opener.within(timeout_s), timeout_s)
+
+    def __aiter__(self) -> NoReturn:
+        raise UsageError(f"{self._name} is a method: write `async for item in server.{self._name}(...)`")
+
+
+class StreamMethod(Generic[P, T_co]):
+    """The descriptor that ``@stream`` creates; ``function`` is the decorated function.
+
+    It adds the call ``opening`` to its class, under a name that no attribute can have.
+    """
+
+    def __init__(self, function: Callable[..., Any], raises: Raises = ()) -> None:
+        _check(function)
+        self.function = function
+        self.name = name = function.__name__
+        self.raises = declare(raises)
+
+        @wraps(function)  # so the classes in its annotations are declared
+        def open_stream(server: GenServer, stand_in: Pid, /, *arguments: Any, **keywords: Any) -> Pid:
+            return _open(server, name, stand_in, arguments, keywords)
+
+        open_stream.__name__ = f"@stream {name}"
+        self.opening: CallMethod[..., Pid] = CallMethod(open_stream, read_only=True)
+
+    def __set_name__(self, owner: type[Any], name: str) -> None:
+        setattr(owner, self.opening.name, self.opening)
+
+    @overload
+    def __get__(self, handle: None, owner: type[Any]) -> StreamMethod[P, T_co]: ...
+    @overload
+    def __get__(self, handle: object, owner: type[Any]) -> BoundStream[P, T_co]: ...
+    def __get__(self, handle: Any, owner: type[Any]) -> Any:
+        if handle is None:
+            return self
+        if is_view(handle) and getattr(type(handle), self.name) is not self:
+            return partial(self.function, handle)  # by ``super()``: a new stream would run the subclass's method again
+        return BoundStream(self.name, self.opening.bind(handle.dest))
+
+    def __call__(self, *_: object, **__: object) -> NoReturn:
+        raise UsageError(f"{self.function.__qualname__} needs a server: call it on what start(...) or at(...) returns")
+
+
+def _check(function: Any) -> None:
+    if isinstance(function, type) or not callable(function):
+        raise ConfigError(f"@stream decorates a method, not {function!r}; for an error write @stream(raises=...)")
+    if not inspect.isasyncgenfunction(inspect.unwrap(function)) and not inspect.isasyncgenfunction(function):
+        advice = "write `async def`" if inspect.isgeneratorfunction(function) else "for one reply use @zc.call"
+        raise ConfigError(f"{function.__qualname__} cannot be a stream, which is an `async def` that yields: {advice}")
+    if (name := function.__name__) in vars(GenServer):
+        raise ConfigError(f"{function.__qualname__} cannot be a stream: every server has a {name!r} of its own")
+
+
+def _open(server: GenServer, name: str, stand_in: Pid, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Pid:
+    """Start the source of a stream. Runs as a handler of ``server``."""
+    method = getattr(type(server), name, None)
+    if not isinstance(method, StreamMethod):  # a subclass has replaced it
+        raise Refusal(NoSuchMethod(type(server).__qualname__, "stream", name))
+    source = Source(server, name, method.raises)
+    try:
+        items = method.function(source.view, *arguments, **keywords)
+    except TypeError as error:  # the arguments do not fit; no code of a generator has run yet
+        raise Refusal(error.with_traceback(None)) from None
+    return spawn_link(source.run, items, stand_in)
+
+
+class _Decorator(Protocol):
+    def __call__(self, function: Callable[Concatenate[Any, P], AsyncIterator[T]], /) -> StreamMethod[P, T]: ...
+
+
+@overload
+def stream(function: Callable[Concatenate[Any, P], AsyncIterator[T]], /) -> StreamMethod[P, T]: ...
+@overload
+def stream(*, raises: Raises = ()) -> _Decorator: ...
+def stream(function: Any = None, /, *, raises: Raises = ()) -> Any:
+    """Make an async generator a method that is read with ``async for item in server.method(...)``, on any node.
+
+    The generator runs beside its server, which keeps handling messages, and ends when its reader does. In it, ``self``
+    has the server's attributes, and calls and casts on ``self`` go to the server. It cannot change durable state.
+
+    Args:
+        raises: the exception class, or tuple of classes, that the reader gets as they are. Any other exception is
+            logged as a crash, and the reader gets ServerExited. The server keeps running in both cases.
+    """
+    return partial(StreamMethod, raises=raises) if function is None else StreamMethod(function, raises)

@@ -1,0 +1,177 @@
+"""The reader's end of a stream: opens it, and asks its source for one batch at a time.
+
+Invariant: the iteration ends without an error only after the generator has returned, or after ``aclose``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import Any, Protocol
+
+from zmqcluster.constants import CLEANUP_S_MAX
+from zmqcluster.core import Down, Process, Scheduler, current_scheduler
+from zmqcluster.errors import (
+    CallTimeout,
+    ClusterError,
+    NoConnectionError,
+    NoProcessError,
+    NoSuchMethod,
+    ServerExited,
+    UsageError,
+)
+from zmqcluster.exits import NoConnection, NoProcess, Shutdown
+from zmqcluster.ids import Pid
+from zmqcluster.otp.streams.source import CLOSE, NEXT
+from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn
+
+__all__ = ["Opener", "Reading"]
+
+CLOSED = Shutdown("the stream was closed")
+
+
+class Opener(Protocol):
+    """The call that opens a stream, bound to a server or a worker."""
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Awaitable[Any]: ...
+
+    def within(self, timeout_s: float | None) -> Opener: ...
+
+
+class Reading:
+    """``timeout_s`` limits the wait for each batch."""
+
+    def __init__(
+        self, name: str, opener: Opener, arguments: tuple[Any, ...], keywords: dict[str, Any], timeout_s: float | None
+    ) -> None:
+        self.name = name
+        self._opener, self._arguments, self._keywords = opener, arguments, keywords
+        self._timeout_s = timeout_s
+        self._items: deque[Any] = deque()
+        self._scheduler: Scheduler | None = None  # while the stand-in runs
+        self._stand_in: Pid | None = None
+        self._source: Pid | None = None
+        self._source_exit: Any = NoProcess()  # the reason, once the stand-in has seen it
+        self._task: Any = None  # the task or process that has read last
+        self._is_waiting = False
+        self._is_complete = False
+        self._broken_by = ""
+
+    async def next(self) -> Any:
+        if self._is_waiting:
+            raise UsageError(f"the stream {self.name} is being read by another task: give each reader its own")
+        if not self._is_complete and not self._broken_by:
+            self._watch(asyncio.current_task())
+        if not self._items and not self._is_complete:
+            await self._fetch()
+        if not self._items:
+            raise StopAsyncIteration
+        return self._items.popleft()
+
+    async def _fetch(self) -> None:
+        if self._broken_by:
+            raise UsageError(
+                f"the stream {self.name} was ended by {self._broken_by}, and cannot be resumed: call the method again. "
+                "To wait with a timeout and keep the stream, use asyncio.wait on a task that reads the next item"
+            )
+        self._is_waiting = True
+        try:
+            source = self._source or await self._open()
+            items, is_last = await self._next_batch(source)
+        except BaseException as error:
+            self._break(type(error).__name__)
+            if self._is_complete and isinstance(error, ClusterError):
+                return  # another task has called ``aclose``
+            raise
+        finally:
+            self._is_waiting = False
+        if not self._is_complete:
+            self._items.extend(items)
+        if is_last:
+            self._is_complete = True
+            self._release()
+
+    async def _open(self) -> Pid:
+        self._scheduler = scheduler = current_scheduler()
+        self._stand_in = stand_in = spawn(self._stand_in_for_reader)
+        try:
+            source: Pid = await self._opener(stand_in, *self._arguments, **self._keywords)
+        except NoSuchMethod as error:
+            missing = NoSuchMethod(error.server, "stream", self.name)
+            missing.node = error.node
+            raise missing from None
+        self._source = source
+        scheduler.deliver_unpaused(stand_in, source)
+        return source
+
+    async def _stand_in_for_reader(self) -> None:
+        set_label(f"reader of the stream {self.name}")
+        monitor(await receive(Pid))
+        self._source_exit = (await receive(Down)).reason
+
+    async def _next_batch(self, source: Pid) -> tuple[list[Any], bool]:
+        if self._is_complete:  # closed while it was being opened
+            return [], True
+        try:
+            batch: tuple[list[Any], bool] = await current_scheduler().call(source, NEXT, self._timeout_s)
+        except (NoProcessError, ServerExited, CallTimeout) as error:
+            if error.args[:1] != (source,):  # an error of the generator
+                raise
+            raise self._about_stream(error, source) from None
+        return batch
+
+    def _about_stream(self, error: Exception, source: Pid) -> Exception:
+        """Return the error of a call to the source, in terms that the reader knows."""
+        whom = f"the stream {self.name} on {source.node}"
+        if isinstance(error, CallTimeout):
+            return CallTimeout(whom, error.timeout_s)
+        reason = error.reason if isinstance(error, ServerExited) else self._source_exit
+        if isinstance(reason, NoConnection):
+            return NoConnectionError(source.node, f"it was lost during the stream {self.name}")
+        return ServerExited(whom, reason)
+
+    # --- the end
+
+    def _watch(self, task: Any) -> None:
+        """Watch for the failure of the reading task, whose traceback may keep the stream referenced."""
+        if task is not self._task:
+            if self._task is not None:
+                self._task.remove_done_callback(self._on_task_done)
+            self._task = task
+            if task is not None:
+                task.add_done_callback(self._on_task_done, context=current_scheduler().context.copy())
+
+    def _on_task_done(self, task: Any) -> None:
+        # A task that has returned may have read one item for another one. ``exception()`` would hide an error's log.
+        has_failed = (isinstance(task, Process) and task.id) or task.cancelled() or getattr(task, "_exception", None)
+        if has_failed and task is self._task:
+            self._break("the end of its reader")
+
+    def _break(self, cause: str) -> None:
+        self._broken_by = self._broken_by or cause
+        self._release()
+
+    def _release(self) -> None:
+        self._watch(None)
+        scheduler, self._scheduler = self._scheduler, None
+        if scheduler is not None and self._stand_in is not None and scheduler.is_alive(self._stand_in):
+            exit(self._stand_in, CLOSED)
+
+    def close_soon(self) -> None:
+        """Stop the generator. Safe in a finalizer, which may run in any thread, and in the middle of any code."""
+        if (scheduler := self._scheduler) is not None:
+            with suppress(RuntimeError):  # the loop is closed, and the stand-in has ended with it
+                scheduler.loop.call_soon_threadsafe(self._release, context=scheduler.context.copy())
+
+    async def aclose(self) -> None:
+        source = None if self._is_complete or self._broken_by else self._source
+        self._is_complete = True
+        self._items.clear()
+        try:
+            if source is not None:
+                with suppress(ClusterError):  # the source exits instead of replying, or is gone already
+                    await current_scheduler().call(source, CLOSE, CLEANUP_S_MAX)
+        finally:
+            self._release()

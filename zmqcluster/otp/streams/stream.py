@@ -1,0 +1,52 @@
+"""``Stream``: what a reader iterates over. It is no generator, which ``break`` would leave to a finalizer task."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, TypeVar
+
+from zmqcluster.errors import UsageError
+from zmqcluster.otp.streams.reading import Reading
+
+__all__ = ["Stream"]
+
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Stream(AsyncIterator[T_co]):
+    """The items of one run of a ``@stream`` method.
+
+    The generator is stopped when this object is closed or no longer referenced, when a read is cancelled or times
+    out, and when the task or process that reads fails.
+    """
+
+    __slots__ = ("_reading",)
+
+    def __init__(self, reading: Reading) -> None:
+        self._reading = reading  # does not refer to this object, so ``break`` frees it
+
+    async def __anext__(self) -> T_co:
+        """Return the next item. Raises as a call does, also after the first item."""
+        item: T_co = await self._reading.next()
+        return item
+
+    async def aclose(self) -> None:
+        """Stop the generator, and wait for its cleanup if its node can be reached."""
+        await self._reading.aclose()
+
+    def __del__(self) -> None:
+        self._reading.close_soon()
+
+    def __repr__(self) -> str:
+        return f"<Stream {self._reading.name}>"
+
+    if not TYPE_CHECKING:  # type checkers reject these without them
+
+        def __await__(self):
+            call = f"server.{self._reading.name}(...)"
+            raise UsageError(
+                f"{self._reading.name} is a stream: write `async for item in {call}`, "
+                f"or `[item async for item in {call}]`. It has not run"
+            )
+
+        __iter__ = __await__
