@@ -17,7 +17,7 @@ __all__ = ["INDEX", "collect_pages", "read_tables"]
 INDEX = "index.md"  # what README.md of the repository is called on the site
 LINK = re.compile(r"(?<=\]\()([^)#:\s]+)(?=[)#])")
 IMAGES = {".svg", ".png"}
-LANGUAGES = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini"}
+LANGUAGES = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini", ".html": "html"}
 
 
 def collect_pages(root: Path) -> dict[str, str]:
