@@ -84,7 +84,9 @@ NAMES_OF_MODULES = {
     "otp.task": "Exited Finished Task TaskResult",
     "otp.task_stream": "stream_tasks",
     "otp.task_supervisor": "TaskServer TaskSupervisor",
+    "otp.shared": "Shared shared",
     "program.background": "Background",
+    "program.client": "Client client",
     "program.run": "run running",
     "cluster.supervisor.protocol.placement": (
         "Affinity ChildId LeastLoaded Member OnLabels Placement Uniform UniformQuorum"

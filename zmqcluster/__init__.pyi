@@ -85,6 +85,7 @@ from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
 from zmqcluster.otp.partition_supervisor import PartitionSupervisor
 from zmqcluster.otp.registry import Registered, Registry, Unregistered
 from zmqcluster.otp.requests import Request, Requests, abcast, multi_call, send_request
+from zmqcluster.otp.shared import Shared, shared
 from zmqcluster.otp.state_machine import StateMachine
 from zmqcluster.otp.streams.method import stream
 from zmqcluster.otp.streams.stream import Stream
@@ -94,6 +95,7 @@ from zmqcluster.otp.task import Exited, Finished, Task, TaskResult
 from zmqcluster.otp.task_stream import stream_tasks
 from zmqcluster.otp.task_supervisor import TaskServer, TaskSupervisor
 from zmqcluster.program.background import Background
+from zmqcluster.program.client import Client, client
 from zmqcluster.program.run import run, running
 from zmqcluster.protocol.node_events import Gossip, NodeDown, NodeUp
 from zmqcluster.protocol.timing import Timing
@@ -168,6 +170,7 @@ __all__ = [
     "ChildId",
     "ChildSpec",
     "ChildState",
+    "Client",
     "ClusterRegistry",
     "ClusterSupervisor",
     "Continue",
@@ -224,6 +227,7 @@ __all__ = [
     "Reply",
     "Request",
     "Requests",
+    "Shared",
     "Shutdown",
     "Singleton",
     "StateMachine",
@@ -259,6 +263,7 @@ __all__ = [
     "cancel_alarm",
     "cancel_timer",
     "cast",
+    "client",
     "connect",
     "dashboard",
     "decode",
@@ -306,6 +311,7 @@ __all__ = [
     "set_alarm",
     "set_cookie",
     "set_label",
+    "shared",
     "spawn",
     "spawn_link",
     "spawn_link_on",

@@ -143,12 +143,12 @@ class NotInProcess(UsageError):
                 f"a node on its own event loop, and the node {self.other_node} runs on another one. Give a test and the"
                 " fixture that starts its node one loop (pytest-asyncio: the same loop_scope=), or write an async test"
                 " with the fixture node. From another thread use asyncio.run_coroutine_threadsafe with the node's loop,"
-                " or client.portal.call of a TestClient"
+                " run or arun of your zc.client, or client.portal.call of a TestClient"
             )
         if self.what in NEEDS_NODE_ONLY:
             return (
                 "a node: start main with zc.run, not asyncio.run; give a test the fixture node; where a loop runs"
-                " already, see docs/guides/asyncio.md"
+                " already, as in a web server, use zc.client or zc.running: see docs/guides/web.md"
             )
         place = "a process: the function that zc.run runs, or one that is spawned; a Task is none"
         if self.what == "receive()":

@@ -28,6 +28,7 @@ TOPICS = {
         "Superseded is_expected"
     ),
     "Nodes": (
+        "client Client shared Shared "
         "run running run_node Background Node node nodes connect disconnect joined node_state monitor_node "
         "monitor_nodes NodeUp NodeDown Gossip NodeName Timing set_cookie keyring Keyring"
     ),

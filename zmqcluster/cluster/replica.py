@@ -28,6 +28,7 @@ from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.protocol.core_driver import CoreDriver, Tick
 from zmqcluster.protocol.effects import Core, Effect
 from zmqcluster.protocol.node_events import Gossip, NodeDown, NodeUp
+from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send, send_after
 from zmqcluster.wire.frames import TOPIC_BYTES_MAX
@@ -98,6 +99,8 @@ def replica_core(name: NodeKey[C]) -> C:
         problem = f"no {kind} {scope!r} runs on {scheduler.node}: "
         if ABANDONED[name] in scheduler.node_local:
             problem += "it has crashed, and was not started again; the log says why"
+        elif is_client(node()):
+            problem += "pass it, or its Workers, to zc.client"
         else:
             problem += "list it in the children of a supervisor there"
         raise UsageError(problem) from None
@@ -165,7 +168,7 @@ class Replica(CoreDriver, SystemServer):
         scheduler.node_local[self._key] = core
         self._parent = parent()
         at_end(self._me, name, self._on_own_end)
-        for peer in self._node.nodes():
+        for peer in filter(self.may_have_replica, self._node.nodes()):
             self.perform(core.on_node_up(peer, self.now_ms()))
         self._set_timer()
 
@@ -206,6 +209,10 @@ class Replica(CoreDriver, SystemServer):
         if not self._is_flush_due:
             self.flush_soon()
 
+    def may_have_replica(self, peer: str) -> bool:
+        """Whether the core is told that ``peer`` is up."""
+        return True
+
     def on_written(self) -> None:
         """Called after each write to the core, in the process that has written."""
 
@@ -229,7 +236,8 @@ class Replica(CoreDriver, SystemServer):
                 self._is_flush_due = False  # whoever was to flush may have crashed
                 self._on_tick(now_ms)
             case NodeUp(peer):
-                self.perform(self._core.on_node_up(peer, now_ms))
+                if self.may_have_replica(peer):
+                    self.perform(self._core.on_node_up(peer, now_ms))
             case NodeDown(peer):
                 self.on_session_ended(peer)
                 self.perform(self._core.on_node_down(peer, now_ms))

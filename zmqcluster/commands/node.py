@@ -15,6 +15,7 @@ from typing import Any
 
 from zmqcluster.commands.command import Command, Options, add_security, json_or_text, print_text, security_of
 from zmqcluster.commands.node_processes import count_of, names_of, run_processes, watch_parent
+from zmqcluster.commands.node_reload import run_with_reload, watch_reloader
 from zmqcluster.discovery.discovery import Discovery
 from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.static import Static
@@ -47,6 +48,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("--hidden", action="store_true", help="start a hidden node, which others do not list")
     options.add_argument("--no-connect-all", action="store_true", help="do not connect to the peers of peers")
     options.add_argument("--processes", metavar="N", help="run N nodes on consecutive ports; auto: one per core")
+    options.add_argument("--reload", action="store_true", help="restart when a Python file changes; for development")
     options.add_argument("--siblings", default="", help=argparse.SUPPRESS)  # in a child: the names of all nodes,
     options.add_argument("--number", type=int, default=0, help=argparse.SUPPRESS)  # and which of them it is
     options.add_argument("--log-level", default="info", choices=["debug", "info", "warning", "error"])
@@ -55,6 +57,9 @@ def _configure(options: argparse.ArgumentParser) -> None:
 
 def _perform(options: Options) -> int | None:
     logging.basicConfig(level=options.log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    if options.reload and not options.siblings and not watch_reloader():
+        run_with_reload(options.command_line)
+        return None
     if options.processes and not options.siblings:
         return _run_processes(options)
     search_current_folder()

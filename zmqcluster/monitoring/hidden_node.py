@@ -22,7 +22,7 @@ from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop
 from zmqcluster.transport.addresses import is_loopback, source_address
 from zmqcluster.transport.run_directory import RunDirectories
 
-__all__ = ["PATIENT_TIMING", "TIMEOUT_S", "connect_to", "full_name_of", "run_hidden_node"]
+__all__ = ["PATIENT_TIMING", "TIMEOUT_S", "AnyPort", "connect_to", "full_name_of", "own_address", "run_hidden_node"]
 
 T = TypeVar("T")
 
@@ -62,14 +62,14 @@ def run_hidden_node(
         ConfigError: ``peer`` is on another host, and there is no cookie.
         KeyboardInterrupt: SIGINT or SIGTERM arrived, and the node has stopped.
     """
-    host = "127.0.0.1" if peer is None else _own_address(peer.host)
+    host = "127.0.0.1" if peer is None else own_address(peer.host)
     options = {"timing": PATIENT_TIMING, "hidden": True, "topologies": [AnyPort()], **options}
     name = f"{purpose}-{os.getpid()}@{host}"
     result: T = run_in_new_loop(main, *arguments, raises_on_signal=True, name=name, cookie=cookie, **options)
     return result
 
 
-def _own_address(host: str) -> str:
+def own_address(host: str) -> str:
     """Return the address of this host from which ``host`` is reached; sends nothing."""
     own = None
     with contextlib.suppress(OSError):

@@ -18,18 +18,20 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator
 from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.run import running
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.lifecycle.daemon_threads import DaemonThreads
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S, ShutdownTime, end_tasks_and_threads
+from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["Background"]
@@ -110,23 +112,61 @@ class Background:
             what ``function`` raises. What the start of the node raises; then the next ``run`` starts it again.
             UsageError: it was called on the node itself, where it would deadlock, or gevent has replaced threads.
         """
-        if not callable(function):
-            raise ConfigError(f"run takes a function, not {function!r}: write run(ask, 1), not run(ask(1))")
-        loop = self._start().loop
-        if asyncio._get_running_loop() is loop:
-            raise UsageError("run waits, and would block the node that it is called on: write await there")
-        call = _called(partial(function, *arguments, **keywords))
-        result, end = asyncio.run_coroutine_threadsafe(call, loop).result()
+        call = _bound("run", function, arguments, keywords)
+        loop = self._other_loop("run", "await")
+        result, end = asyncio.run_coroutine_threadsafe(_called(call), loop).result()
         if end is not None:
             raise end
         return result
+
+    @overload
+    async def arun(self, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **keywords: P.kwargs) -> T: ...
+    @overload
+    async def arun(self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> T: ...
+    async def arun(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+        """``run`` for async code on any event loop, such as an async view of Django."""
+        call = _bound("arun", function, arguments, keywords)
+        loop = self._running_loop() or await asyncio.to_thread(self._loop)
+        result, end = await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_called(call), loop))
+        if end is not None:
+            raise end
+        return result
+
+    def iterate(
+        self, function: Callable[P, AsyncIterable[T]], /, *arguments: P.args, **keywords: P.kwargs
+    ) -> Generator[T, None, None]:
+        """Yield the items of a stream or a followed log: ``for token in iterate(chats["ann"].tokens, "hi")``.
+
+        Closing the generator, as ``break`` does, closes the source. Raises as ``run``, during the iteration.
+        """
+        call = _bound("iterate", function, arguments, keywords)
+        iteration = Iteration[T](self._other_loop("iterate", "async for"), call)
+        try:
+            while items := iteration.next().result():
+                yield items[0]
+            iteration.ended.result()
+        finally:
+            iteration.ended.cancel()
+
+    async def aiterate(
+        self, function: Callable[P, AsyncIterable[T]], /, *arguments: P.args, **keywords: P.kwargs
+    ) -> AsyncGenerator[T, None]:
+        """``iterate`` for async code on any event loop."""
+        call = _bound("aiterate", function, arguments, keywords)
+        iteration = Iteration[T](self._running_loop() or await asyncio.to_thread(self._loop), call)
+        try:
+            while items := await asyncio.wrap_future(iteration.next()):
+                yield items[0]
+            iteration.ended.result()
+        finally:
+            iteration.ended.cancel()
 
     def start(self) -> None:
         """Start the node now, if needed, so that alarms fire and other nodes reach it before the first ``run``.
 
         Call it in the process that serves, so after a fork. Raises what the start of the node raises.
         """
-        self._start()
+        self._loop()
 
     def __enter__(self) -> Self:
         return self
@@ -143,6 +183,23 @@ class Background:
             if self._node_thread is not None and self._node_thread.thread.is_alive():
                 self._node_thread.stop()
             self._node_thread = None
+
+    def _running(self) -> contextlib.AbstractAsyncContextManager[Node]:
+        return self._running_node()
+
+    def _running_loop(self) -> asyncio.AbstractEventLoop | None:
+        """Return the loop of the node; None if it has to be started, or is being started or stopped."""
+        started = None if self._lock.locked() else self._node_thread
+        return started.loop if started is not None and started.thread.is_alive() else None
+
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return self._running_loop() or self._start().loop
+
+    def _other_loop(self, method: str, instead: str) -> asyncio.AbstractEventLoop:
+        loop = self._loop()
+        if asyncio._get_running_loop() is loop:
+            raise UsageError(f"{method} waits, and would block the node that it is called on: write {instead} there")
+        return loop
 
     def _start(self) -> _NodeThread:
         check_threads()
@@ -173,7 +230,7 @@ class Background:
         threads, left = DaemonThreads(), ShutdownTime(shutdown_s)
         loop.set_default_executor(threads)
         try:
-            async with self._running_node():
+            async with self._running():
                 started.set_result(_NodeThread(threading.current_thread(), loop, stopping, shutdown_s))
                 await stopping.wait()
                 left.begin()
@@ -189,6 +246,12 @@ def check_threads() -> None:
             "gevent has replaced the threads of this program, and Background needs a real one: "
             "run gunicorn with workers of the kind gthread or sync, or do not patch threads (thread=False)"
         )
+
+
+def _bound(method: str, function: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Callable[[], Any]:
+    if not callable(function):
+        raise ConfigError(f"{method} takes a function, not {function!r}: write {method}(ask, 1), not {method}(ask(1))")
+    return partial(function, *arguments, **keywords)
 
 
 async def _called(function: Callable[[], Any]) -> tuple[Any, BaseException | None]:

@@ -31,7 +31,7 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
 
-__all__ = ["SERVICES", "run", "running"]
+__all__ = ["SERVICES", "run", "running", "running_node"]
 
 SERVICES = (inspect.serve,)  # of every node with a name that ``run`` or ``running`` starts
 
@@ -108,13 +108,14 @@ def running(
         StartFailed, ConfigError, NameInUse: the block is not run. ProgramExited, after it: the tree had given up.
     """
     options, shutdown_s = _completed(node, health, shutdown_s)
-    return _running(Node(**options), tree, arguments, shutdown_s)
+    return running_node(Node(**options), tree, arguments, shutdown_s)
 
 
 @contextlib.asynccontextmanager
-async def _running(
+async def running_node(
     node: Node, tree: type[Any] | None, arguments: tuple[Any, ...], shutdown_s: float
 ) -> AsyncIterator[Node]:
+    """``running`` with a node that is not started yet."""
     if tree is not None and not getattr(tree, "is_supervisor", False):
         raise ConfigError(f"running takes a Supervisor or Application class, not {tree!r}; spawn others in its block")
     time = ShutdownTime(shutdown_s)

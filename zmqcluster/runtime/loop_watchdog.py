@@ -32,6 +32,10 @@ __all__ = ["Watchdog", "is_idle"]
 
 LOG_AGAIN_FACTOR = 4  # the stack is logged again when the lag has grown by this factor
 LOOP_FILES = (asyncio.events.__file__, asyncio.runners.__file__)  # they call the callback; with uvloop only runners
+BLOCKED = (
+    "%s: the event loop has been blocked for %d ms; it is at\n%s\n"
+    "Run code that blocks in a thread: await asyncio.to_thread(function, *arguments)"
+)
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -102,9 +106,7 @@ class Watchdog:
             log.info("%s: the whole process was paused for %d ms", self._name, lag_ms, extra=fields)
             return
         self._stack = stack
-        log.warning(
-            "%s: the event loop has been blocked for %d ms; it is at\n%s", self._name, lag_ms, stack, extra=fields
-        )
+        log.warning(BLOCKED, self._name, lag_ms, stack, extra=fields)
 
 
 def is_idle(frame: FrameType) -> bool:

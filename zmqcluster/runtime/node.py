@@ -134,7 +134,7 @@ class Node:
         self._transport = self._sockets(options) if on_sockets else options["transport"]
         self._scheduler: Scheduler | None = None
         self._subscriptions = NodeSubscriptions()
-        self._isolation = Isolation(self.name, self._reasons_to_be_alone)
+        self._isolation = Isolation(self.name, self.reasons_to_be_alone)
         self._subscriptions.watch(self._isolation.on_peer)
         self._started = StartedTopologies(self._isolation)
         self._monitors = NodeMonitors()
@@ -451,13 +451,13 @@ class Node:
             async with asyncio.timeout(timeout_s):
                 await enough.wait()
         except TimeoutError:
-            reasons = "".join(f"; {reason}" for reason in self._reasons_to_be_alone())
+            reasons = "".join(f"; {reason}" for reason in self.reasons_to_be_alone())
             text = f"{len(self.nodes())} of {min_nodes} nodes joined within {timeout_s} s{reasons}"
             raise TimeoutError(text) from None
         finally:
             unwatch()
 
-    def _reasons_to_be_alone(self) -> list[str]:
+    def reasons_to_be_alone(self) -> list[str]:
         """Return why nodes are missing, as text: which could not be reached, and which topologies found nobody."""
         problems = list(self.links.problems.items())[:PROBLEMS_MAX] if self.links else []
         asked = [getattr(topology, "nobody", None) for topology in self.topologies]

@@ -27,11 +27,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pytest
 
 if TYPE_CHECKING:
+    from zmqcluster.otp.shared import Shared
     from zmqcluster.runtime.node import Node
     from zmqcluster.testing.environments import Environment
     from zmqcluster.testing.simulation import Simulation
 
-__all__ = ["cluster", "node"]
+__all__ = ["cluster", "node", "replace_shared"]
 
 pytest.register_assert_rewrite(
     *(f"zmqcluster.testing.{prefix}store_contract" for prefix in ("", "server_", "row_", "server_row_"))
@@ -90,6 +91,12 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Simulation]:
     """Connected nodes a, b, c ...; the test is a process of the first."""
     environment = _make(request, "ClusterEnvironment", "nodes", "seed", "copy_messages")
     yield from _provide(request, environment, environment.simulation)
+
+
+@pytest.fixture
+def replace_shared(monkeypatch: pytest.MonkeyPatch) -> Callable[[Shared[Any], object], None]:
+    """``replace_shared(http, fake)``: on all nodes ``await http()`` returns ``fake``, until the test ends."""
+    return lambda shared, value: monkeypatch.setattr(shared, "_replacement", (value,))
 
 
 def _make(request: pytest.FixtureRequest, kind: str, *names: str) -> Any:

@@ -62,6 +62,7 @@ from zmqcluster.otp.supervision.start_child import NotStarted, Started
 from zmqcluster.protocol.core_driver import Tick
 from zmqcluster.protocol.effects import ReplicaJoined
 from zmqcluster.protocol.node_events import Gossip
+from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, send, trap_exits
@@ -133,6 +134,10 @@ class SupervisorServer(Replica):
     def flush_now(self) -> None:
         self._processes.flush_names()
         super().flush_now()
+
+    def may_have_replica(self, peer: str) -> bool:
+        """Starts wait for the records of a new peer, and a client sends none."""
+        return not is_client(self._node, peer)
 
     def is_flush_delayed(self) -> bool:
         """Delay while the last update is in flight, so a single caller never waits. Source: Nagle's algorithm."""

@@ -80,6 +80,13 @@ class Workers(Generic[S]):
         host = Host(self.names, self.supervisor, self._starter)
         bell = ChildSpec("BellServer", BellServer, (host,), name=PREFIX + self.names.scope)
         children = [self.names, self.supervisor.child_spec(revives=True), (AlarmClock, self, WOKEN_MAX), bell]
+        return self._spec(children)
+
+    def client_spec(self) -> ChildSpec:
+        """Return the child spec for the node of ``zc.client``, which needs only the names of the workers."""
+        return self._spec([self.names])
+
+    def _spec(self, children: list[Any]) -> ChildSpec:
         arguments = (children, self.names.scope, self.supervisor.scope, self._starter.shutdown_s)
         return ChildSpec(f"workers:{self.names.scope}", WorkersSupervisor, arguments)
 

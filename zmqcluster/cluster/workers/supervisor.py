@@ -20,15 +20,18 @@ from zmqcluster.cluster.registry import server as registry_server
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.supervisor import server as supervisor_server
 from zmqcluster.cluster.supervisor.server import SupervisorServer
-from zmqcluster.cluster.workers.mail.bell import bell_of
+from zmqcluster.cluster.workers.mail.bell import BELLS, bell_of
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.patience import Patience
+from zmqcluster.cluster.workers.remote_start import START_FOR_CLIENT
 from zmqcluster.core import STATE_WRITER, Stop, current_scheduler
-from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError
+from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, UsageError
+from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.session.handshake import RECEIPTS
+from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -62,7 +65,8 @@ class WorkersSupervisor(Supervisor):
             await _hand_over([running.pop(kind) for kind in (list(running) if is_stopping() else [self._kind])])
         outbox.closed.add(self._kind)
         await _wait_for_casts([self])
-        peers = () if (replica := self._replica()) is None else replica.peers
+        clients = [peer for peer in node().nodes() if is_client(node(), peer)]
+        peers = () if (replica := self._replica()) is None else (*replica.peers, *clients)
         await super().terminate(reason)
         outbox.abandon(self._kind)
         await self._wait_for_peers(peers)
@@ -127,6 +131,19 @@ def _work_here(kinds: Collection[str]) -> int:
     """Return the number of casts that are not confirmed, and of messages that the workers have to handle."""
     counts, writer = current_outbox().casts_counts, current_scheduler().node_local.get(STATE_WRITER)
     return sum(counts[kind] for kind in kinds) + (0 if writer is None else int(writer.count_work(kinds)))
+
+
+@remote(name=START_FOR_CLIENT)
+async def start_for_client(kind: str, key: str) -> tuple[bool, Pid | None]:
+    """Start a worker unless it runs. Return whether this node can do that, and the pid: see remote_start.py."""
+    bell = current_scheduler().node_local.get(BELLS, {}).get(kind)
+    if bell is None or (host := bell.host) is None:
+        return False, None
+    try:
+        await host.starter.start(key)
+        return True, host.names.whereis(key)
+    except UsageError:  # the supervisor has stopped meanwhile
+        return False, None
 
 
 @remote(name="zmqcluster.workers:work_if_stopping")

@@ -11,6 +11,7 @@ from typing import Any
 from zmqcluster.core import message
 from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive, send
 from zmqcluster.stores.store import Store
@@ -57,6 +58,9 @@ class OtherStores:
                 self._tell(peer)
             case NodeDown(peer):
                 self._identities.pop(peer, None)
+            case StoreInUse(peer, identity) if is_client(node(), peer):  # its mistake must not stop the workers here
+                if identity != self.own_identity and not is_client(node()):
+                    self._tell(peer)
             case StoreInUse(peer, identity) if self.own_identity not in ("", identity):
                 if peer not in self._identities:
                     text = "%s has another store than this node: no durable server starts until they use the same one"

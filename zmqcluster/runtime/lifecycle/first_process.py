@@ -2,7 +2,7 @@
 
 start_first_process ──> main(*arguments), or a supervision tree ──> the result
 stop_remaining ───────> the servers that it had started with ``start_link``, then those of ``end_last``; then it waits
-                        for the work of ``finish_before_stop``
+                        for the work of ``finish_before_stop``, and stops the processes of ``close_at_end``
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from zmqcluster.runtime.node import Node
 
 __all__ = [
     "Main",
+    "close_at_end",
     "end_last",
     "finish_before_stop",
     "first_pid",
@@ -48,6 +49,7 @@ Main = Callable[..., Any]  # an async function, or a Supervisor or Application c
 IGNORED_CLOSE = "coroutine ignored GeneratorExit"  # Python's text for a function that catches everything and continues
 FIRST: NodeKey[Pid] = NodeKey("runtime.first")
 LAST: NodeKey[list[Pid]] = NodeKey("runtime.last")  # the processes of ``end_last``
+CLOSED: NodeKey[list[Pid]] = NodeKey("runtime.closed")  # the processes of ``close_at_end``
 FINISHED: NodeKey[list[Callable[[], bool]]] = NodeKey("runtime.finished")  # the functions of ``finish_before_stop``
 FINISH_S_MAX = 5.0  # the same as the shutdown time of a supervised child
 
@@ -77,6 +79,11 @@ def first_pid() -> Pid | None:
 def end_last(pid: Pid) -> None:
     """Keep ``pid`` until the first process has exited, then shut it down before the other processes."""
     current_scheduler().node_local.setdefault(LAST, []).append(pid)
+
+
+def close_at_end(pid: Pid) -> None:
+    """Shut ``pid`` down after all that ``stop_remaining`` stops or waits for, because those may use it."""
+    current_scheduler().node_local.setdefault(CLOSED, []).append(pid)
 
 
 def finish_before_stop(is_finished: Callable[[], bool]) -> None:
@@ -150,6 +157,9 @@ async def stop_remaining(node: Node, first: Pid, time: ShutdownTime) -> None:
     checks = node.scheduler.node_local.get(FINISHED, ())
     in_node = node.scheduler.context.copy().run
     await time.wait_until(lambda: all(map(in_node, checks)), lambda: ["durable servers"], FINISH_S_MAX)
+    closed = node.scheduler.node_local.get(CLOSED, [])
+    while closed:
+        await _wait(node, time, _shut_down, closed.pop())
 
 
 async def _wait_for_children(node: Node, first: Pid, time: ShutdownTime) -> None:

@@ -1,0 +1,60 @@
+"""Start of a worker for a client, which is no member of the cluster supervisor: it asks a node that is one.
+
+    client ──> a peer with these ``Workers`` ──> ``ensure``, on any node ──> the pid ──> the client's registry has it
+
+The members therefore never count a client: not for placement, a quorum, or their shares of alarms and mail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.supervisor.handle import NAME_FETCH_S, NAME_PAUSE_GROWTH, NAME_PAUSE_S, NAME_S_MAX
+from zmqcluster.cluster.workers.mail.relay import reads_mail
+from zmqcluster.core import current_scheduler, hash64
+from zmqcluster.errors import NoMember, NotExported, RemoteBusy, RemoteError, RemoteExit
+from zmqcluster.ids import Pid
+from zmqcluster.otp import erpc
+from zmqcluster.runtime.clients import is_client
+from zmqcluster.runtime.current_node import node
+
+__all__ = ["START_FOR_CLIENT", "start_remotely"]
+
+START_FOR_CLIENT = "zmqcluster.workers:start_for_client"  # see supervisor.py
+
+
+async def start_remotely(name: RegistryVia, timeout_s: float) -> None:
+    """Have a peer start the worker. Raises as ``ClusterSupervisor.ensure``, and NoMember at once if no peer can."""
+    here, before = node(), name.whereis()
+    peers = [peer for peer in here.nodes() if not is_client(here, peer)]
+    for peer in sorted(filter(reads_mail, peers), key=lambda peer: hash64(f"{peer} {name.key}".encode())):
+        with suppress(NotExported, RemoteBusy, RemoteExit):  # it has no workers, is too busy, or stops
+            try:
+                is_host, pid = await erpc.call(peer, START_FOR_CLIENT, name.scope, name.key, timeout_s=timeout_s)
+            except RemoteError as error:
+                raise error.error or error from None
+            if is_host:
+                return await _wait_for_name(name, pid, before)
+    if peers:
+        why = f"{', '.join(peers)}: connected, but without these Workers, stopping, or of release 0.1.0"
+    else:
+        why = "; ".join(here.reasons_to_be_alone()) or "it is connected to no node that could"
+    raise NoMember(
+        f"no node that runs the workers {name.scope!r} is up, and the client {here.name} runs none ({why}). "
+        "Start one with the same cookie and topology: python -m zmqcluster node NAME --local --app MODULE:SUPERVISOR"
+    )
+
+
+async def _wait_for_name(name: RegistryVia, pid: Pid | None, before: Pid | None) -> None:
+    """Wait until the registry of this node has the worker. If it has ended again, the caller retries."""
+    time = current_scheduler().loop.time
+    began_s, pause_s = time(), NAME_PAUSE_S
+    while pid is not None and (found := name.whereis()) != pid and found in (None, before):
+        if (waited_s := time() - began_s) >= NAME_S_MAX:
+            return
+        if waited_s >= NAME_FETCH_S and await node().connect(pid.node, timeout_s=NAME_S_MAX):
+            name.catch_up(pid.node)
+        await asyncio.sleep(pause_s)
+        pause_s *= NAME_PAUSE_GROWTH

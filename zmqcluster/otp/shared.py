@@ -1,0 +1,106 @@
+"""``@shared``: a resource that exists once on each node, such as an HTTP client or a connection pool.
+
+    the first ``await http()`` on a node ──> a process runs the function up to its yield ──> all callers get the value
+    the node stops ──> its workers stop ──> that process runs the rest of the function
+
+The resource has a process of its own, so it does not depend on its first caller, and is closed in the task that opened
+it. Resources are closed in the reverse order of their creation, so one may use another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from functools import update_wrapper
+from typing import Any, Generic, TypeVar, overload
+
+from zmqcluster.core import Exit, current_scheduler, receive, trap_exits
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.exits import Normal
+from zmqcluster.node_local import NodeKey
+from zmqcluster.runtime.lifecycle.first_process import close_at_end
+from zmqcluster.runtime.process import register
+
+__all__ = ["Shared", "shared"]
+
+T = TypeVar("T")
+
+VALUES: NodeKey[dict[Shared[Any], asyncio.Future[Any]]] = NodeKey("shared.values")
+
+
+class Shared(Generic[T]):
+    """A function that ``@shared`` has decorated. ``await`` its call to get the resource of this node."""
+
+    def __init__(self, function: Callable[[], Any]) -> None:
+        try:
+            inspect.signature(function).bind()
+        except TypeError:
+            raise ConfigError(f"@shared takes a function without arguments, not {function!r}") from None
+        update_wrapper(self, function, updated=())
+        self._function = function
+        self._name: str = getattr(function, "__qualname__", type(function).__name__)
+        self._replacement: tuple[T] | None = None  # set by the fixture replace_shared
+
+    async def __call__(self) -> T:
+        """Return the resource, and create it if this node has none. If that raises, the next call tries again."""
+        if self._replacement is not None:
+            return self._replacement[0]
+        scheduler = current_scheduler()
+        values = scheduler.node_local.setdefault(VALUES, {})
+        made: asyncio.Future[T] | None = values.get(self)
+        if made is None:
+            made = values[self] = scheduler.loop.create_future()
+            scheduler.context.copy().run(scheduler.spawn, self._keep(made))
+        return await asyncio.shield(made)
+
+    def __repr__(self) -> str:
+        return f"<shared {self._name}>"
+
+    async def _keep(self, made: asyncio.Future[T]) -> None:
+        """Hold the resource until the node stops, or until a process that the function has linked fails."""
+        values = current_scheduler().node_local[VALUES]
+        register(f"zmqcluster.shared:{self._name}:{current_pid()!r}")
+        async with AsyncExitStack() as stack:
+            try:
+                made.set_result(await self._open(stack))
+                trap_exits(True)
+                close_at_end(current_pid())
+                while (await receive(Exit)).reason == Normal():
+                    pass
+            except Exception as error:
+                made.set_exception(error)
+            finally:
+                del values[self]
+                if not made.done():
+                    made.set_exception(UsageError(f"{self!r} was not created, because its process was stopped"))
+
+    async def _open(self, stack: AsyncExitStack) -> Any:
+        result: Any = self._function()
+        if inspect.isasyncgen(result):
+            return await stack.enter_async_context(asynccontextmanager(lambda: result)())
+        if inspect.isgenerator(result):
+            return stack.enter_context(contextmanager(lambda: result)())
+        return await result if inspect.isawaitable(result) else result
+
+
+@overload
+def shared(function: Callable[[], AsyncIterator[T]]) -> Shared[T]: ...
+@overload
+def shared(function: Callable[[], Iterator[T]]) -> Shared[T]: ...
+@overload
+def shared(function: Callable[[], Awaitable[T]]) -> Shared[T]: ...
+@overload
+def shared(function: Callable[[], T]) -> Shared[T]: ...
+def shared(function: Callable[[], Any]) -> Shared[Any]:
+    """Declare a resource that each node creates once, at its first use: ``client = await http()``.
+
+    The function, plain or async, returns the resource or yields it. The code after the ``yield`` runs when the node
+    shuts down, after its workers have stopped. In tests, the fixture ``replace_shared`` replaces the resource.
+
+    Raises:
+        ConfigError: the function takes arguments.
+    """
+    return Shared(function)

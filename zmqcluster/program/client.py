@@ -1,0 +1,122 @@
+"""``zc.client``: a node for a process that calls workers and runs none, such as a web server or a script.
+
+    FastAPI(lifespan=client), async with client ──> the node runs on that event loop ──> await chats[key].ask()
+    client.run(...) without either ───────────────> it runs in a thread of its own, as ``Background``
+
+Its node has the registries of the workers, so calls go straight to them. Other nodes start workers for it: see
+cluster/workers/remote_start.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from typing import Any, Self, Unpack
+
+from zmqcluster.cluster.groups.handle import Groups
+from zmqcluster.cluster.groups.presence import Presence
+from zmqcluster.cluster.groups.pubsub import PubSub
+from zmqcluster.cluster.registry.handle import ClusterRegistry
+from zmqcluster.cluster.strong_registry.handle import StrongRegistry
+from zmqcluster.cluster.workers import Workers
+from zmqcluster.errors import ClusterError, ConfigError, UsageError
+from zmqcluster.otp.supervisor import Supervisor
+from zmqcluster.program.background import Background
+from zmqcluster.program.client_options import client_options
+from zmqcluster.program.run import running_node
+from zmqcluster.protocol.session.handshake import CLIENT
+from zmqcluster.runtime.clients import is_client
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_options import NodeOptions
+
+__all__ = ["Client", "client"]
+
+Part = Workers[Any] | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry
+PARTS = (Workers, PubSub, Presence, Groups, ClusterRegistry, StrongRegistry)
+JOIN_S_MAX = 1.0  # the start waits this long for a first peer
+
+
+class Client(Background):
+    """What ``zc.client`` returns: a lifespan, an async context manager, and a ``Background``."""
+
+    def __init__(self, *parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> None:
+        for part in parts:
+            if not isinstance(part, PARTS):
+                raise ConfigError(
+                    f"a client takes Workers, PubSub, Presence, Groups and registries, not {part!r}: write "
+                    "zc.client(chats, pubsub). To run workers or a supervisor in this process, use zc.running"
+                )
+        self._parts, self._options = parts, node
+        super().__init__(shutdown_s=shutdown_s)
+
+    def _reset(self) -> None:
+        super()._reset()
+        self._block: tuple[asyncio.AbstractEventLoop, AsyncExitStack] | None = None  # of ``async with``
+
+    @asynccontextmanager
+    async def __call__(self, app: object = None) -> AsyncIterator[None]:
+        """Run the node during the lifespan of an ASGI application."""
+        async with self:
+            yield
+
+    async def __aenter__(self) -> Self:
+        if self._block is not None or self._node_thread is not None:
+            raise UsageError("this client is running already: use it in one block at a time, and before any run()")
+        stack = AsyncExitStack()
+        self._block = asyncio.get_running_loop(), stack
+        stack.callback(setattr, self, "_block", None)
+        try:
+            await stack.enter_async_context(self._running())
+        except BaseException:
+            await stack.aclose()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._block is not None:
+            await self._block[1].aclose()
+
+    def _running_loop(self) -> asyncio.AbstractEventLoop | None:
+        return block[0] if (block := self._block) else super()._running_loop()
+
+    def _running(self) -> AbstractAsyncContextManager[Node]:
+        options, shutdown_s = client_options(self._options)
+        node = Node(**options)
+        node.capabilities += (CLIENT,)
+        return self._joined(node, shutdown_s if self._shutdown_s is None else self._shutdown_s)
+
+    @asynccontextmanager
+    async def _joined(self, node: Node, shutdown_s: float) -> AsyncIterator[Node]:
+        specs = [part.client_spec() if isinstance(part, Workers) else part.child_spec() for part in self._parts]
+        async with running_node(node, Supervisor, (specs,), shutdown_s):
+            await wait_until(lambda: not all(is_client(node, peer) for peer in node.nodes()), JOIN_S_MAX)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(JOIN_S_MAX):
+                    await asyncio.gather(*(_catch_up(node, each.name) for each in specs if isinstance(each.name, str)))
+            yield node
+
+
+async def _catch_up(node: Node, replica: str) -> None:
+    """Wait for the names and subscriptions of the peers, or the first broadcast of a script would reach nobody."""
+    for _ in range(2):  # round trips: a greeting, and the answer to it
+        for peer in [*node.nodes(), node.name]:
+            with suppress(ClusterError):  # it has no such replica
+                await node.scheduler.call((replica, peer), (), JOIN_S_MAX, "$get_statistics")
+
+
+def client(*parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> Client:
+    """Return a client, which calls the workers of other nodes and runs none: ``FastAPI(lifespan=zc.client(chats))``.
+
+    Its node starts with the lifespan, with ``async with``, or at the first ``run``, so a server may fork before that.
+    It also starts while no other node is up; calls then raise NoMember.
+
+    Args:
+        parts: the ``Workers``, ``PubSub``, ``Presence``, ``Groups`` and registries that this process uses.
+        shutdown_s, node: as for ``zc.run``, with the same settings. Without topologies it uses ``Local``. It makes up
+            a unique name, and takes only the host from ``name``.
+    Raises:
+        ConfigError: a part is none of these.
+    """
+    return Client(*parts, shutdown_s=shutdown_s, **node)

@@ -1,0 +1,57 @@
+"""The options of a client's node. It may share its settings with a node of this host, and with other clients.
+
+It therefore takes a unique name and a free port, answers no health probes, and holds no ``"copies"``.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Sequence
+from contextlib import suppress
+from secrets import token_hex
+
+from zmqcluster.discovery.local import Local
+from zmqcluster.discovery.static import Static
+from zmqcluster.ids import NodeName
+from zmqcluster.monitoring.hidden_node import AnyPort, own_address
+from zmqcluster.program.run import SERVICES
+from zmqcluster.program.settings import complete
+from zmqcluster.runtime.node_options import NodeOptions, checked_options
+from zmqcluster.runtime.topologies import Topology
+from zmqcluster.stores.open_store import COPIES
+from zmqcluster.transport.addresses import parse_listen_address
+
+__all__ = ["client_options"]
+
+LOOPBACK = "127.0.0.1"
+
+
+def client_options(given: NodeOptions) -> tuple[NodeOptions, float]:
+    """Return the arguments of the node, with a new name, and its time to stop. Raises ConfigError."""
+    found, program = complete(given)
+    name = found.pop("name", None)
+    topologies = checked_options(name or "client", found)["topologies"] or [Local()]
+    host = _own_host(topologies) if name is None else _bracketed(NodeName.parse(name).host)
+    options: NodeOptions = {"services": SERVICES, **found, "topologies": [*topologies, AnyPort()], "hidden": False}
+    options["name"] = f"client-{os.getpid()}-{token_hex(3)}@{host}"  # processes in two containers may have one pid
+    if "listen" not in given and (listen := found.get("listen")):
+        options["listen"] = _bracketed(parse_listen_address(listen)[0])
+    if found.get("store") == COPIES:
+        options["store"] = None
+    return options, program.shutdown_s
+
+
+def _own_host(topologies: Sequence[Topology]) -> str:
+    """Return the address at which the nodes that these topologies find can reach this one."""
+    if listed := [name for each in topologies if isinstance(each, Static) for name in each.names]:
+        addresses = [own_address(name.host) for name in listed]
+        return next((each for each in addresses if not each.startswith("127.")), addresses[0])
+    if not all(isinstance(each, Local | Static) for each in topologies):
+        with suppress(OSError):
+            return socket.gethostbyname(socket.gethostname())
+    return LOOPBACK
+
+
+def _bracketed(host: str) -> str:
+    return f"[{host}]" if ":" in host else host
