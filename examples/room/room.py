@@ -5,9 +5,7 @@ in a room. A user leaves when the handler ends, or when its process dies.
 """
 
 import asyncio
-import os
 import sys
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Annotated
 from urllib.parse import urlsplit
@@ -23,19 +21,7 @@ Name = Annotated[str, Query(min_length=1, max_length=40)]
 
 chat = zc.PubSub("room.chat")
 online = zc.Presence("room.online", pubsub=chat)
-
-
-class Rooms(zc.Supervisor):
-    children = (chat, online)
-
-
-@asynccontextmanager
-async def lifespan(app: FastAPI):
-    async with zc.running(Rooms, name=f"room-{os.getpid()}@127.0.0.1", topologies=[zc.Local()]):
-        yield
-
-
-app = FastAPI(lifespan=lifespan)
+app = FastAPI(lifespan=zc.client(chat, online))
 
 
 @app.get("/")
