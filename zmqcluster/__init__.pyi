@@ -77,6 +77,9 @@ from zmqcluster.otp.child_spec import Child, ChildSpec
 from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.forgetting import forget
 from zmqcluster.otp.durable.functions import own_key, saved, states
+from zmqcluster.otp.durable.jobs.listing import JobInfo
+from zmqcluster.otp.durable.jobs.method import job
+from zmqcluster.otp.durable.jobs.steps import current_job, sleep, step, step_key
 from zmqcluster.otp.durable.mail.undelivered import Undelivered
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.table import Table
@@ -190,6 +193,7 @@ __all__ = [
     "HashRing",
     "HostsFile",
     "Ignore",
+    "JobInfo",
     "Joined",
     "Keyring",
     "Kill",
@@ -265,6 +269,7 @@ __all__ = [
     "cast",
     "client",
     "connect",
+    "current_job",
     "dashboard",
     "decode",
     "demonitor",
@@ -280,6 +285,7 @@ __all__ = [
     "inspect",
     "is_alive",
     "is_expected",
+    "job",
     "joined",
     "keyring",
     "link",
@@ -312,6 +318,7 @@ __all__ = [
     "set_cookie",
     "set_label",
     "shared",
+    "sleep",
     "spawn",
     "spawn_link",
     "spawn_link_on",
@@ -320,6 +327,8 @@ __all__ = [
     "spawn_on",
     "start_timer",
     "states",
+    "step",
+    "step_key",
     "stop",
     "stream",
     "stream_tasks",

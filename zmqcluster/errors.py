@@ -31,6 +31,8 @@ __all__ = [
     "FrameTooLarge",
     "InboxFull",
     "InternalError",
+    "JobCancelled",
+    "JobFailed",
     "LinkBusy",
     "LocalProtocolError",
     "MailboxFull",
@@ -44,6 +46,7 @@ __all__ = [
     "NoMeta",
     "NoProcessError",
     "NoQuorum",
+    "NoSuchJob",
     "NoSuchMethod",
     "NotExported",
     "NotHeld",
@@ -72,6 +75,7 @@ __all__ = [
     "StateTooNew",
     "StateUnreachable",
     "SupervisionError",
+    "TooManyJobs",
     "UnsendableReply",
     "UsageError",
     "VotersDiffer",
@@ -578,6 +582,40 @@ class InboxFull(ProcessError):
     FIELDS = ("kind", "name", "bound")
     kind: str
     name: str
+    bound: int
+
+
+class JobFailed(ProcessError):
+    """The job {0.job} ({0.job_id}) has failed with {0.error_type}: {0.text}"""
+
+    FIELDS = ("job", "job_id", "error_type", "text")
+    job: str
+    job_id: str
+    error_type: str
+    text: str
+
+
+class JobCancelled(ProcessError):
+    """The job {0.job} ({0.job_id}) was cancelled; what its steps had done remains."""
+
+    FIELDS = ("job", "job_id")
+    job: str
+    job_id: str
+
+
+class NoSuchJob(ProcessError, LookupError):
+    """The worker has no job {0.job} with the id {0.job_id!r}, or no longer keeps its outcome."""
+
+    FIELDS = ("job", "job_id")
+    job: str
+    job_id: str
+
+
+class TooManyJobs(ProcessError):
+    """No job was started, because {0.holder} has {0.bound} that are waiting or unfinished."""
+
+    FIELDS = ("holder", "bound")
+    holder: str
     bound: int
 
 

@@ -115,6 +115,15 @@ def figures() -> dict[str, list[float]]:
             of("cluster.workers.mail.bell.TIMER_S_MAX"),
             of("cluster.workers.alarm_clock.ALARM_CHECK_S"),
         ],
+        "unfinished [jobs]": [of("otp.durable.jobs.server_jobs.JOBS_MAX")],
+        "jobs that run": [of("otp.durable.jobs.node_jobs.RUNNING_MAX"), of("otp.durable.jobs.node_jobs.QUEUED_MAX")],
+        "steps of one job": [
+            of("otp.durable.jobs.steps.STEPS_MAX"),
+            of("otp.durable.jobs.steps.STEPS_BYTES_MAX") / MIB,
+        ],
+        "arguments of a job": [of("otp.durable.jobs.layout.VALUE_BYTES_MAX") / MIB],
+        "casts of a job": [of("otp.durable.jobs.attempt.HELD_CASTS_MAX")],
+        "outcomes of ended jobs": [of("otp.durable.jobs.outcomes.KEPT_MS") / 1000],
         "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],
         "replies that a server keeps": [
             of("otp.durable.once.WINDOW_S"),

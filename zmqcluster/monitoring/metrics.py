@@ -28,6 +28,7 @@ from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.mail.bell import BELLS, Bell
 from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, PeerConnection
 from zmqcluster.node_local import ScopedKeys
+from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.supervision.restart_intensity import RESTARTS
 from zmqcluster.protocol.replication.replicated_map import ReplicatedMap
@@ -201,6 +202,24 @@ def _per_kind(name: str, help: str, read: Callable[[Bell], int | None]) -> Metri
     return Metric(name, _kind(name), ("kind",), help, samples)
 
 
+# --- jobs
+
+
+def _running_jobs(node: Node) -> Iterable[Sample]:
+    jobs = node.scheduler.node_local.get(NODE_JOBS)
+    return [] if jobs is None else [Sample((kind,), count) for kind, count in sorted(dict(jobs.running).items())]
+
+
+def _queued_jobs(node: Node) -> Iterable[Sample]:
+    jobs = node.scheduler.node_local.get(NODE_JOBS)
+    return [] if jobs is None else [Sample((), len(jobs.queued))]
+
+
+def _job_events(node: Node) -> Iterable[Sample]:
+    jobs = node.scheduler.node_local.get(NODE_JOBS)
+    return [] if jobs is None else [Sample(labels, count) for labels, count in sorted(dict(jobs.events).items())]
+
+
 # --- registries
 
 
@@ -323,6 +342,15 @@ METRICS: tuple[Metric, ...] = (
         "zmqcluster_letters_parked_total",
         "Messages that workers of this node have parked: they wait for an operator.",
         lambda bell: bell.parked_count,
+    ),
+    Metric("zmqcluster_jobs_running", "gauge", ("kind",), "Jobs that run on this node.", _running_jobs),
+    Metric("zmqcluster_jobs_queued", "gauge", (), "Jobs that wait for a place on this node.", _queued_jobs),
+    Metric(
+        "zmqcluster_job_events_total",
+        "counter",
+        ("kind", "event"),
+        "Jobs that were started, lost, resumed, done, failed or cancelled, or found waiting for another release.",
+        _job_events,
     ),
     Metric("zmqcluster_registry_entries", "gauge", ("kind", "registry"), "Entries of a registry.", _entries),
     Metric(

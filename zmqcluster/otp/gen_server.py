@@ -105,6 +105,7 @@ class GenServer(Starter):
     _behaviour: ClassVar[Behaviour | None] = None
     _handle_class: ClassVar[Any] = None
     _durable: ClassVar[DurableFields | None] = None
+    _has_jobs: ClassVar[bool] = False  # set by ``@job``
     _on_action = staticmethod(apply_action)  # (server, message, action), after a handler returned one
     _on_exception = staticmethod(end_with_error)  # (server, message, error), after a handler raised
     _saved: SavedState  # only in a durable server
@@ -133,6 +134,9 @@ class GenServer(Starter):
             check_settings(cls, GenServer)
             if cls._durable is not None and (type(count := cls.max_delivery_attempts) is not int or count < 1):
                 raise ConfigError(f"{cls.__qualname__}.max_delivery_attempts is an int of at least 1, not {count!r}")
+            if cls._has_jobs and cls._durable is None:
+                advice = f'class {cls.__name__}(zc.GenServer, durable="...")'
+                raise ConfigError(f"{cls.__qualname__} has a job, which is saved with its state: {advice}")
             cls._behaviour = behaviour_of(cls)
             if cls._durable is not None:
                 warn_of_annotations_in_init(cls, cls._durable.names_set)
@@ -190,9 +194,9 @@ class GenServer(Starter):
         await maybe_await(self.code_change(old_version, extra))
 
     def _may_sleep(self) -> bool:
-        """Whether an idle durable server may stop until its next call; false while it has letters or events."""
-        inbox = find_inbox(self._saved)
-        return inbox is None or not inbox.is_busy
+        """Whether an idle durable server may stop until its next call; false while it has letters, jobs or events."""
+        inbox, jobs = find_inbox(self._saved), self._saved.jobs
+        return (inbox is None or not inbox.is_busy) and (jobs is None or not jobs.is_busy)
 
     def _count_postponed_casts(self) -> int:
         """Return how many casts a StateMachine has received and not handled. They are lost when it exits."""

@@ -78,6 +78,11 @@ REASONS = {
         "refused, the inbox of a worker is full",
         "Make the worker faster, or look in the log for a message that it cannot handle",
     ),
+    "job_refused": Wording(
+        "job",
+        "refused, too many are unfinished",
+        "Start fewer jobs, spread them over more workers or nodes, or look in the log for jobs that wait",
+    ),
     "mailbox_full": Wording(
         "message",
         "dropped or refused by a full mailbox",

@@ -311,7 +311,8 @@ def test_one_event_of_any_reason_raises_one_alert_and_pauses_only_when_they_last
             "promql_expr_test": [{"expr": firing, "eval_time": f"{minute}m", "exp_samples": expected}],
         }
 
-    refusals, once = {"call_refused", "call_expired", "send_refused", "store_backlog", "inbox_full"}, "0 0 1x30"
+    refusals = {"call_refused", "call_expired", "send_refused", "store_backlog", "inbox_full", "job_refused"}
+    once = "0 0 1x30"
     drops = sorted(REASONS.keys() - refusals - {"sender_paused"})
     cases = [
         *(case(reason, once, 2, "Overloaded") for reason in sorted(refusals)),

@@ -31,6 +31,8 @@ from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
 from zmqcluster.core import CallMethod, CastMethod, new_pair
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
+from zmqcluster.otp.durable.jobs.bound_job import BoundJob
+from zmqcluster.otp.durable.jobs.method import JobMethod
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
 from zmqcluster.stores.store import Key
@@ -40,7 +42,7 @@ __all__ = ["Workers"]
 S = TypeVar("S", bound=GenServer)
 
 WOKEN_MAX = 1_000  # maximum number of workers that the alarm clock starts in one batch
-TYPED_METHODS = (CallMethod, CastMethod, StreamMethod)
+TYPED_METHODS = (CallMethod, CastMethod, StreamMethod, JobMethod)
 CLASS_SETTINGS = ("sleep_after_s", "once_window_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
 
 
@@ -191,12 +193,16 @@ def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:
     return type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **methods})
 
 
-def _binder(method: CallMethod[..., Any] | CastMethod[...] | StreamMethod[..., Any]) -> Callable[[WorkerHandle], Any]:
+def _binder(
+    method: CallMethod[..., Any] | CastMethod[...] | StreamMethod[..., Any] | JobMethod[..., Any],
+) -> Callable[[WorkerHandle], Any]:
     """Return a function that binds ``method`` to the worker of a handle."""
     if isinstance(method, CastMethod):
         return lambda handle: WorkerCast(WorkerHandle._cast, handle, method)
     if isinstance(method, StreamMethod):
         return lambda handle: BoundStream(method.name, _binder(method.opening)(handle))
+    if isinstance(method, JobMethod):
+        return lambda handle: BoundJob(method, None, partial(getattr, handle))
 
     def bind(handle: WorkerHandle) -> WorkerCall:
         workers = handle._workers

@@ -34,6 +34,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.once import TOO_LATE, TRY
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.stores.store import Key
@@ -77,6 +78,8 @@ class WorkerCall:
 
     async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Call the method. If the worker has stopped, start it and retry, unless the call could then run twice."""
+        if (step := STEP.get()) is not None and (counted := step.counted(self._method)) is not self._method:
+            return await WorkerCall(self._starter, counted)(*arguments, **keywords)
         method, outbox, scheduler = self._method, current_outbox(), current_scheduler()
         via, number, began_s = method.dest, next(outbox.numbers), scheduler.loop.time()
         is_called, pid, tries_count = False, None, 0

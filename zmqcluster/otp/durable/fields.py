@@ -101,7 +101,7 @@ class DurableFields:
 
     __slots__ = (
         *("cls", "defaults", "encode", "factories", "first_state", "has_init", "has_mutable_defaults", "has_warned"),
-        *("collections", "kind", "names", "names_set", "reported_names", "sleep_after_s", "version"),
+        *("collections", "has_jobs", "kind", "names", "names_set", "reported_names", "sleep_after_s", "version"),
     )
 
     def __init__(
@@ -119,6 +119,7 @@ class DurableFields:
         self.names = names
         self.names_set = frozenset(names)
         self.has_init = has_init
+        self.has_jobs: bool = getattr(cls, "_has_jobs", False)
         self.version: int = getattr(cls, "version", 1)
         self.sleep_after_s: float | None = getattr(cls, "sleep_after_s", None)
         self.defaults, self.factories = take_defaults(cls, names)
@@ -126,7 +127,7 @@ class DurableFields:
         self.first_state = self._encoded_defaults() if len(self.defaults) == len(names) else b""
         self.has_warned = False
         self.reported_names: set[str] = set()  # see unknown_attributes.py
-        if not names and not collections:
+        if not names and not collections and not self.has_jobs:
             raise ConfigError(
                 f"{cls.__qualname__} is durable and has nothing to save: annotate its state, as in `total: int = 0`"
             )

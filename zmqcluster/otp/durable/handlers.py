@@ -10,12 +10,16 @@ from zmqcluster.exits import NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.durable.alarm_retries import retry_later
 from zmqcluster.otp.durable.alarm_timers import AlarmDue, ring
+from zmqcluster.otp.durable.jobs.attempt import Attempt
+from zmqcluster.otp.durable.jobs.server_jobs import JobsDue, jobs_of
 from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.durable.mail.inbox import LetterDue, find_inbox, inbox_of
 from zmqcluster.otp.durable.mail.posting import MailHint
-from zmqcluster.otp.durable.saved_state import DUPLICATE, Forgotten, SavedState
+from zmqcluster.otp.durable.saved_state import DUPLICATE, NO_QUORUM, Forgotten, SavedState
 
 __all__ = ["begin_to_end", "handle_info", "wait_until_saved"]
+
+JOB_MESSAGES = (Attempt, JobsDue)
 
 
 def handle_info(server: Any, message: Any) -> Any:
@@ -27,6 +31,8 @@ def handle_info(server: Any, message: Any) -> Any:
         return inbox_of(state).on_turn(server, message)
     if isinstance(message, MailHint):
         return inbox_of(state).on_hint()
+    if isinstance(message, JOB_MESSAGES):
+        return jobs_of(state).on_message(message)
     if isinstance(message, Exit) and state.is_kept_by(message.pid):
         return Stop(message.reason)  # also if it traps exits
     if isinstance(message, Forgotten):
@@ -66,6 +72,8 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
         lost_casts().report(state.store_key.kind, state.key, count, why)
     if is_expected(reason):  # a crash leaves the last good state
         state.check_init(server)  # which may have returned Ignore or Stop
+        if state.jobs is not None and reason not in (DUPLICATE, NO_QUORUM):  # a change would make its duplicate stale
+            state.jobs.on_shutdown()
         state.settle(server, None, None)
     await state.wait()
     if reason == DUPLICATE or isinstance(reason, NameConflict):

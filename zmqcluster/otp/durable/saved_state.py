@@ -30,6 +30,8 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.alarm_tables import ALARMS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
 from zmqcluster.otp.durable.fields import DurableFields
+from zmqcluster.otp.durable.jobs.layout import JOBS
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store, jobs_of
 from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.durable.pending_rows import PendingRows
 from zmqcluster.otp.durable.reply_rows import ReplyRows
@@ -74,13 +76,14 @@ def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], No
 class SavedState(CommitTracker):
     """The persistent state of a running server. The base class holds the last state and the waiting replies."""
 
-    __slots__ = ("_before_init", "_end_error", "alarms", "replies")
+    __slots__ = ("_before_init", "_end_error", "alarms", "jobs", "replies")
 
     def __init__(self, fields: DurableFields, key: Key, writer: StateWriter) -> None:
         CommitTracker.__init__(self, fields, key, writer)
         self._end_error: ServerExited | None = None  # for calls after a refused change: replies may show that change
         self._before_init: dict[str, bytes] | None = None  # fields that were loaded
         self.alarms: Alarms | None = None  # until the server has one
+        self.jobs: ServerJobs | None = None  # until the server has one
         self.replies: ReplyRows | None = None  # until its first ``once`` call on a store with rows
 
     # --- the server
@@ -114,6 +117,8 @@ class SavedState(CommitTracker):
         """Set the fields of ``server`` to what was saved, or to their defaults."""
         self.writer.check_stores()
         fields = self.fields
+        if fields.has_jobs:
+            check_store(self)
         revision, version, state = saved
         if state is None:
             fields.set_defaults(server)
@@ -146,6 +151,8 @@ class SavedState(CommitTracker):
         at_end(self.pid, STATE_WRITER, self)
         self.hide(server)
         begin_alarms(self)
+        if JOBS in self.extra_fields:
+            jobs_of(self).wake()
         self.settle(server, None, None)
         self.has_begun = True
         self.writer.orphaned_casts.give(self.store_key)
@@ -168,6 +175,9 @@ class SavedState(CommitTracker):
             self.alarms.end()
         if self.replies is not None:
             self.replies.close()
+        if self.jobs is not None:
+            jobs, self.jobs = self.jobs, None  # the garbage collector does not see this cycle
+            jobs.on_exit(self.has_crashed and self._end_error is None and not self.has_unsaved())
 
     def may_drain(self, reason: Shutdown, is_linked: bool) -> bool:
         """Whether the server drains its mailbox before it exits. It does only if something enforces a deadline."""
@@ -189,6 +199,8 @@ class SavedState(CommitTracker):
         """The wall clock has jumped: start the timers of alarms and timeouts again."""
         if self.alarms is not None:
             self.alarms.restart_timers()
+        if self.jobs is not None:
+            self.jobs.wake()
         if TIMEOUTS in self.extra_fields and (server := current_scheduler().server_of(self.pid)) is not None:
             server._restart_timeouts(self.pid)
 

@@ -15,6 +15,7 @@ from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.mail.posting import new_body, post
 from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.stores.store import Key
@@ -125,9 +126,13 @@ class Enqueue:
             raise UsageError(INSIDE.format(name))
         _check_arguments(self._method.function, len(arguments), *keywords)
         enqueuer = current_enqueuer()
-        body = new_body(name, arguments, keywords, self._once_key)
+        once_key, timeout_s = self._once_key, self._timeout_s
+        if (step := STEP.get()) is not None and step.is_running:  # see ``RunningStep.counted``
+            once_key = step.next_key(to, name) if once_key is None else once_key
+            timeout_s = None if timeout_s is DEFAULT_TIMEOUT_S else timeout_s
+        body = new_body(name, arguments, keywords, once_key)
         bell_of(to.kind).scan.admit(to.name)
-        await enqueuer.commit(to, body, self._delay_s, self._timeout_s)
+        await enqueuer.commit(to, body, self._delay_s, timeout_s)
 
 
 def _checked_key(to: Key) -> Key:

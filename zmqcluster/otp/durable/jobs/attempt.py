@@ -1,0 +1,166 @@
+"""Attempt: one run of a job's function, in a process of its own, and its messages to its server.
+
+The process is not linked to the server. It sets ``ending`` and exits, and the server commits that. If the server
+crashes, the attempt waits without one, and the next instance adopts it: see server_jobs.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, NamedTuple, NoReturn
+
+from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
+from zmqcluster.errors import MailboxFull, NoProcessError, NotSaved, Overloaded, ProcessExit, ServerExited
+from zmqcluster.exits import Kill, Shutdown
+from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.jobs.layout import Outcome, Status
+from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.runtime.process import exit, process_info, send, spawn
+from zmqcluster.stores.store import Key
+
+__all__ = ["CALL", "CAST", "SAVE", "Attempt", "JobFunction", "Pause"]
+
+# Typed methods that ``@job`` adds to its class. Their first arguments are the job's id and the attempt's number.
+CALL, CAST, SAVE = "@job call", "@job cast", "@job save"
+OVER = Shutdown("the attempt of the job is over")
+RETRY_S = 0.05  # between two tries of a call that the server has not taken
+HELD_CASTS_MAX = 10_000  # while its server restarts
+
+
+class Pause(NamedTuple):
+    """The ending of an attempt whose job needs another one at ``wake_ms``."""
+
+    status: Status
+    wake_ms: int
+    problem: str = ""
+
+
+class JobFunction:
+    """Base class of the descriptor of a job."""
+
+    name: str
+
+    async def run(self, attempt: Attempt) -> None:
+        """The body of the attempt's process."""
+        raise NotImplementedError
+
+
+class Attempt(UndroppableMessage):
+    """The attempt ``number`` of a job. As a message to its server it says that its process has exited.
+
+    Attributes:
+        arguments: encoded; None if they must be read from the store, with the finished steps.
+        server: None while the server restarts.
+        ending: None after its exit: the attempt was lost.
+        is_over: it was stopped, or has set its ending. It runs no further step, and sends nothing.
+    """
+
+    def __init__(self, state: Any, function: JobFunction, job_id: str, number: int, arguments: bytes | None) -> None:
+        self.function = function
+        self.id = job_id
+        self.number = number
+        self.arguments = arguments
+        self.cls: type[Any] = state.fields.cls
+        self.key: Key = state.store_key
+        self.life: int = state.pending_rows().life
+        self.writer = state.writer
+        self.server: Pid | None = state.pid
+        self.ending: Outcome | Pause | None = None
+        self.is_launched = self.is_over = self.has_exited = False
+        self._pid: Pid | None = None
+        self._held_casts: list[tuple[tuple[Any, ...], dict[str, Any] | None]] = []
+
+    @property
+    def kind(self) -> str:
+        return self.key.kind
+
+    # --- called by its server
+
+    def launch(self) -> None:
+        """Its number is committed."""
+        if not self.is_over:
+            self.is_launched = True
+            node_jobs().launch(self)
+
+    def spawn(self) -> None:
+        self._pid = spawn(self.function.run, self)
+        at_end(self._pid, Attempt, self._on_exit)
+
+    def stop(self) -> None:
+        """End the attempt without a word to its server."""
+        self.is_over, self.server = True, None
+        node_jobs().queued.pop(self, None)
+        if self._pid is not None and not self.has_exited:
+            exit(self._pid, Kill() if (process_info(self._pid) or {}).get("trap_exits") else OVER)
+
+    def adopt(self, server: Pid) -> None:
+        """Continue with the instance that has replaced a crashed one."""
+        self.server = server
+        casts, self._held_casts = self._held_casts, []
+        for request, keywords in casts:
+            current_scheduler().cast(server, request, CAST, keywords)
+        if self.has_exited:
+            send(server, self)
+
+    def _on_exit(self, _: Pid) -> None:
+        self.is_over = self.has_exited = True
+        if self.server is not None:
+            send(self.server, self)
+        node_jobs().on_exit(self)
+
+    # --- called by the job
+
+    def check(self) -> None:
+        """Unwind a task that continues after the end of the attempt."""
+        if self.is_over:
+            raise ProcessExit(OVER)
+
+    def end(self, ending: Outcome | Pause) -> None:
+        if not self.is_over:
+            self.is_over, self.ending = True, ending
+
+    def pause(self, pause: Pause) -> NoReturn:
+        """End the attempt from any of its tasks, and leave the job to a later one."""
+        self.end(pause)
+        if self._pid is not None and not self.has_exited:
+            exit(self._pid, OVER)
+        raise ProcessExit(OVER)
+
+    async def call(
+        self,
+        method: str,
+        arguments: tuple[Any, ...],
+        keywords: dict[str, Any] | None = None,
+        timeout_s: float | None = None,
+    ) -> Any:
+        """Call the server. Without a timeout the call waits out a restart, a full mailbox and a slow store."""
+        request = (self.id, self.number, *arguments)
+        while True:
+            self.check()
+            if (server := self.server) is not None:
+                try:
+                    return await current_scheduler().call(server, request, timeout_s, method, keywords)
+                except (Overloaded, MailboxFull) as error:
+                    if timeout_s is not None or not _is_about(error, server):
+                        raise
+                except (NoProcessError, NotSaved, ServerExited) as error:
+                    if method != SAVE and not (isinstance(error, NoProcessError) and error.dest == server):
+                        self.check()
+                        raise
+            await asyncio.sleep(RETRY_S)
+
+    def cast(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+        self.check()
+        request = (self.id, self.number, *arguments)
+        if self.server is not None:
+            current_scheduler().cast(self.server, request, CAST, keywords or None)
+        elif len(self._held_casts) < HELD_CASTS_MAX:
+            self._held_casts.append((copy_arguments(request), copy_keywords(keywords)))
+        else:
+            self._held_casts.clear()
+            self.pause(Pause("interrupted", 0))  # the next attempt sends them again
+
+
+def _is_about(error: Overloaded | MailboxFull, server: Pid) -> bool:
+    """Whether the server has not taken the call. If not, its method has run, and raised the error as a Refusal."""
+    return server in error.args

@@ -1,0 +1,111 @@
+"""The first argument of a job: a handle to its server, whose messages carry the job's attempt."""
+
+from __future__ import annotations
+
+import inspect
+from functools import partial
+from typing import Any, NoReturn
+
+from zmqcluster.core import CallMethod, CastMethod
+from zmqcluster.errors import NoProcessError, UsageError
+from zmqcluster.otp.durable.jobs.attempt import CALL, Attempt, JobFunction
+from zmqcluster.otp.durable.jobs.bound_job import BoundJob
+from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
+from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.streams.method import StreamMethod
+
+__all__ = ["JobHandle"]
+
+NO_STATE = (
+    "the job {0} gets a handle to its worker, not its state, because it runs beside the handlers: {1} {2!r} in a "
+    "@zc.call method, and await that"
+)
+
+
+class JobHandle:
+    """It has the calls, casts, streams and jobs of the server's class, and its constants and static methods."""
+
+    __slots__ = ("_attempt",)
+    _attempt: Attempt
+
+    def __init__(self, attempt: Attempt) -> None:
+        object.__setattr__(self, "_attempt", attempt)
+
+    def __getattr__(self, name: str) -> Any:
+        attempt = self._attempt
+        cls, fields = attempt.cls, attempt.cls._durable
+        is_state = name in fields.names_set or name in fields.collections
+        member: Any = self if is_state else inspect.getattr_static(cls, name, self)
+        if isinstance(member, CallMethod):
+            return JobCall(attempt, member)
+        if isinstance(member, CastMethod):
+            return JobCast(attempt, name)
+        if isinstance(member, JobFunction):
+            return BoundJob(member, None, partial(self._of_server, cls))
+        if isinstance(member, StreamMethod):
+            return self._of_server(cls, name)
+        if isinstance(member, staticmethod | classmethod) or not (member is self or hasattr(member, "__get__")):
+            return getattr(cls, name)
+        raise AttributeError(NO_STATE.format(attempt.function.name, "use", name), name=name)
+
+    def __setattr__(self, name: str, value: object) -> NoReturn:
+        raise UsageError(NO_STATE.format(self._attempt.function.name, "change", name))
+
+    def _of_server(self, cls: type[Any], name: str) -> Any:
+        self._attempt.check()
+        if self._attempt.server is None:
+            raise NoProcessError(self._attempt.key.name)
+        return getattr(cls.at(self._attempt.server), name)
+
+    def __repr__(self) -> str:
+        return f"<{self._attempt.cls.__name__} {self._attempt.key.name!r} of the job {self._attempt.id}>"
+
+
+class JobCall:
+    """A call method of a job's server. It has no timeout by default, because the job ends with the server."""
+
+    __slots__ = ("_attempt", "_method", "_once_key", "_timeout_s")
+
+    def __init__(
+        self,
+        attempt: Attempt,
+        method: CallMethod[..., Any],
+        timeout_s: float | None = None,
+        once_key: str | None = None,
+    ) -> None:
+        self._attempt, self._method, self._timeout_s, self._once_key = attempt, method, timeout_s, once_key
+
+    def within(self, timeout_s: float | None) -> JobCall:
+        return JobCall(self._attempt, self._method, timeout_s, self._once_key)
+
+    def once(self, key: str) -> JobCall:
+        return JobCall(self._attempt, self._method, self._timeout_s, key)
+
+    async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        """In a step the key includes the arguments: what a later try streams to the server is no repetition."""
+        name, key, step = self._method.name, self._once_key, STEP.get()
+        if key is None and step is not None and not self._method.read_only:
+            asked = fingerprint((arguments, keywords))
+            key = step.next_key(asked, name)
+            key = key and f"{key}/{asked:x}"
+        return await self._attempt.call(CALL, (name, key, *arguments), keywords or None, self._timeout_s)
+
+
+class JobCast(partial[None]):
+    """A cast method of a job's server."""
+
+    __slots__ = ()
+
+    def __new__(cls, attempt: Attempt, name: str) -> JobCast:
+        return super().__new__(cls, _cast, attempt, name)
+
+    async def enqueue(self, /, *arguments: Any, **keywords: Any) -> None:
+        """Return when the server has handled the message. As the function of a step it counts once."""
+        attempt, name = self.args
+        step = STEP.get()
+        key = None if step is None else step.next_key(None, name)
+        await attempt.call(CALL, (name, key, *arguments), keywords or None)
+
+
+def _cast(attempt: Attempt, name: str, /, *arguments: Any, **keywords: Any) -> None:
+    attempt.cast((name, *arguments), keywords)

@@ -1,0 +1,105 @@
+"""Layout of jobs in the store.
+
+    in the state      "zc.jobs": {id: JobRecord}                       the unfinished jobs, the oldest first
+                      "zc.jobs.count": 12                              how many were started
+                      "zc.jobs.ended": [generation, when it began]     see outcomes.py
+                      "zc.timeouts": {"zc.jobs": (Unix time in ms, None)}
+    "zc.jobs"         id "/"                 -> the arguments
+                      id "/" name of a step  -> StepRecord
+    "zc.jobs.ended"   generation (8 bytes) id -> Outcome
+
+The entry in "zc.timeouts" has a server with jobs started when it sleeps. Release 0.1.0 keeps it and computes the same
+time from it, and only a state machine fires it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal, NamedTuple
+
+from zmqcluster.core import decode, encode
+from zmqcluster.errors import DecodeError, EncodeError
+from zmqcluster.otp.durable.rows.layout import encode_value
+
+__all__ = [
+    "COUNT",
+    "ENDED",
+    "JOBS",
+    "VALUE_BYTES_MAX",
+    "JobRecord",
+    "Outcome",
+    "Status",
+    "StepRecord",
+    "encode_bounded",
+    "row_key",
+    "row_range",
+]
+
+JOBS, COUNT, ENDED = "zc.jobs", "zc.jobs.count", "zc.jobs.ended"
+VALUE_BYTES_MAX = 1024 * 1024  # of the arguments of a job, and of each result
+
+Status = Literal["running", "sleeping", "interrupted", "waiting"]
+
+
+class JobRecord(NamedTuple):
+    """An unfinished job. It is saved as a list, to which a later release may add."""
+
+    name: str
+    status: Status
+    attempt: int
+    started_ms: int
+    wake_ms: int  # when it is due; for a running job that is in the past
+    losses: int = 0  # attempts that were lost since it has last finished a step
+    problem: str = ""  # why it waits
+
+    @classmethod
+    def of(cls, entry: list[Any]) -> JobRecord:
+        return cls(*entry[: len(cls._fields)])
+
+
+class StepRecord(NamedTuple):
+    """A finished step. ``value`` is its result, its error (saved_errors.py), or the time at which a sleep ends."""
+
+    status: Literal["done", "failed", "sleep"]
+    number: int  # in the order in which the steps of its job have ended
+    fingerprint: int  # of its arguments
+    at_ms: int
+    value: bytes
+
+    def encoded(self) -> bytes:
+        return encode(tuple(self))
+
+    @classmethod
+    def of(cls, row: bytes) -> StepRecord:
+        """Raises DecodeError."""
+        fields: Any = decode(row)
+        if type(fields) is not tuple or tuple(map(type, fields[:5])) != (str, int, int, int, bytes):
+            raise DecodeError(0, "a step of a job is malformed")
+        return cls(*fields[:5])
+
+
+class Outcome(NamedTuple):
+    """How a job has ended. ``value`` is its encoded result, or the class and the text of its error."""
+
+    name: str
+    status: Literal["done", "failed", "cancelled"]
+    value: Any = None
+
+
+def row_key(job_id: str, step: str = "") -> bytes:
+    return f"{job_id}/{step}".encode(errors="surrogatepass")
+
+
+def row_range(job_id: str) -> tuple[bytes, bytes]:
+    """Return the first key of a job's rows, and the key after the last."""
+    return row_key(job_id), f"{job_id}0".encode()
+
+
+def encode_bounded(what: str, value: object) -> bytes:
+    """Raises EncodeError, which names ``what``, for a value that cannot be stored or is too large."""
+    try:
+        encoded = encode_value(value)
+    except EncodeError as error:
+        raise EncodeError(error.path.replace("message", what, 1), error.problem) from None
+    if len(encoded) > VALUE_BYTES_MAX:
+        raise EncodeError(what, f"{len(encoded)} bytes are more than the limit of {VALUE_BYTES_MAX}")
+    return encoded

@@ -1,0 +1,98 @@
+"""Descriptions of unfinished jobs, also from a stored state and its rows, without the classes of the program."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from zmqcluster.core import message
+from zmqcluster.otp.durable.jobs.layout import JOBS, JobRecord, Status, StepRecord, row_range
+from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.stores.row_store import Page, RowRange, RowStore
+from zmqcluster.stores.store import Key
+
+__all__ = ["JobInfo", "StepInfo", "infos_of", "jobs_in", "rows_of_job", "saved_jobs"]
+
+PAGE_ROWS = 1_000
+
+
+@message(tag="durable.step")
+@dataclass(frozen=True, slots=True)
+class StepInfo:
+    """A finished step. ``status`` is "done", "failed" or "sleep"; ``at_ms`` is the Unix time at which it was saved."""
+
+    name: str
+    status: str
+    at_ms: int
+    size_bytes: int
+
+
+@message(tag="durable.job")
+@dataclass(frozen=True, slots=True)
+class JobInfo:
+    """An unfinished job. Times are Unix times in ms.
+
+    Attributes:
+        name: that of its method.
+        status: "running"; "sleeping" in ``zc.sleep``; "interrupted" by a loss or a shutdown; or "waiting" for a release
+            that can run it, and ``problem`` says why.
+        wake_ms: when its next attempt is due; None while it runs.
+        steps: the finished ones, only in a listing that is read from the store.
+    """
+
+    id: str
+    name: str
+    status: Status
+    attempt: int
+    started_ms: int
+    wake_ms: int | None = None
+    problem: str = ""
+    steps: tuple[StepInfo, ...] = ()
+
+
+def infos_of(table: dict[str, list[Any]]) -> list[JobInfo]:
+    """Return the jobs in the entry JOBS of a state."""
+    infos = []
+    for job_id, entry in table.items():
+        name, status, attempt, started_ms, wake_ms, _, problem = JobRecord.of(entry)
+        infos.append(
+            JobInfo(job_id, name, status, attempt, started_ms, None if status == "running" else wake_ms, problem)
+        )
+    return infos
+
+
+def jobs_in(state: bytes | None) -> list[JobInfo]:
+    """Return the unfinished jobs of a stored state, without their steps. Raises DecodeError."""
+    return infos_of(entry_of(state, JOBS) or {})
+
+
+async def saved_jobs(store: RowStore, key: Key, state: bytes | None) -> list[JobInfo]:
+    """Return the unfinished jobs of a stored state, with the steps that they have now. Raises DecodeError, OSError."""
+
+    async def read(wanted: RowRange) -> Page[tuple[bytes, bytes]]:
+        return (await store.read_rows([wanted]))[0]
+
+    jobs, life = [], entry_of(state, LIFE) or 0
+    for job in jobs_in(state):
+        steps: dict[tuple[int, str], StepInfo] = {}
+        async for name, row in rows_of_job(read, key, life, job.id):
+            if name:
+                step = StepRecord.of(row)
+                steps[step.number, name] = StepInfo(name, step.status, step.at_ms, len(step.value))
+        jobs.append(replace(job, steps=tuple(steps[each] for each in sorted(steps))))
+    return jobs
+
+
+async def rows_of_job(
+    read: Callable[[RowRange], Awaitable[Page[tuple[bytes, bytes]]]], key: Key, life: int, job_id: str
+) -> AsyncIterator[tuple[str, bytes]]:
+    """Iterate over the names and rows of a job's steps. The row of its arguments has the empty name."""
+    prefix, end = row_range(job_id)
+    start = prefix
+    while start < end:
+        page = await read(RowRange(key, life, JOBS, start, end, PAGE_ROWS))
+        for found, row in page.items:
+            yield found[len(prefix) :].decode(errors="surrogatepass"), row
+        start = page.items[-1][0] + b"\0" if page.may_have_more else end

@@ -1,0 +1,221 @@
+"""``@job``: the decorator, its descriptor, the process of an attempt, and the typed methods that it adds to a class."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Callable, Coroutine
+from functools import partial, wraps
+from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar, overload
+
+from zmqcluster.core import CallMethod, CastMethod, decode
+from zmqcluster.errors import ConfigError, DecodeError, Refusal, UsageError, find_process_exit
+from zmqcluster.exits import Crashed
+from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.functions import OWN_KEY
+from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, Attempt, JobFunction
+from zmqcluster.otp.durable.jobs.bound_job import CANCEL, LIST, WAIT, BoundJob
+from zmqcluster.otp.durable.jobs.handle import JobHandle
+from zmqcluster.otp.durable.jobs.layout import JOBS, Outcome, StepRecord, encode_bounded
+from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of, rows_of_job
+from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.saved_errors import text_of
+from zmqcluster.otp.durable.jobs.server_jobs import jobs_of, waiting
+from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
+from zmqcluster.otp.durable.once import call_once
+from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.runtime.process import dictionary, set_label
+
+__all__ = ["JobMethod", "job"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+FAILED = "%s %r: the job %s (%s) has failed. Such errors of this job are not logged again for a minute"
+
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class JobMethod(JobFunction, Generic[P, R_co]):
+    """The descriptor that ``@job`` creates; ``function`` is the decorated function."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        _check(function)
+        self.function = function
+        self.name = function.__name__
+        self._signature = inspect.signature(function)
+        self._fitting: set[int] = set()  # counts of positional arguments that need no keyword
+
+    def __set_name__(self, owner: type[Any], name: str) -> None:
+        self.name = name
+        for method in OWN_METHODS:
+            setattr(owner, method.name, method)
+        # No message reaches this one. As a typed method it has the classes in the job's annotations declared.
+        setattr(owner, f"@job of {name}", CallMethod(_named(f"@job of {name}", wraps(self.function)(lambda _: None))))
+        owner._has_jobs = True
+
+    @overload
+    def __get__(self, handle: None, owner: type[Any]) -> JobMethod[P, R_co]: ...
+    @overload
+    def __get__(self, handle: object, owner: type[Any]) -> BoundJob[P, R_co]: ...
+    def __get__(self, handle: Any, owner: type[Any]) -> Any:
+        if handle is None:
+            return self
+        if (dest := getattr(handle, "_dest", None)) is None:
+            return BoundJob(self, getattr(handle, "_saved", None))
+        return BoundJob(self, None, partial(getattr, handle), not isinstance(dest, Pid))
+
+    def __call__(self, *_: object, **__: object) -> NoReturn:
+        raise UsageError(f"{self.function.__qualname__} is a job: a handler begins it with self.{self.name}.start(...)")
+
+    def encode_arguments(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> bytes:
+        """Raises UsageError if they do not fit the function, and EncodeError."""
+        if problem := self._misfit(arguments, keywords):
+            raise UsageError(f"{self.function.__qualname__}: {problem}. No job was started")
+        return encode_bounded(f"the arguments of the job {self.name}", (arguments, keywords))
+
+    def _misfit(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
+        if keywords or len(arguments) not in self._fitting:
+            try:
+                self._signature.bind(None, *arguments, **keywords)
+            except TypeError as error:
+                return str(error)
+            if not keywords:
+                self._fitting.add(len(arguments))
+        return ""
+
+    # --- the process of an attempt
+
+    async def run(self, attempt: Attempt) -> None:
+        set_label(f"the job {attempt.cls.__qualname__}.{self.name}")
+        dictionary()[OWN_KEY] = attempt.key.name
+        try:
+            arguments, keywords, saved = await _load(attempt)
+            problem = self._misfit(arguments, keywords)
+        except DecodeError as error:
+            problem = str(error)
+            arguments, keywords, saved = (), {}, {}
+        if problem:
+            attempt.end(waiting(attempt.writer.unix_ms(), f"its saved arguments do not fit: {problem}"))
+            return
+        steps = Steps(attempt, saved)
+        STEPS.set(steps)
+        STEP.set(None)
+        try:
+            attempt.end(await self._outcome(attempt, arguments, keywords))
+        finally:
+            steps.close()
+
+    async def _outcome(self, attempt: Attempt, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Outcome:
+        try:
+            result = await self.function(JobHandle(attempt), *arguments, **keywords)
+            return Outcome(self.name, "done", encode_bounded(f"the result of the job {self.name}", result))
+        except (SystemExit, KeyboardInterrupt, GeneratorExit):
+            raise
+        except BaseException as error:
+            attempt.check()
+            if (end := find_process_exit(error)) is None:
+                return self._failed(attempt, error, type(error).__name__, text_of(error))
+            if isinstance(end.reason, Crashed):  # of a linked process; any other exit signal is a loss
+                attempt.end(self._failed(attempt, error, end.reason.kind, end.reason.text))
+            raise
+
+    def _failed(self, attempt: Attempt, error: BaseException, error_type: str, text: str) -> Outcome:
+        if attempt.writer.may_log((attempt.kind, self.name, error_type)):
+            log.error(FAILED, *attempt.key, self.name, attempt.id, exc_info=error)
+        return Outcome(self.name, "failed", (error_type, text))
+
+
+async def _load(attempt: Attempt) -> tuple[tuple[Any, ...], dict[str, Any], dict[str, StepRecord]]:
+    """Return the arguments, the keywords and the finished steps. Raises DecodeError."""
+    encoded, attempt.arguments = attempt.arguments, None
+    saved: dict[str, StepRecord] = {}
+    if encoded is None:
+        read = partial(attempt.writer.queries.ask, attempt.writer.store.read_rows)
+        async for name, row in rows_of_job(read, attempt.key, attempt.life, attempt.id):
+            if name:
+                saved[name] = StepRecord.of(row)
+            else:
+                encoded = row
+    if encoded is None:
+        raise DecodeError(0, "the store has no rows of the job")
+    decoded: Any = decode(encoded)
+    return decoded[0], decoded[1], saved
+
+
+def _check(function: Any) -> None:
+    if isinstance(function, type) or not callable(function):
+        raise ConfigError(f"@job decorates a method, not {function!r}")
+    if not inspect.iscoroutinefunction(function):
+        raise ConfigError(
+            f"{function.__qualname__} cannot be a job, which is an `async def` that does not yield. Blocking code "
+            "belongs in a step: await zc.step(name, function)"
+        )
+    if (name := function.__name__) in vars(GenServer):
+        raise ConfigError(f"{function.__qualname__} cannot be a job: every server has a {name!r} of its own")
+
+
+def job(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /) -> JobMethod[P, R]:
+    """Make an async method of a durable class a job: work beside the mailbox, which resumes after any loss.
+
+    A handler begins it with ``self.method.start(...)``. Its first argument is a handle to the server, not the state.
+    After a loss it runs again from its top, and each ``step`` that has finished returns its saved result.
+    """
+    return JobMethod(function)
+
+
+# --- the typed methods, under names that no attribute can have
+
+
+def _call(
+    server: Any, job_id: str, number: int, name: str, key: str | None, /, *arguments: Any, **keywords: Any
+) -> Any:
+    jobs_of(server._saved).check_current(job_id, number)
+    method = getattr(type(server), name)
+    function = method.handler if isinstance(method, CallMethod) else method.function
+    if key is not None:
+        return call_once({name: function}, server, name, key, *arguments, **keywords)
+    try:
+        return function(server, *arguments, **keywords)
+    except TypeError as error:
+        if error.__traceback__ is not None and error.__traceback__.tb_next is None:  # the arguments do not fit
+            raise Refusal(error.with_traceback(None)) from None
+        raise
+
+
+def _cast(server: Any, job_id: str, number: int, name: str, /, *arguments: Any, **keywords: Any) -> Any:
+    if jobs_of(server._saved).is_current(job_id, number):
+        return getattr(type(server), name).function(server, *arguments, **keywords)
+    return None
+
+
+def _save(server: Any, job_id: str, number: int, name: str, row: bytes) -> None:
+    jobs_of(server._saved).save_step(job_id, number, name, row)
+
+
+def _cancel(server: Any, name: str, job_id: str | None) -> None:
+    jobs_of(server._saved).cancel(name, job_id)
+
+
+def _list(server: Any, name: str) -> list[JobInfo]:
+    return [each for each in infos_of(server._saved.extra_fields.get(JOBS, {})) if each.name == name]
+
+
+def _wait(server: Any, job_id: str) -> Any:
+    return jobs_of(server._saved).outcomes.wait(job_id)
+
+
+def _named(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+    function.__name__ = function.__qualname__ = name
+    return function
+
+
+OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
+    CallMethod(_named(CALL, _call)),
+    CastMethod(_named(CAST, _cast)),
+    CallMethod(_named(SAVE, _save)),
+    CallMethod(_named(CANCEL, _cancel)),
+    CallMethod(_named(LIST, _list), read_only=True),
+    CallMethod(_named(WAIT, _wait), read_only=True),
+)

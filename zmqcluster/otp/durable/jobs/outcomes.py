@@ -1,0 +1,98 @@
+"""Outcomes of the ended jobs of one server, and the callers that wait for one.
+
+Outcomes are rows, in generations of at least KEPT_MS. The first job that ends after that time begins a new generation,
+and makes the one before the last garbage. So an outcome is kept for at least KEPT_MS.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, encode
+from zmqcluster.errors import NotSaved, Refusal
+from zmqcluster.otp.durable.jobs.layout import ENDED, JOBS, Outcome
+from zmqcluster.otp.durable.rows.garbage import delete_later
+from zmqcluster.runtime.process import spawn
+from zmqcluster.stores.row_store import RowRange
+
+__all__ = ["POLL_S", "UNKNOWN", "Outcomes"]
+
+KEPT_MS = 86_400_000
+POLL_S = 30.0  # a caller is told to ask again after at most this time, so one that has left is not kept
+ID_LENGTH_MAX = 64
+UNKNOWN = ()  # the reply for a job without an outcome, beside None for one that is unfinished
+NO_REPLY = NoReply()
+
+
+class Outcomes:
+    """``state`` is the SavedState of the server."""
+
+    def __init__(self, state: Any) -> None:
+        self._state = state
+        self._waiting: dict[str, list[Call]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def write(self, job_id: str, outcome: Outcome) -> None:
+        """Add an outcome to the running handler's change."""
+        state, now_ms = self._state, self._state.writer.unix_ms()
+        generation, began_ms = state.extra_fields.setdefault(ENDED, [0, now_ms])
+        if now_ms - began_ms >= KEPT_MS:
+            if generation:
+                delete_later(state, ENDED, _key(generation - 1), _key(generation))
+            generation += 1
+            state.extra_fields[ENDED] = [generation, now_ms]
+        state.pending_rows().writes().put(ENDED, _key(generation, job_id), encode(tuple(outcome)))
+
+    def on_committed(self, job_id: str, outcome: Outcome) -> None:
+        for call in self._waiting.pop(job_id, ()):
+            call.reply(tuple(outcome))
+
+    def wait(self, job_id: str) -> Any:
+        """Handle a call for an outcome. The reply is its fields, UNKNOWN, or None if the caller should ask again."""
+        entries = self._state.extra_fields
+        if job_id in entries.get(JOBS, ()):
+            self._waiting.setdefault(job_id, []).append(caller())
+            if self._timer is None:
+                self._timer = current_scheduler().loop.call_later(POLL_S, self._end_poll)
+        elif ENDED in entries and len(job_id) <= ID_LENGTH_MAX and job_id.isascii():
+            spawn(self._reply_from_store, caller(), job_id, entries[ENDED][0])
+        else:
+            spawn(self._reply_from_store, caller(), job_id, -1)
+        return NO_REPLY
+
+    def close(self) -> None:
+        """The server has exited, which fails the calls."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._waiting = {}
+
+    def _end_poll(self) -> None:
+        waiting, self._waiting, self._timer = self._waiting, {}, None
+        for calls in waiting.values():
+            for call in calls:
+                call.reply(None)
+
+    async def _reply_from_store(self, call: Call, job_id: str, generation: int) -> None:
+        try:
+            reply = await self._read(job_id, generation)
+        except Exception as error:
+            reply = Refusal(error)
+        if current_scheduler().is_alive(self._state.pid):
+            call.reply(reply)
+
+    async def _read(self, job_id: str, generation: int) -> Any:
+        state = self._state
+        for each in (generation, generation - 1):
+            if each >= 0:
+                rows, key = state.pending_rows(), _key(each, job_id)
+                wanted = RowRange(state.store_key, rows.life, ENDED, key, key + b"\0")
+                for _, row in (await rows.query(state.writer.store.read_rows, wanted)).items:
+                    return decode(row)
+        if not await state.is_current():  # a later instance may have the job
+            raise NotSaved(*state.store_key)
+        return UNKNOWN
+
+
+def _key(generation: int, job_id: str = "") -> bytes:
+    return generation.to_bytes(8) + job_id.encode()

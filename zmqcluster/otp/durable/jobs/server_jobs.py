@@ -1,0 +1,276 @@
+"""The jobs of one running durable server: their records in its state, and their attempts. Its handlers run this code.
+
+A record that says "running", and has no attempt on this node, was lost. That may be the job's own fault, so losses
+without a new step between them are retried with growing pauses. A graceful shutdown commits "interrupted" instead,
+which does not count. After a crash the attempts wait for the next instance, which adopts those that are still current.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Any
+
+from zmqcluster.core import UndroppableMessage, current_scheduler, hash64
+from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
+from zmqcluster.ids import Ref
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.alarm_retries import PAUSE_MS_MAX, pause_ms
+from zmqcluster.otp.durable.alarm_tables import TIMEOUTS
+from zmqcluster.otp.durable.jobs.attempt import Attempt, JobFunction, Pause
+from zmqcluster.otp.durable.jobs.layout import COUNT, JOBS, JobRecord, Outcome, row_key, row_range
+from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
+from zmqcluster.otp.durable.jobs.outcomes import Outcomes
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.overload import report_overload
+from zmqcluster.runtime.process import cancel_timer, send, send_after
+from zmqcluster.stores.row_store import Stage
+from zmqcluster.stores.store import Key
+
+__all__ = ["JobsDue", "ServerJobs", "check_store", "jobs_of", "waiting"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+JOBS_MAX = 1_000  # unfinished ones of a server
+ORPHAN_S = 5.0  # how long attempts wait for the restart of their server
+ORPHANS: NodeKey[dict[Key, list[Attempt]]] = NodeKey("durable.jobs.orphans")
+WAITS = "%s %r: the job %s (%s) waits for a release that can run it: %s"
+LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
+
+
+class JobsDue(UndroppableMessage):
+    """Message of a server to itself: a job may need an attempt."""
+
+
+JOBS_DUE = JobsDue()
+
+
+def check_store(state: Any) -> None:
+    """Raise ConfigError if the store cannot hold jobs."""
+    if state.writer.stage is Stage.NO_ROWS:
+        raise ConfigError(
+            f"{state.fields.cls.__qualname__} has a job, which needs a store with rows, and {state.writer.store!r} has "
+            "none: use SQLite or PostgreSQL"
+        )
+
+
+def jobs_of(state: Any) -> ServerJobs:
+    """Return the jobs of a server. The object is made at its first use."""
+    if state.jobs is None:
+        state.jobs = ServerJobs(state)
+    jobs: ServerJobs = state.jobs
+    return jobs
+
+
+def waiting(now_ms: int, problem: str) -> Pause:
+    """Return the pause of a job that this release cannot run. A new instance of its server tries it at once."""
+    return Pause("waiting", now_ms + PAUSE_MS_MAX, problem)
+
+
+class ServerJobs:
+    """``state`` is the SavedState of the server."""
+
+    def __init__(self, state: Any) -> None:
+        self._state = state
+        self._attempts: dict[str, Attempt] = {}
+        self._timer: Ref | None = None
+        self._is_new = True  # it has not looked at the loaded jobs yet
+        self.outcomes = Outcomes(state)
+
+    @property
+    def table(self) -> dict[str, list[Any]]:
+        """The records by id. A crash replaces the dict, so nothing keeps it."""
+        table: dict[str, list[Any]] = self._state.extra_fields.get(JOBS, {})
+        return table
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._attempts)
+
+    # --- called by the handlers
+
+    def start(self, function: JobFunction, arguments: bytes) -> str:
+        """Add a job to the running handler's change; return its id."""
+        state, now_ms = self._state, self._state.writer.unix_ms()
+        if len(self.table) >= JOBS_MAX or node_jobs().is_full:
+            report_overload(current_scheduler(), "job_refused", state.store_key.kind)
+            if len(self.table) >= JOBS_MAX:
+                raise TooManyJobs(f"{state.store_key.kind} {state.key!r}", JOBS_MAX)
+            raise TooManyJobs(f"the node {current_scheduler().node}", QUEUED_MAX)
+        rows = state.pending_rows()
+        count = state.extra_fields[COUNT] = state.extra_fields.get(COUNT, 0) + 1
+        job_id = f"{hash64(f'{rows.life} {count} {now_ms}'.encode()):016x}"  # a restored backup repeats the count
+        rows.writes().put(JOBS, row_key(job_id), arguments)
+        self._begin_attempt(function, job_id, JobRecord(function.name, "running", 1, now_ms, now_ms), arguments)
+        self._note_wake()
+        return job_id
+
+    def cancel(self, name: str, job_id: str | None) -> None:
+        """End an unfinished job of the method ``name``, or all of them, with the running handler's change."""
+        for each in list(self.table) if job_id is None else [job_id]:
+            if each in self.table and self.table[each][0] == name:
+                self._end(each, Outcome(name, "cancelled"))
+        self._note_wake()
+
+    def check_current(self, job_id: str, number: int) -> None:
+        """Refuse the message of an attempt whose job has ended, or has a later attempt."""
+        if not self.is_current(job_id, number):
+            raise Refusal(UsageError(f"attempt {number} of the job {job_id} is over: its call did not run"))
+
+    def is_current(self, job_id: str, number: int) -> bool:
+        entry = self.table.get(job_id)
+        return entry is not None and entry[1] == "running" and entry[2] == number
+
+    def save_step(self, job_id: str, number: int, name: str, row: bytes) -> None:
+        self.check_current(job_id, number)
+        self._state.pending_rows().writes().put(JOBS, row_key(job_id, name), row)
+        self.table[job_id][5] = 0  # its losses
+
+    # --- messages
+
+    def wake(self) -> None:
+        """Look at the jobs in a handler of their own."""
+        send(self._state.pid, JOBS_DUE)
+
+    def on_message(self, message: JobsDue | Attempt) -> None:
+        if isinstance(message, JobsDue):
+            self._resume_due()
+        elif self._attempts.get(message.id) is message and self.is_current(message.id, message.number):
+            del self._attempts[message.id]
+            record = JobRecord.of(self.table[message.id])
+            record, ending = self._lost(message.id, record) if message.ending is None else (record, message.ending)
+            if isinstance(ending, Outcome):
+                self._end(message.id, ending)
+            else:
+                self._pause(message.id, record, ending)
+                self._set_timer()
+        self._note_wake()
+
+    def _resume_due(self) -> None:
+        state, now_ms = self._state, self._state.writer.unix_ms()
+        if state.drain_reason is not None or is_stopping():
+            return
+        is_new, self._is_new = self._is_new, False
+        if is_new:
+            self._adopt_orphans()
+        for job_id, entry in list(self.table.items()):
+            record = JobRecord.of(entry)
+            if job_id in self._attempts:
+                continue
+            if record.status == "running":
+                record = self._pause(job_id, *self._lost(job_id, record))
+            if record.wake_ms <= now_ms or (is_new and record.status == "waiting"):
+                self._resume(job_id, record, now_ms)
+        self._set_timer()
+
+    def _resume(self, job_id: str, record: JobRecord, now_ms: int) -> None:
+        cls = self._state.fields.cls
+        function = getattr(cls, record.name, None)
+        if not isinstance(function, JobFunction):
+            self._pause(job_id, record, waiting(now_ms, f"{cls.__qualname__} has no job {record.name!r}"))
+            return
+        record = record._replace(status="running", attempt=record.attempt + 1, wake_ms=now_ms, problem="")
+        self._begin_attempt(function, job_id, record, None)
+
+    # --- changes of a job
+
+    def _begin_attempt(self, function: JobFunction, job_id: str, record: JobRecord, arguments: bytes | None) -> None:
+        self._put(job_id, record)
+        attempt = self._attempts[job_id] = Attempt(self._state, function, job_id, record.attempt, arguments)
+        counted = partial(node_jobs().count, attempt.kind, "resumed" if arguments is None else "started")
+        self._state.pending_rows().writes().callbacks.extend((counted, attempt.launch))
+
+    def _lost(self, job_id: str, record: JobRecord) -> tuple[JobRecord, Pause]:
+        """The pauses are spread, so that a job that kills its node does not take the same others along each time."""
+        state, losses = self._state, record.losses + 1
+        node_jobs().count(state.store_key.kind, "lost")
+        if delay_ms := pause_ms(losses):
+            delay_ms -= hash64(f"{job_id} {losses}".encode()) % (delay_ms // 2)
+            if state.writer.may_log((state.store_key.kind, record.name, LOST)):
+                log.warning(LOST, *state.store_key, record.name, job_id, losses, round(delay_ms / 1000))
+        return record._replace(losses=losses), Pause("interrupted", state.writer.unix_ms() + delay_ms)
+
+    def _pause(self, job_id: str, record: JobRecord, pause: Pause) -> JobRecord:
+        state = self._state
+        if pause.problem:
+            node_jobs().count(state.store_key.kind, "waiting")
+            if state.writer.may_log((state.store_key.kind, record.name, WAITS)):
+                log.warning(WAITS, *state.store_key, record.name, job_id, pause.problem)
+        record = record._replace(status=pause.status, wake_ms=pause.wake_ms, problem=pause.problem)
+        self._put(job_id, record)
+        return record
+
+    def _end(self, job_id: str, outcome: Outcome) -> None:
+        self._state.put(JOBS, job_id, None)
+        self.outcomes.write(job_id, outcome)
+        writes = self._state.pending_rows().writes()
+        writes.delete_range(JOBS, *row_range(job_id))
+        writes.callbacks.append(partial(self._on_ended, job_id, outcome))
+
+    def _on_ended(self, job_id: str, outcome: Outcome) -> None:
+        if (attempt := self._attempts.pop(job_id, None)) is not None:
+            attempt.stop()
+        node_jobs().count(self._state.store_key.kind, outcome.status)
+        self.outcomes.on_committed(job_id, outcome)
+
+    def _put(self, job_id: str, record: JobRecord) -> None:
+        table = self._state.extra_fields.setdefault(JOBS, {})
+        table[job_id] = [*record, *table.get(job_id, ())[len(record) :]]
+
+    def _note_wake(self) -> None:
+        """Have the server started for its first job, if it sleeps or is lost."""
+        wake_ms = min([entry[4] for entry in self.table.values()], default=None)
+        self._state.put(TIMEOUTS, JOBS, None if wake_ms is None else (wake_ms, None))
+
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            cancel_timer(self._timer)
+            self._timer = None
+        if times := [entry[4] for job_id, entry in self.table.items() if job_id not in self._attempts]:
+            after_ms = max(1, min(times) - self._state.writer.unix_ms())
+            self._timer = send_after(after_ms / 1000, self._state.pid, JOBS_DUE)
+
+    # --- the end of the server
+
+    def on_shutdown(self) -> None:
+        """Stop the attempts before the last commit. The next instance resumes their jobs without a pause."""
+        for job_id, attempt in list(self._attempts.items()):
+            if attempt.has_exited and attempt.ending is not None:
+                self.on_message(attempt)
+            elif self.is_current(job_id, attempt.number):
+                self.table[job_id][1] = "interrupted"
+            attempt.stop()
+
+    def on_exit(self, may_continue: bool) -> None:
+        """``may_continue``: the server has crashed, and all that its attempts have seen of it is committed."""
+        if self._timer is not None:
+            cancel_timer(self._timer)
+        self.outcomes.close()
+        attempts, self._attempts = list(self._attempts.values()), {}
+        orphans = []
+        for attempt in attempts:
+            attempt.server = None
+            if may_continue and attempt.is_launched:
+                orphans.append(attempt)
+            else:
+                attempt.stop()
+        if orphans:
+            scheduler, key = current_scheduler(), self._state.store_key
+            scheduler.node_local.setdefault(ORPHANS, {}).setdefault(key, []).extend(orphans)
+            scheduler.loop.call_later(ORPHAN_S, _stop_orphans, key, scheduler.node_local[ORPHANS][key])
+
+    def _adopt_orphans(self) -> None:
+        for attempt in current_scheduler().node_local.get(ORPHANS, {}).pop(self._state.store_key, ()):
+            if self.is_current(attempt.id, attempt.number):
+                self._attempts[attempt.id] = attempt
+                attempt.adopt(self._state.pid)
+            else:
+                attempt.stop()
+
+
+def _stop_orphans(key: Key, orphans: list[Attempt]) -> None:
+    """Their server has not restarted on this node, unless it has taken them."""
+    table = current_scheduler().node_local[ORPHANS]
+    if table.get(key) is orphans:
+        for attempt in table.pop(key):
+            attempt.stop()
