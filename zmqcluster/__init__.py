@@ -74,6 +74,7 @@ NAMES_OF_MODULES = {
     "otp.durable.jobs.steps": "current_job sleep step step_key",
     "otp.durable.mail.undelivered": "Undelivered",
     "otp.durable.rows.log": "Log",
+    "otp.durable.rows.position": "Position",
     "otp.durable.rows.table": "Table",
     "otp.gen_server": "GenServer call caller cast reply stop",
     "otp.partition_supervisor": "PartitionSupervisor",

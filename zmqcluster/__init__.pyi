@@ -82,6 +82,7 @@ from zmqcluster.otp.durable.jobs.method import job
 from zmqcluster.otp.durable.jobs.steps import current_job, sleep, step, step_key
 from zmqcluster.otp.durable.mail.undelivered import Undelivered
 from zmqcluster.otp.durable.rows.log import Log
+from zmqcluster.otp.durable.rows.position import Position
 from zmqcluster.otp.durable.rows.table import Table
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
@@ -222,6 +223,7 @@ __all__ = [
     "PartitionSupervisor",
     "Pid",
     "Placement",
+    "Position",
     "Presence",
     "PresenceDiff",
     "PubSub",

@@ -15,6 +15,7 @@ __all__ = [
     "AlreadyRunning",
     "AlreadyStarted",
     "AlreadyTracked",
+    "BadPosition",
     "CallRefused",
     "CallTimeout",
     "CallbackFailed",
@@ -35,6 +36,8 @@ __all__ = [
     "JobFailed",
     "LinkBusy",
     "LocalProtocolError",
+    "LogReplaced",
+    "LogTrimmed",
     "MailboxFull",
     "MailboxOverloaded",
     "MaxChildren",
@@ -55,6 +58,7 @@ __all__ = [
     "NotSaved",
     "NotTracked",
     "Overloaded",
+    "PositionError",
     "ProcessError",
     "ProcessExit",
     "ProgramExited",
@@ -617,6 +621,35 @@ class TooManyJobs(ProcessError):
     FIELDS = ("holder", "bound")
     holder: str
     bound: int
+
+
+class PositionError(ClusterError):
+    """A reader cannot follow a Log from its position."""
+
+
+class BadPosition(PositionError, ValueError):
+    """{0.given} is not a position in a Log: follow(after=...) takes a position, its text, an int from -1, or None."""
+
+    FIELDS = ("given",)
+    given: str
+
+
+class LogTrimmed(PositionError, LookupError):
+    """The items of {0.log} after {0.after} and before {0.start} are trimmed; follow() begins with the oldest left."""
+
+    FIELDS = ("log", "after", "start")
+    log: str
+    after: int
+    start: int
+
+
+class LogReplaced(PositionError, LookupError):
+    """Position {0.after} is not of the present {0.log}: {0.why}. Discard what was read; follow() starts over."""
+
+    FIELDS = ("log", "after", "why")
+    log: str
+    after: int
+    why: str
 
 
 class StateTooLarge(ProcessError):

@@ -7,7 +7,7 @@ import zmqcluster
 __all__ = ["TOPICS"]
 
 TOPICS = {
-    "Workers and durable state": "Workers Log Table own_key saved states forget set_alarm cancel_alarm get_alarm Alarm now "
+    "Workers and durable state": "Workers Log Position Table own_key saved states forget set_alarm cancel_alarm get_alarm Alarm now "
     "Undelivered",
     "Jobs": "job step sleep current_job step_key JobInfo",
     "Processes": (

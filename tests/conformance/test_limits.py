@@ -107,6 +107,14 @@ def figures() -> dict[str, list[float]]:
             of("stores.row_store.PAGE_BYTES_MAX") / MIB,
         ],
         "arguments of one message": [of("constants.STATE_BYTES_MAX") / MIB],
+        "items that a [reader": [
+            of("otp.durable.rows.collection.PAGE_ROWS"),
+            of("stores.row_store.PAGE_BYTES_MAX") / MIB,
+        ],
+        "items of Logs that are pushed": [
+            of("cluster.workers.follow.publisher.PUSH_BYTES_MAX") / MIB,
+            of("cluster.workers.follow.follower.PUSHED_BYTES_MAX") / MIB,
+        ],
         "senders whose first message": [of("otp.durable.mail.inbox.HELD_SENDERS_MAX")],
         "hints that an inbox": [
             of("cluster.workers.mail.bell.HINTS_MAX"),

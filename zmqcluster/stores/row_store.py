@@ -10,6 +10,8 @@ distributed by that key can hold the tables. Keys and ids are bytes, and are ord
 Rows belong to one *life* of a server, whose number is in its state. ``forget`` deletes the state, so the next life
 never sees them, even if a node that knows no rows has deleted it. Mail belongs to the key, and survives ``forget``.
 
+A commit adds little to a revision, and only a restore or a deletion 2**32 or more: readers of a Log rely on that.
+
 A ``RowChange`` is saved by ``Store.save``, in the same transaction as the other changes. Three rules are added:
 
 - its writes are committed if and only if it is accepted.

@@ -21,6 +21,8 @@ from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.workers.alarm_clock import AlarmClock
 from zmqcluster.cluster.workers.call import WorkerCall
+from zmqcluster.cluster.workers.follow.publisher import publisher_specs
+from zmqcluster.cluster.workers.follow.reader import log_properties
 from zmqcluster.cluster.workers.mail.bell import Host
 from zmqcluster.cluster.workers.mail.bell_server import BellServer
 from zmqcluster.cluster.workers.mail.relay import PREFIX
@@ -82,7 +84,7 @@ class Workers(Generic[S]):
         host = Host(self.names, self.supervisor, self._starter)
         bell = ChildSpec("BellServer", BellServer, (host,), name=PREFIX + self.names.scope)
         children = [self.names, self.supervisor.child_spec(revives=True), (AlarmClock, self, WOKEN_MAX), bell]
-        return self._spec(children)
+        return self._spec(children + publisher_specs(self.server))
 
     def client_spec(self) -> ChildSpec:
         """Return the child spec for the node of ``zc.client``, which needs only the names of the workers."""
@@ -190,6 +192,7 @@ def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:
     """Return a class with a property for each typed method: ``__getattr__`` costs an AttributeError for each call."""
     members = {name: getattr(server, name, None) for name in dir(server) if not hasattr(WorkerHandle, name)}
     methods = {name: property(_binder(each)) for name, each in members.items() if isinstance(each, TYPED_METHODS)}
+    methods |= log_properties(server)
     return type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **methods})
 
 

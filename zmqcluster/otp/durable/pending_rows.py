@@ -8,7 +8,6 @@ The core makes these steps: see native/process/commit_tracker.pxi.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from zmqcluster.core import hash64
@@ -30,7 +29,7 @@ class PendingRows:
     """``unsettled`` is None while the running handler has written nothing."""
 
     __slots__ = (
-        *("_callbacks", "_number", "_settled", "_state"),
+        *("_number", "_sent", "_settled", "_state"),
         *("created", "is_collecting", "life", "reads", "sent_bytes", "settled_count", "unsettled"),
     )
 
@@ -38,7 +37,7 @@ class PendingRows:
         self._state = state
         self.unsettled: WriteSet | None = None
         self._settled: WriteSet | None = None
-        self._callbacks: Sequence[Callable[[], object]] = ()  # of the writes that were sent
+        self._sent: WriteSet | None = None
         self.sent_bytes = 0
         self.settled_count = 0  # of write sets
         self.reads: Any = None  # the HandlerReads of rows/handler_reads.py, once a Log or a Table is used
@@ -78,17 +77,21 @@ class PendingRows:
 
     def attach(self, change: Change) -> Change:
         """Return the change for the next request, with the settled writes."""
-        sent, self._settled = self._settled, None
+        sent = self._sent = self._settled
         if sent is None:
-            self._callbacks, self.sent_bytes = (), 0
+            self.sent_bytes = 0
             return change
-        self._callbacks, self.sent_bytes = sent.callbacks or (), sent.size_bytes
+        self._settled, self.sent_bytes = None, sent.size_bytes
         self._number += 1
         return RowChange.of(change, sent.for_store(self._number, self.life))
 
     def on_saved(self) -> None:
-        callbacks, self._callbacks = self._callbacks, ()
-        for callback in callbacks:
+        sent, self._sent = self._sent, None
+        if sent is None:
+            return
+        if (publish := self._state.writer.followed.get(self._state.store_key)) is not None:
+            publish(self._state, sent)
+        for callback in sent.callbacks:
             callback()
 
 

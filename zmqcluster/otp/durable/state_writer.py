@@ -44,6 +44,7 @@ from zmqcluster.otp.durable.store_queries import StoreQueries
 from zmqcluster.otp.durable.store_requests import StoreRequests
 from zmqcluster.otp.durable.store_stage import StoreStage
 from zmqcluster.otp.durable.tracked_state import TrackedState
+from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.protocol.node_events import NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
@@ -134,6 +135,7 @@ class StateWriter(ChangeQueue):
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
         self._other_stores = OtherStores(store)
         self._latest: dict[Key, TrackedState] = {}  # of the instances that are awake; rarely two have one key
+        self.followed: dict[Key, Callable[[TrackedState, WriteSet], None]] = {}  # told of their committed rows
         self.orphaned_casts = OrphanedCasts()
         self.row_sweep = RowSweep(store, self.unix_ms, self.instance_of)
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf

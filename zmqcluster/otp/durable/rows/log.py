@@ -16,6 +16,7 @@ from zmqcluster.otp.durable.rows.garbage import DELETED_ROWS_MAX, delete_later
 from zmqcluster.otp.durable.rows.handler_reads import WATCHED_MAX
 from zmqcluster.otp.durable.rows.iteration import Iteration
 from zmqcluster.otp.durable.rows.layout import LOG, position_key
+from zmqcluster.otp.durable.rows.position import Position
 
 __all__ = ["Log"]
 
@@ -99,6 +100,21 @@ class Log(Collection, Generic[T]):
     def __aiter__(self) -> AsyncIterator[T]:
         """Iterate over the items that the log has now, except those that are trimmed before their turn."""
         return _Items(self)
+
+    def follow(self, after: int | str | None = None) -> AsyncIterator[tuple[Position, T]]:
+        """On a handle of ``Workers``: iterate over the committed items and their positions, and wait for new ones.
+
+        Each item comes once and in order, whatever happens to the worker, which is neither started nor kept awake.
+
+        Args:
+            after: the last position that the reader has seen, or its text. None or "": begin with the oldest item.
+        Raises:
+            BadPosition: at once. LogTrimmed, LogReplaced: during the iteration, which cannot continue without a gap.
+        """
+        raise UsageError(
+            f"follow() is for readers outside of the server, whose own handler would wait forever: call it on a handle "
+            f"of Workers, as in workers[key].{self._name}.follow()"
+        )
 
     def take_old_value(self) -> Any:
         """In ``code_change``: return the list that an older version has saved under this name, and remove it.

@@ -1,0 +1,129 @@
+"""Reader: the iterator of ``follow``. It holds its cursor and one page, and nothing of it is registered anywhere.
+
+It is no generator, which ``break`` would leave to a finalizer task, and which a cancelled read would end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, NoReturn
+from zlib import crc32
+
+from zmqcluster.cluster.workers.follow.feed import UNCHECKED, Place, Waiter
+from zmqcluster.cluster.workers.follow.follower import STOPPED, follower_of
+from zmqcluster.cluster.workers.follow.log_pages import CORRUPT, REPLACED, TRIMMED, Address, Cursor, LogPage
+from zmqcluster.cluster.workers.follow.publisher import names_of_logs
+from zmqcluster.errors import ClusterError, ConfigError, DecodeError, LogReplaced, LogTrimmed, NoMember, UsageError
+from zmqcluster.otp.durable.rows.iteration import Iteration
+from zmqcluster.otp.durable.rows.layout import decode_value
+from zmqcluster.otp.durable.rows.position import Mark, Position, parse_position
+
+__all__ = ["Reader", "WorkerLog", "log_properties"]
+
+
+def log_properties(server: type[Any]) -> dict[str, property]:
+    """Return a property for each Log of a class, for its ``WorkerHandle``."""
+
+    def log_of(attribute: str) -> property:
+        return property(lambda handle: WorkerLog(server._durable.kind, handle._key, attribute))
+
+    return {attribute: log_of(attribute) for attribute in names_of_logs(server)}
+
+
+class WorkerLog:
+    """A Log on a handle of ``Workers``. Type checkers see a ``Log``, where ``follow`` is described."""
+
+    __slots__ = ("_address", "_kind")
+
+    def __init__(self, kind: str, name: str, attribute: str) -> None:
+        self._kind = kind
+        self._address = (name, attribute)
+
+    def follow(self, after: int | str | None = None) -> Reader:
+        number, mark = parse_position(after)
+        return Reader(self._kind, self._address, Cursor(None if number is None else number + 1, *(mark or ())))
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(f"outside of its worker, a Log has only follow(): use {name} in a handler, and call that")
+
+    def __aiter__(self) -> NoReturn:
+        raise UsageError(f"write `async for position, item in workers[key].{self._address[1]}.follow()`")
+
+    def __repr__(self) -> str:
+        return f"<Log {_describe(self._kind, self._address)}>"
+
+
+class Reader(Iteration[tuple[Position, Any]]):
+    """After a timeout, a cancellation or an error, the next read continues at the same item."""
+
+    def __init__(self, kind: str, address: Address, cursor: Cursor) -> None:
+        self._kind = kind
+        self._address = address
+        self._page = LogPage(cursor, [])
+        self._taken_count = 0  # of its items
+        self._version = UNCHECKED
+        self._waiter: Waiter | None = None
+        self._is_waiting = self._is_closed = False
+
+    async def __anext__(self) -> tuple[Position, Any]:
+        if self._is_waiting:
+            raise UsageError(f"{self!r} is being read by another task: call follow() for each reader")
+        while not self._is_closed and self._taken_count == len(self._page.values):
+            await self._turn_page()
+        if self._is_closed:
+            raise StopAsyncIteration
+        first, life, era, _, _ = self._page.cursor
+        assert first is not None and life is not None and era is not None
+        number, value = first + self._taken_count, self._page.values[self._taken_count]
+        try:
+            item = decode_value(value)
+        except DecodeError as error:
+            raise DecodeError(error.offset, f"{error.problem}, in the item {number} of {self._log}") from None
+        self._taken_count += 1
+        return Position._of(number, Mark(life, era, crc32(value))), item
+
+    async def aclose(self) -> None:
+        """End the iteration, also for a task that waits in it. A reader that is just dropped needs no closing."""
+        self._is_closed = True
+        if self._waiter is not None:
+            self._waiter.finish(None)
+
+    async def _turn_page(self) -> None:
+        if self._page.values:
+            self._page, self._taken_count = LogPage(self._page.cursor.after(self._page.values), []), 0
+        if self._waiter is None:
+            feed = follower_of(self._kind).feed(self._address)
+            self._waiter = feed.ask(Place(self._page.cursor, self._version))
+        waiter = self._waiter
+        if not waiter.is_done:
+            waiter.woken, self._is_waiting = asyncio.get_running_loop().create_future(), True
+            try:
+                await waiter.woken
+            finally:
+                waiter.woken, self._is_waiting = None, False
+        self._waiter, self._version = None, waiter.version
+        if waiter.page is not None and waiter.page.problem:
+            self._version = UNCHECKED
+            raise self._error(waiter.page)
+        self._page = waiter.page or self._page
+
+    def _error(self, page: LogPage) -> ClusterError:
+        after = -1 if page.cursor.next is None else page.cursor.next - 1
+        if page.problem == TRIMMED:
+            return LogTrimmed(self._log, after, page.detail)
+        if page.problem == REPLACED:
+            return LogReplaced(self._log, after, page.detail)
+        if page.problem == CORRUPT:
+            return DecodeError(0, f"{page.detail}, in {self._log}")
+        return (NoMember if page.problem == STOPPED else ConfigError)(f"{self._log} cannot be read: {page.detail}")
+
+    @property
+    def _log(self) -> str:
+        return _describe(self._kind, self._address)
+
+    def __repr__(self) -> str:
+        return f"<reader of {self._log}>"
+
+
+def _describe(kind: str, address: Address) -> str:
+    return f"{kind}[{address[0]!r}].{address[1]}"
