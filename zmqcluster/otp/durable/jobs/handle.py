@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from functools import partial
 from typing import Any, NoReturn
 
@@ -16,6 +17,13 @@ from zmqcluster.otp.streams.method import StreamMethod
 
 __all__ = ["JobHandle"]
 
+log = logging.getLogger("zmqcluster.durable")
+
+STREAMING_CALLS = 10  # of one method in one step
+STREAMS = (
+    "%s.%s: a step calls %s() again and again. Each call in a step counts once, so a later attempt skips those that "
+    "equal an earlier one. If this streams tokens or progress, make the method a @zc.cast"
+)
 NO_STATE = (
     "the job {0} gets a handle to its worker, not its state, because it runs beside the handlers: {1} {2!r} in a "
     "@zc.call method, and await that"
@@ -85,6 +93,9 @@ class JobCall:
         """In a step the key includes the arguments: what a later try streams to the server is no repetition."""
         name, key, step = self._method.name, self._once_key, STEP.get()
         if key is None and step is not None and not self._method.read_only:
+            attempt, is_often = self._attempt, step.count(JobCall, name) == STREAMING_CALLS
+            if is_often and attempt.writer.may_log((attempt.kind, name, STREAMS)):
+                log.warning(STREAMS, attempt.cls.__qualname__, attempt.function.name, name)
             asked = fingerprint((arguments, keywords))
             key = step.next_key(asked, name)
             key = key and f"{key}/{asked:x}"

@@ -35,10 +35,12 @@ class RunningStep:
 
     def next_key(self, to: object, method: str) -> str | None:
         """Return the idempotency key of this try's next message of a method to a worker."""
-        if not self.is_running:
-            return None
+        return f"{self.key}/{self.count(to, method)}" if self.is_running else None
+
+    def count(self, to: object, method: str) -> int:
+        """Count a message; return how many this try has sent with it."""
         count = self._counts[to, method] = self._counts.get((to, method), 0) + 1
-        return f"{self.key}/{count}"
+        return count
 
     def counted(self, call: BoundCall[..., Any]) -> BoundCall[..., Any]:
         """Return a call to a worker with an idempotency key, and without the default timeout; or ``call`` itself.

@@ -186,7 +186,7 @@ def _own_steps(user: str) -> Steps:
 async def step(name: str, function: Callable[[*Ts], Awaitable[R]], /, *arguments: *Ts, retries: int = 0) -> R: ...
 @overload
 async def step(name: str, function: Callable[[*Ts], R], /, *arguments: *Ts, retries: int = 0) -> R: ...
-async def step(name: str, function: Any, /, *arguments: Any, retries: int = 0) -> Any:
+async def step(name: str, function: Callable[[*Ts], Any], /, *arguments: *Ts, retries: int = 0) -> Any:
     """Run ``function(*arguments)`` at least once, and return when its result or its exception is committed.
 
     On a later attempt of the job the step with this name returns that result, or raises that exception, without

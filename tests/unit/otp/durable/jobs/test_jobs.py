@@ -298,6 +298,14 @@ async def test_a_step_that_calls_workers_counts_once(desk):
     assert [await desks[key].read() for key in ("d", "other", "third")] == [[0, 2, 2], [1, 1, 3], [0]]
 
 
+async def test_a_step_that_streams_with_calls_is_warned(desk, caplog):
+    async def stream(desk):
+        return [await desk.note("the") for _ in range(10)]
+
+    assert await run(lambda desk: zc.step("stream", stream, desk)) == list(range(1, 11))
+    assert "a step calls note() again and again" in caplog.text
+
+
 async def test_the_next_release_may_add_drop_and_reorder_steps(desk):
     async def old(_):
         for name in "abc":
