@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any
 
 from zmqcluster.commands.command import DONE, FAILED, Command, Options
-from zmqcluster.commands.readable_state import is_internal
 from zmqcluster.errors import ConfigError
+from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.program.settings import find_settings
 from zmqcluster.stores.backup_rows import BackupItem, LifeRow

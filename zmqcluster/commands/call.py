@@ -1,7 +1,12 @@
-"""``call``: call a server on a node.
+"""``call``: call a server on a node, or a worker by its key.
 
     $ python -m zmqcluster call orders@10.0.0.7/accounts balance DON-1 currency='"EUR"'
     25.0
+    $ python -m zmqcluster call chats/aisha status
+    "idle"
+
+The part before the first slash is a node if it has an ``@``, or if a node of this host has that name. Otherwise, and
+always with ``--node``, it is the kind of a worker, which a node that runs such workers calls for the command.
 
 Arguments are parsed as JSON if possible, else they are text; ``name=value`` is a keyword argument. The answer is
 printed as JSON if possible, else as its ``repr``.
@@ -10,27 +15,43 @@ printed as JSON if possible, else as its ``repr``.
 from __future__ import annotations
 
 import argparse
+import asyncio
 import re
 import time
 from typing import Any
 
-from zmqcluster.commands.command import Command, Options, add_security, json_or_text, print_text, security_of, to_json
+from zmqcluster.commands.command import (
+    Command,
+    Options,
+    add_security,
+    json_or_text,
+    print_text,
+    printable,
+    security_of,
+    to_json,
+)
 from zmqcluster.core import current_scheduler
-from zmqcluster.errors import ConfigError
+from zmqcluster.discovery.node_entries import list_entries
+from zmqcluster.errors import ClusterError, ConfigError, UsageError
 from zmqcluster.ids import NodeName
+from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import TIMEOUT_S, connect_to, full_name_of, run_hidden_node
+from zmqcluster.monitoring.readable_state import readable_value, shown
+from zmqcluster.transport.run_directory import RunDirectories
 
 __all__ = ["CALL"]
 
 KEYWORD = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
+RELAY_S = 1.0  # beyond the timeout, so that the error of the node that calls a worker arrives first
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("server", metavar="NODE/NAME", help="a node and the registered name of a server on it")
+    options.add_argument("server", metavar="NODE/NAME|KIND/KEY", help="a registered server on a node, or a worker")
     options.add_argument("method", nargs="?", help="method of the server, marked @call; with --cast, @cast")
     options.add_argument("arguments", nargs="*", metavar="ARGUMENT", help="JSON or text, or KEYWORD=JSON or text")
     options.add_argument("--request", help="request for handle_call, JSON or text, instead of a method")
     options.add_argument("--cast", action="store_true", help="do not wait for a reply")
+    options.add_argument("--node", help="a node of the cluster of KIND/KEY; default: those of this host")
     options.add_argument("--timeout", type=float, default=5.0, metavar="SECONDS", help="timeout for connect and reply")
     add_security(options)
 
@@ -38,13 +59,25 @@ def _configure(options: argparse.ArgumentParser) -> None:
 def _perform(options: Options) -> None:
     name, slash, server = options.server.partition("/")
     if not slash or not server:
-        raise ConfigError(f"a server is written NODE/NAME, such as orders@10.0.0.7/accounts, not {options.server!r}")
+        raise ConfigError(
+            "a server is written NODE/NAME, such as orders@10.0.0.7/accounts, and a worker KIND/KEY, such as "
+            f"chats/aisha; not {options.server!r}"
+        )
     if (options.method is None) == (options.request is None):
         raise ConfigError("specify a method, or --request")
     if not options.timeout > 0:
         raise ConfigError(f"--timeout takes a number of seconds greater than 0, not {options.timeout}")
-    target = full_name_of(name)
-    answer = run_hidden_node(_call, target, server, options, peer=target, purpose="call", **security_of(options))
+    local = [] if "@" in name else [entry.name for entry in list_entries(RunDirectories()) if entry.is_alive]
+    if options.node is None and ("@" in name or any(each.partition("@")[0] == name for each in local)):
+        target = full_name_of(name)
+        answer = run_hidden_node(_call, target, server, options, peer=target, purpose="call", **security_of(options))
+    else:
+        nodes = [*map(NodeName.parse, local)] if options.node is None else [full_name_of(options.node)]
+        if not nodes or options.request is not None:
+            why = "a worker takes a method, not --request" if nodes else "none runs here; for a worker, add --node"
+            raise ConfigError(why if options.node else f"{_not_a_node(name)}, and {why}")
+        security = security_of(options)
+        answer = run_hidden_node(_call_worker, nodes, name, server, options, peer=nodes[0], purpose="call", **security)
     if not options.cast:
         print_text(as_text(answer))
 
@@ -64,6 +97,68 @@ async def _call(target: NodeName, server: str, options: Options) -> Any:
     return await scheduler.call(dest, positional, left_s, options.method, keywords)
 
 
+async def _call_worker(nodes: list[NodeName], kind: str, key: str, options: Options) -> Any:
+    deadline_s = time.monotonic() + options.timeout
+    host = await _find_host(nodes, kind, options)
+    positional, keywords = split_arguments(options.arguments)
+    left_s = round(max(0.01, deadline_s - time.monotonic()), 2)
+    request = ("call", kind, key, options.method, positional, keywords or {}, options.cast, left_s)
+    answer = await inspect.ask_about_workers(host, request, left_s + RELAY_S)
+    if "problem" in answer:
+        raise UsageError("\n".join(map(printable, answer["problem"].split("\n"))))
+    return None if options.cast else shown(readable_value(answer["reply"]))
+
+
+async def _find_host(nodes: list[NodeName], kind: str, options: Options) -> str:
+    """Return the first of ``nodes`` and their peers to answer that it runs workers of this kind."""
+    limit_s = min(options.timeout, TIMEOUT_S)
+    kinds: set[str] = set()
+    problems: list[str] = []
+    asked = set(map(str, nodes))
+
+    async def search(name: str) -> str | None:
+        try:
+            await connect_to(name, limit_s)
+            answer = await inspect.ask_about_workers(name, ("store",), limit_s)
+            own = {each["kind"] for each in answer.get("kinds", ())}
+            if kind in own:
+                return name
+            kinds.update(own)
+            problems.extend([answer["problem"]] if "problem" in answer else [])
+            peers = (await inspect.at(name).overview.within(limit_s)()).peers
+        except ClusterError as error:
+            problems.append(str(error))
+            return None
+        others = {peer.node for peer in peers if peer.node_type == "visible"} - asked
+        asked.update(others)
+        return await first_of(others)
+
+    async def first_of(names: set[str]) -> str | None:
+        searches = [asyncio.create_task(search(name)) for name in sorted(names)]
+        try:
+            for each in asyncio.as_completed(searches):
+                if found := await each:
+                    return found
+            return None
+        finally:
+            for task in searches:
+                task.cancel()
+
+    if host := await first_of(set(asked)):
+        return host
+    text = (
+        f"no node runs workers of the kind {kind!r}"
+        if options.node
+        else f"{_not_a_node(kind)}, and none runs workers of that kind"
+    )
+    text += f"; the kinds are {', '.join(sorted(kinds))}" if kinds else ""
+    raise UsageError(f"{text}. Not asked: {'; '.join(problems)}") if problems else ConfigError(text)
+
+
+def _not_a_node(name: str) -> str:
+    return f"no node of this host is called {name!r} in {RunDirectories()}"
+
+
 def split_arguments(arguments: list[str]) -> tuple[tuple[Any, ...], dict[str, Any] | None]:
     """Return the positional and the keyword arguments."""
     keywords = {found[1]: json_or_text(found[2]) for each in arguments if (found := KEYWORD.fullmatch(each))}
@@ -79,4 +174,4 @@ def as_text(value: Any) -> str:
         return repr(value)
 
 
-CALL = Command("call a server on a node", _configure, _perform)
+CALL = Command("call a server on a node, or a worker by its key", _configure, _perform)

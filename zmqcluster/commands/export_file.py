@@ -24,9 +24,9 @@ from typing import Any, NamedTuple
 
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.readable_rows import ReadableRows
-from zmqcluster.commands.readable_state import is_internal, readable_state, shown
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError
+from zmqcluster.monitoring.readable_state import is_internal, readable_state, shown
 from zmqcluster.otp.durable.alarm_tables import ALARMS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.reply_generations import GENERATIONS
 from zmqcluster.otp.durable.state_entries import with_entries

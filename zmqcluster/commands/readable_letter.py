@@ -3,23 +3,16 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from hashlib import blake2b
 from typing import Any
 
-from zmqcluster.commands.readable_state import readable_value, shown
-from zmqcluster.core import encode
 from zmqcluster.errors import DecodeError
+from zmqcluster.monitoring.readable_state import readable_value, shown
 from zmqcluster.otp.durable.alarm_schedule import time_of
 from zmqcluster.otp.durable.mail.body import body_of
-from zmqcluster.otp.durable.mail.descriptions import describe
+from zmqcluster.otp.durable.mail.descriptions import describe, short_id
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["readable_letter", "short_id"]
-
-
-def short_id(letter: Letter) -> str:
-    """Return the name of a letter on the command line. It is the same in each store."""
-    return blake2b(encode([*letter.to, letter.id]), digest_size=6).hexdigest()
+__all__ = ["readable_letter"]
 
 
 def readable_letter(letter: Letter, now_ms: int) -> dict[str, Any]:

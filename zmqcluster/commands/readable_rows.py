@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from zmqcluster.commands.readable_state import readable_value, shown
 from zmqcluster.errors import DecodeError
+from zmqcluster.monitoring.readable_state import readable_value, shown
 from zmqcluster.otp.durable.rows.layout import LOG, ROWS, Head, heads_of
 from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.row_store import RowRange, RowStore

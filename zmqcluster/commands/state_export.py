@@ -17,9 +17,9 @@ from typing import Any
 from zmqcluster.commands.command import DONE, FAILED, to_json
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.readable_rows import ReadableRows
-from zmqcluster.commands.readable_state import is_internal, readable_state, shown
 from zmqcluster.core import encode
 from zmqcluster.errors import DecodeError
+from zmqcluster.monitoring.readable_state import is_internal, readable_state, shown
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations

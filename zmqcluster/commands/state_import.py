@@ -23,9 +23,9 @@ from uuid import uuid4
 
 from zmqcluster.commands.command import DONE, FAILED
 from zmqcluster.commands.export_file import ExportedLetter, ExportedState, Row, read_export
-from zmqcluster.commands.readable_state import readable_state
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError
+from zmqcluster.monitoring.readable_state import readable_state
 from zmqcluster.otp.durable.alarm_tables import next_wake_ms
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.row_sweep import IMPORT_MS_MAX, names_a_life, remove_ended_lives, row_store_of

@@ -2,7 +2,8 @@
 
     GET live            the View as server-sent events, one a second
     GET node?name=...   the supervision trees and the longest queues of a node
-    GET find?text=...   where children of cluster supervisors run
+    GET find?text=...   where children of cluster supervisors run, and sleeping workers with this key
+    GET worker?kind=...&key=...     one worker
 
 All endpoints are read-only.
 """
@@ -22,8 +23,10 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
+from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.dashboard.watch import ANSWER_S_MAX, Watch
-from zmqcluster.errors import ClusterError, ConnectionFailed
+from zmqcluster.dashboard.workers import saved_keys, worker_page
+from zmqcluster.errors import ClusterError, ConnectionFailed, UsageError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.inspect import Branch, ProcessInfo
 from zmqcluster.runtime.current_node import node as current_node
@@ -35,6 +38,7 @@ PAGE = Path(__file__).parent / "page"
 CHILDREN_SHOWN, QUEUES_SHOWN, FOUND_MAX = 10, 20, 20
 STREAM_S = 5.0  # length of one stream; a web server's graceful shutdown waits for open responses
 RECONNECT_MS = 100
+SCOPE = SUPERVISORS.prefix  # of the name of a cluster supervisor's process
 NOT_BUFFERED = {"x-accel-buffering": "no"}  # disables buffering in nginx
 
 
@@ -61,7 +65,12 @@ def dashboard_app(targets: Sequence[str] | None = None) -> Starlette:
     async def find(request: Request) -> Response:
         return await _answer(_find(watch(), request.query_params.get("text", "")))
 
-    return page_app(PAGE, [Route("/live", live), Route("/node", show_node), Route("/find", find)])
+    async def show_worker(request: Request) -> Response:
+        kind, key = (request.query_params.get(name, "") for name in ("kind", "key"))
+        return await _answer(worker_page(await watch().reachable_members(), kind, key))
+
+    routes = {"/live": live, "/node": show_node, "/find": find, "/worker": show_worker}
+    return page_app(PAGE, [Route(path, endpoint) for path, endpoint in routes.items()])
 
 
 async def _events(watch: Watch) -> AsyncIterator[str]:
@@ -104,6 +113,30 @@ async def _details(watch: Watch, name: str) -> dict[str, Any]:
 
 
 async def _find(watch: Watch, text: str) -> list[dict[str, str]]:
+    """Return the workers that ``text`` names in full, also sleeping ones, and then the children that match it.
+
+    Raises:
+        ClusterError: nothing is found, and a node or the store has not answered.
+    """
+    keys, problem = await saved_keys(watch.members(), text)
+    named = []
+    for kind, key, scope in keys:
+        place = await worker_page(watch.members(), kind, key, reads_store=False)
+        nodes = ", ".join(each["node"] for each in place.get("instances", ()))
+        named.append({"scope": scope, "id": key, "node": nodes, "state": "running" if nodes else "asleep"})
+    try:
+        children = await _find_children(watch, text)
+    except ClusterError:
+        if not named:
+            raise
+        children = []
+    if problem and not named and not children:
+        raise UsageError(f"No running worker matches, and sleeping ones cannot be searched: {problem}")
+    known = {(each["scope"], each["id"]) for each in named}
+    return [*named, *(each for each in children if (each["scope"], each["id"]) not in known)][:FOUND_MAX]
+
+
+async def _find_children(watch: Watch, text: str) -> list[dict[str, str]]:
     """Ask one node after the other: not all have replicas of the cluster supervisors, and some may not answer.
 
     Raises:
@@ -125,6 +158,8 @@ def _branch(branch: Branch) -> dict[str, Any]:
     names = [branch.id, *branch.names]
     return {
         "title": " ".join(dict.fromkeys(filter(None, names))) or branch.label,
+        "id": branch.id,
+        "scope": next((name.removeprefix(SCOPE) for name in branch.names if name.startswith(SCOPE)), None),
         "label": branch.label,
         "state": branch.state,
         "children": list(map(_branch, branch.children)),

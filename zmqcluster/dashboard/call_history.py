@@ -14,6 +14,7 @@ from zmqcluster.monitoring.inspect import CallInfo
 __all__ = ["CallHistory"]
 
 SPAN_MS = 60_000
+FAILURES = ("error", "exited", "noproc", "noconnection")
 Counts = dict[str, CallInfo]  # by method
 
 
@@ -21,6 +22,7 @@ Counts = dict[str, CallInfo]  # by method
 class _Sum:
     count: int = 0
     timeouts: int = 0
+    failed: int = 0
     durations: Counter[float] = field(default_factory=Counter)
 
     def add(self, now: CallInfo, before: CallInfo | None) -> None:
@@ -31,6 +33,7 @@ class _Sum:
             durations.subtract(before.durations)
         self.count += outcomes.total()
         self.timeouts += outcomes["timeout"]
+        self.failed += sum(outcomes[each] for each in FAILURES)
         self.durations.update(durations)
 
 
@@ -51,7 +54,7 @@ class CallHistory:
                 del self._nodes[key]
 
     def rows(self) -> list[CallRow]:
-        """Return the methods that were called, those with the most timeouts first, then the slowest."""
+        """Return the methods that were called, those with the most timeouts and failures first, then the slowest."""
         sums: dict[str, _Sum] = {}
         span_ms = 0
         for samples in self._nodes.values():
@@ -60,14 +63,16 @@ class CallHistory:
             for method, info in last.items():
                 sums.setdefault(method, _Sum()).add(info, first.get(method))
         called = [(method, sum) for method, sum in sums.items() if sum.count > 0 and span_ms]
-        called.sort(key=lambda each: (-each[1].timeouts, -_quantile(each[1].durations, 0.99), -each[1].count))
+        called.sort(
+            key=lambda each: (-each[1].timeouts, -each[1].failed, -_quantile(each[1].durations, 0.99), -each[1].count)
+        )
         return [_row(method, sum, span_ms / 1000) for method, sum in called]
 
 
 def _row(method: str, sum: _Sum, span_s: float) -> CallRow:
     name = method.rpartition(":")[2]
     p50, p99 = (_text(_quantile(sum.durations, part)) for part in (0.5, 0.99))
-    return CallRow(name, sum.count, sum.count / span_s, sum.timeouts, p50, p99)
+    return CallRow(name, sum.count, sum.count / span_s, sum.timeouts, p50, p99, sum.failed)
 
 
 def _quantile(durations: Counter[float], part: float) -> float:

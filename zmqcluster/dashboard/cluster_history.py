@@ -13,13 +13,14 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence, Set
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from itertools import combinations
+from typing import Any
 
 from zmqcluster.dashboard.call_history import CallHistory
 from zmqcluster.dashboard.merged_events import MergedEvents, join_nodes, out_of_reach
 from zmqcluster.dashboard.sentences import sentences
-from zmqcluster.dashboard.view import EventRow, NodeRow, QueueRow, View
+from zmqcluster.dashboard.view import EventRow, NodeRow, QueueRow, StoreRow, View
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.inspect import NodeReport, ProcessInfo
 from zmqcluster.monitoring.recent_events import OVERLOAD_GAP_MS
@@ -58,7 +59,9 @@ class _Node:
 class ClusterHistory:
     """What is known of the nodes of one cluster."""
 
-    def __init__(self) -> None:
+    def __init__(self, cluster: str = "") -> None:
+        self._cluster = cluster
+        self._stores: dict[str, Mapping[str, Any]] = {}
         self._clock_ms = 0
         self._nodes: dict[str, _Node] = {}
         self._queues: dict[Pid, deque[int]] = {}
@@ -97,6 +100,10 @@ class ClusterHistory:
         self._add_queues([process for report in answers for process in report.queues])
         self._calls.add(clock_ms, {(each.overview.node, each.overview.incarnation): each.calls for each in answers})
 
+    def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
+        """Add what the nodes have said of their stores in the last poll: see monitoring/worker_requests.py."""
+        self._stores = {name: answer for name, answer in sorted(answers.items()) if "kinds" in answer}
+
     def peers(self) -> set[str]:
         """Return the nodes that the others are connected to."""
         return {peer for node in self._nodes.values() for peer in _peers(node.report)}
@@ -111,10 +118,23 @@ class ClusterHistory:
             replace(each, about=self._shorten(each.about), by=[*map(self._shorten, each.by)])
             for each in self._events.overloads_since(self._clock_ms - OVERLOAD_GAP_MS)
         ]
-        said = sentences(nodes, edges, queues, calls, crashes, overloads, self._clock_ms)
+        stores = self._store_rows()
+        said = sentences(nodes, edges, queues, calls, crashes, overloads, self._clock_ms, stores)
         reported = [out_of_reach(each) if self._has_survived(each) else each for each in newest]
         events = [replace(each, about=self._shorten(each.about), text=self._shorten(each.text)) for each in reported]
-        return View(self._clock_ms, said, nodes, edges, queues, calls, join_nodes(events))
+        kinds = {each["kind"]: each for answer in self._stores.values() for each in answer["kinds"]}
+        return View(
+            self._clock_ms,
+            said,
+            nodes,
+            edges,
+            queues,
+            calls,
+            join_nodes(events),
+            self._cluster,
+            stores,
+            [*kinds.values()],
+        )
 
     # --- reports
 
@@ -198,6 +218,13 @@ class ClusterHistory:
                 )
             )
         return rows
+
+    def _store_rows(self) -> list[StoreRow]:
+        return [
+            StoreRow(self._short.get(name, name), *(answer[each.name] for each in fields(StoreRow)[1:]))
+            for name, answer in self._stores.items()
+            if answer["store"]
+        ]
 
     def _edges(self) -> list[Edge]:
         running = [

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 
-from zmqcluster.dashboard.view import NAMES_MAX, CallRow, EventRow, NodeRow, QueueRow, Sentence
+from zmqcluster.dashboard.view import NAMES_MAX, CallRow, EventRow, NodeRow, QueueRow, Sentence, StoreRow
 from zmqcluster.monitoring.text_table import listed
 from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.web.edge import Edge
@@ -15,6 +15,8 @@ __all__ = ["sentences"]
 
 SHOWN = 5
 LONG_QUEUE = 50
+SLOW_COMMIT_S = 0.5
+FAILED_MIN = 5  # calls of a method; single failures, such as refusals, are normal
 ONGOING_S = 3  # a node reports an overload once a second, and is polled as often
 NAME_MAX, REASON_MAX = 60, 120  # characters
 LEVELS = ("bad", "look", "good")
@@ -36,6 +38,7 @@ def sentences(
     crashes: Sequence[EventRow],
     overloads: Sequence[EventRow],
     clock_ms: int,
+    stores: Sequence[StoreRow] = (),
 ) -> list[Sentence]:
     """Return the summary at the top of the page.
 
@@ -55,6 +58,7 @@ def sentences(
         *_of_lost(nodes),
         *_of_nodes(nodes),
         *_of_cuts(nodes, edges),
+        *_of_stores(stores),
         *_of_overloads(overloads, clock_ms),
         *_of_calls(calls),
         *_of_crashes(crashes),
@@ -147,6 +151,17 @@ def _sides(names: Sequence[str], edges: Sequence[Edge]) -> list[list[str]]:
     return [side for name, side in side_of.items() if side[0] == name]
 
 
+def _of_stores(stores: Sequence[StoreRow]) -> Iterator[Sentence]:
+    if troubled := [each for each in stores if each.trouble]:
+        waiting = sum(each.backlog for each in stores)
+        backlog = "One worker waits" if waiting == 1 else f"{waiting:,} workers wait"
+        trouble = min((each.trouble for each in troubled), key=len)  # the others repeat it, and name the reporter
+        yield Sentence("bad", "The store is in trouble:", f"{trouble} {backlog} for a commit." if waiting else trouble)
+    elif slow := {each.node: each.median_s for each in stores if each.median_s and each.median_s > SLOW_COMMIT_S}:
+        more = f"a commit takes {max(slow.values()):.1f} s on {listed([*slow], NAMES_MAX)}."
+        yield Sentence("look", "The store is slow:", more)
+
+
 def _of_overloads(overloads: Sequence[EventRow], clock_ms: int) -> Iterator[Sentence]:
     """One sentence for each subject and reason, with the sum of all nodes; the largest first."""
     alike: dict[tuple[str, str], list[EventRow]] = {}
@@ -171,6 +186,9 @@ def _of_calls(calls: Sequence[CallRow]) -> Iterator[Sentence]:
         if call.timeouts:
             more = f"{call.timeouts:,} of {call.count:,} in the last minute timed out or were refused as Overloaded."
             yield Sentence("bad", f"Calls to {call.method} fail:", more)
+        elif call.failed >= max(FAILED_MIN, call.count / 2) and not call.method.startswith("Inspector."):
+            more = f"{call.failed:,} of {call.count:,} in the last minute raised an error."
+            yield Sentence("look", f"Calls to {call.method} fail:", more)
 
 
 def _of_crashes(crashes: Sequence[EventRow]) -> Iterator[Sentence]:

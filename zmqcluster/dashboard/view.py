@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from zmqcluster.monitoring.recent_events import Level
 from zmqcluster.web.edge import Edge
 
-__all__ = ["NAMES_MAX", "CallRow", "EventRow", "NodeRow", "QueueRow", "Sentence", "View"]
+__all__ = ["NAMES_MAX", "CallRow", "EventRow", "NodeRow", "QueueRow", "Sentence", "StoreRow", "View"]
 
 NAMES_MAX = 4  # a longer list of names is abbreviated
 
@@ -64,7 +64,8 @@ class CallRow:
     """The calls of a method in the last minute.
 
     ``timeouts`` includes the calls that were refused as Overloaded, which is a CallTimeout. ``p50`` and ``p99`` are
-    upper bounds of the latency, such as ``0.2 ms``; empty if no call was timed.
+    upper bounds of the latency, such as ``0.2 ms``; empty if no call was timed. ``failed`` counts the calls that
+    raised or were refused, and those whose server crashed or could not be reached.
     """
 
     method: str
@@ -73,6 +74,20 @@ class CallRow:
     timeouts: int
     p50: str
     p99: str
+    failed: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class StoreRow:
+    """The store as one node sees it. ``backlog`` counts the servers that wait; see otp/durable/recent_commits.py."""
+
+    node: str
+    store: str
+    trouble: str
+    backlog: int
+    changes_per_s: float
+    median_s: float | None
+    slowest_s: float | None
 
 
 @dataclass(slots=True)
@@ -91,7 +106,10 @@ class EventRow:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """All that the page shows. ``sentences`` begin with the worst, ``events`` with the newest."""
+    """All that the page shows. ``sentences`` begin with the worst, ``events`` with the newest.
+
+    ``kinds`` are the ``Workers`` of the nodes, each with its ``kind``, its supervisor's ``scope`` and its ``server``.
+    """
 
     clock_ms: int
     sentences: list[Sentence]
@@ -100,3 +118,6 @@ class View:
     queues: list[QueueRow]
     calls: list[CallRow]
     events: list[EventRow]
+    cluster: str = ""
+    stores: list[StoreRow] = field(default_factory=list)
+    kinds: list[dict[str, str]] = field(default_factory=list)

@@ -12,6 +12,7 @@ import contextlib
 import logging
 import time
 from collections.abc import AsyncGenerator, Sequence
+from typing import Any
 
 from zmqcluster.dashboard.cluster_history import ClusterHistory
 from zmqcluster.dashboard.view import View
@@ -44,7 +45,7 @@ class Watch:
         self.node = node
         self.targets = targets
         self._own = [str(node.name)] if targets is None else []
-        self._history = ClusterHistory()
+        self._history = ClusterHistory(self.node.cluster)
         self._view: View | None = None
         self._readers_count = 0
         self._last_reader_s = 0.0
@@ -74,6 +75,12 @@ class Watch:
         """Return the nodes that can be asked."""
         return [*self._own, *self.node.nodes()]
 
+    async def reachable_members(self) -> list[str]:
+        """As ``members``, after the first poll: a page may ask before a hidden node has connected."""
+        async with contextlib.aclosing(self.views(FIRST_TRIES * ANSWER_S_MAX)) as views:
+            await anext(views, None)
+        return self.members()
+
     async def _poll_while_read(self) -> None:
         loop = asyncio.get_running_loop()
         try:
@@ -93,18 +100,23 @@ class Watch:
 
     async def _find_nodes(self) -> None:
         """Connect to all nodes before anything is shown, and begin a new history: the last one may be hours old."""
-        self._history = ClusterHistory()
+        self._history = ClusterHistory(self.node.cluster)
         for _ in range(FIRST_TRIES):
             await self._connect_to_others()
             if self.members():
                 break
         await self._poll()
         await self._connect_to_others()
-        self._history = ClusterHistory()
+        self._history = ClusterHistory(self.node.cluster)
 
     async def _poll(self) -> None:
         names = self.members()
-        reports, _ = await asyncio.gather(asyncio.gather(*map(self._report, names)), self._connect_to_others())
+        reports, stores, _ = await asyncio.gather(
+            asyncio.gather(*map(self._report, names)),
+            asyncio.gather(*map(self._store, names)),
+            self._connect_to_others(),
+        )
+        self._history.add_stores(dict(zip(names, stores, strict=True)))
         states = {name: self.node.state(name) for name in names}
         self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states)
 
@@ -118,6 +130,12 @@ class Watch:
             self.targets = members or self.targets
         wanted = self._history.peers() - set(members) if members else self.targets or ()
         await asyncio.gather(*(self.node.connect(name, timeout_s=ANSWER_S_MAX) for name in wanted))
+
+    async def _store(self, name: str) -> dict[str, Any]:
+        try:
+            return await inspect.ask_about_workers(name, ("store",), ANSWER_S_MAX)
+        except ClusterError:
+            return {}
 
     async def _report(self, name: str) -> NodeReport | None:
         try:

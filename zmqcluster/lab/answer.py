@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from zmqcluster.lab.pytest_file import pytest_file
-from zmqcluster.lab.sentences import describe
+from zmqcluster.lab.sentences import describe, describe_store
 from zmqcluster.lab.simulated_run import SimulatedRun
 from zmqcluster.lab.story import story
 
@@ -48,5 +48,10 @@ def _frames(run: SimulatedRun) -> Iterator[dict[str, Any]]:
             "edges": [{"one": edge.one, "other": edge.other, "state": edge.state} for edge in frame.edges],
             "cuts": frame.cuts,
             "workers": frame.workers,
-            "sentences": {"workers": sentences.workers, "reason": error or sentences.reason, "names": sentences.names},
+            "sentences": {
+                "workers": sentences.workers,
+                "reason": error or sentences.reason,
+                "names": sentences.names,
+                "store": describe_store(frame, run.store.refused[: frame.refused_count], is_used=run.store.is_used),
+            },
         }

@@ -37,6 +37,7 @@ class LabFrame:
         workers: by id, the nodes on which the child of a cluster supervisor runs.
         names: by name, the result of a lookup on each running node: the node of the process.
         ended: the running nodes on which the program has ended.
+        refused_count: the requests that the store has refused so far.
     """
 
     nodes: Mapping[str, str]
@@ -45,6 +46,7 @@ class LabFrame:
     workers: Mapping[str, tuple[str, ...]]
     names: Mapping[str, Mapping[str, str]]
     ended: tuple[str, ...] = ()
+    refused_count: int = 0
 
     def running(self, worker: str) -> list[str]:
         """Return the nodes on which the worker runs and can answer."""

@@ -10,13 +10,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from zmqcluster.lab.frame import LabFrame
+from zmqcluster.lab.recording_store import Refused
 from zmqcluster.lab.script import DOWN, FROZEN, HANGS, UP
 from zmqcluster.monitoring.text_table import listed
 
-__all__ = ["Sentences", "describe"]
+__all__ = ["Sentences", "describe", "describe_store"]
 
 FIRST_STEP = "Draw a line through the picture to cut the network. Click a node to kill or freeze it."
 NO_WORKERS = "The lab shows the children of a ClusterSupervisor, and this program has started none."
+NAMES_MAX = 3
+NOT_DURABLE = "These workers are not durable, so no store refuses anything: each instance changes its own state."
+NOTHING_REFUSED = "The store has refused nothing yet. Once one instance commits a change, it refuses the other."
 ENDED = (
     "The program has ended on every node, and what it had started ended with it. "
     "To keep it running, end it with: await zc.forever()"
@@ -44,6 +48,25 @@ def describe(frame: LabFrame, known: Sequence[str], *, is_first: bool = False) -
         return Sentences("No worker runs.", ENDED if has_ended else NO_WORKERS, "")
     reason = FIRST_STEP if is_first else _reason(frame, known)
     return Sentences(_workers(frame, known), reason, _names(frame))
+
+
+def describe_store(frame: LabFrame, refused: Sequence[Refused], *, is_used: bool) -> str:
+    """Return what the store has done about workers that ran twice; "" if there is nothing to say."""
+    is_twice = any(len(frame.running(worker)) > 1 for worker in frame.workers)
+    if not is_used:
+        return NOT_DURABLE if is_twice else ""
+    if not refused:
+        return NOTHING_REFUSED if is_twice else "The store has refused nothing."
+    changes = [each for each in refused if each.is_change]
+    said = []
+    if changes:
+        workers = listed(sorted({each.worker for each in changes}), NAMES_MAX)
+        count = "1 change" if len(changes) == 1 else f"{len(changes):,} changes"
+        said.append(f"The store has refused {count} of {workers}, because another instance had committed first.")
+    if checks_count := len(refused) - len(changes):
+        count = "1 stale instance" if checks_count == 1 else f"{checks_count:,} stale instances"
+        said.append(f"Revision checks have found {count}.")
+    return " ".join([*said, "A stale instance stops, and no caller gets a reply that the store has refused."])
 
 
 def _workers(frame: LabFrame, known: Sequence[str]) -> str:

@@ -9,10 +9,11 @@ Equal scripts give equal runs. Another thread may read a run while it is in prog
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from zmqcluster.lab.frame import LabFrame, read_frame
+from zmqcluster.lab.recording_store import RecordingStore
 from zmqcluster.lab.script import STEP_MS, Faults, Script
 from zmqcluster.testing.simulation import Main, Simulation
 from zmqcluster.testing.trace import TraceEntry
@@ -47,6 +48,10 @@ class SimulatedRun:
     frames: list[tuple[int, LabFrame]] = field(default_factory=list)
     lines: list[Line] = field(default_factory=list)
     simulation: Simulation | None = None
+    store: RecordingStore = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.store = RecordingStore(lambda: self.now_ms)
 
     @property
     def now_ms(self) -> float:
@@ -66,7 +71,7 @@ def run_script(run: SimulatedRun, main: Main, on_start: Callable[[Simulation], o
     Args:
         on_start: called before the first node starts.
     """
-    with Simulation(run.script.seed, run.script.nodes) as simulation:
+    with Simulation(run.script.seed, run.script.nodes, store=run.store) as simulation:
         run.simulation = simulation
         on_start(simulation)
         for name in simulation.names:
@@ -84,7 +89,7 @@ def _run_actions(simulation: Simulation, run: SimulatedRun) -> None:
             getattr(simulation, action.verb)(*action.arguments)
             faults.add(action)
         simulation.run_ms(TURN_MS)
-        frame = read_frame(simulation, faults)
+        frame = replace(read_frame(simulation, faults), refused_count=len(run.store.refused))
         if not run.frames or run.frames[-1][1] != frame:
             run.frames.append((now_ms, frame))
         simulation.run_ms(START_MS + now_ms + STEP_MS - simulation.loop.now_ms)

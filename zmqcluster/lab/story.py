@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import groupby
 from typing import NamedTuple
 
 from zmqcluster.lab.frame import LabFrame
+from zmqcluster.lab.recording_store import Refused
 from zmqcluster.lab.simulated_run import Line, SimulatedRun
 from zmqcluster.monitoring.text_table import listed
 from zmqcluster.testing.trace import TraceEntry
@@ -19,6 +21,7 @@ __all__ = ["StoryEntry", "story"]
 EARLY_LINES = 3
 TOGETHER_MS = 1_000  # nodes notice a silence at different times
 WORKERS_TOGETHER_MS = 200
+NAMES_MAX = 3
 
 FAULTS = {
     "crash": "{} is killed, as by kill -9",
@@ -32,7 +35,7 @@ NOTICED = {"node_down": ("loses", "lose"), "node_up": ("is connected to", "are c
 
 
 class StoryEntry(NamedTuple):
-    """A line of the story. ``kind`` is fault, node_down, node_up, workers, output or error."""
+    """A line of the story. ``kind`` is fault, node_down, node_up, workers, store, output or error."""
 
     at_ms: int
     kind: str
@@ -42,7 +45,13 @@ class StoryEntry(NamedTuple):
 def story(run: SimulatedRun) -> list[StoryEntry]:
     """Return all events from the first frame on."""
     trace = [entry for entry in run.trace if entry.at_ms >= 0]
-    events = [*_output(run.lines), *_faults(trace), *_noticed(trace), *_workers(run.frames)]
+    events = [
+        *_output(run.lines),
+        *_faults(trace),
+        *_noticed(trace),
+        *_workers(run.frames),
+        *_refused(run.store.refused),
+    ]
     return sorted(events, key=lambda event: event.at_ms)
 
 
@@ -59,6 +68,17 @@ def _output(lines: list[Line]) -> Iterator[StoryEntry]:
     before = sum(line.at_ms < 0 for line in lines)
     for at_ms, node, text, is_error in lines[max(0, before - EARLY_LINES) :]:
         yield StoryEntry(max(0, round(at_ms)), "error" if is_error else "output", f"{node}: {text}" if node else text)
+
+
+def _refused(refused: list[Refused]) -> Iterator[StoryEntry]:
+    """Yield a line for the changes that the store has refused in each second."""
+    changes = [each for each in tuple(refused) if each.is_change and each.at_ms >= 0]
+    for _, group in groupby(changes, lambda each: each.at_ms // TOGETHER_MS):
+        together = [*group]
+        what = "a change" if len(together) == 1 else f"{len(together)} changes"
+        workers = listed(sorted({each.worker for each in together}), NAMES_MAX)
+        nodes = listed(sorted({each.node for each in together}))
+        yield StoryEntry(round(together[0].at_ms), "store", f"The store refuses {what} of {workers}, made on {nodes}")
 
 
 def _noticed(trace: list[TraceEntry]) -> Iterator[StoryEntry]:

@@ -20,21 +20,31 @@ from operator import attrgetter
 from typing import Any, Literal, get_args
 
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES
-from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, Call, Down, NoReply, Scheduler, current_scheduler, message
+from zmqcluster.core import (
+    CALL_DURATIONS_S,
+    CALL_OUTCOMES,
+    STATE_WRITER,
+    Call,
+    Down,
+    NoReply,
+    Scheduler,
+    current_scheduler,
+    message,
+)
 from zmqcluster.errors import ConfigError, NoSuchMethod, Refusal
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.child_search import ChildPlace, find_children
 from zmqcluster.monitoring.connection_diagnosis import Diagnosis, diagnose
 from zmqcluster.monitoring.node_overview import Overview, PeerOverview, children_counts, overview
-from zmqcluster.monitoring.recent_events import Event, RecentEvents
+from zmqcluster.monitoring.recent_events import RECENT_EVENTS, Event, RecentEvents
 from zmqcluster.monitoring.supervision_tree import Branch, label_text, tree, tree_with_pauses
 from zmqcluster.monitoring.voters_diagnosis import voter_problems
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.gen_server import call, reply
 from zmqcluster.otp.registry import Registry
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
+from zmqcluster.protocol.session.handshake import MAIL
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.process import monitor, receive, spawn, trap_exits
@@ -55,6 +65,7 @@ __all__ = [
     "PeerOverview",
     "ProcessInfo",
     "RegistryInfo",
+    "ask_about_workers",
     "at",
     "calls",
     "diagnose_at",
@@ -74,7 +85,6 @@ __all__ = [
 
 NAME = "zmqcluster.inspector"
 LIMITS_S = (*CALL_DURATIONS_S, math.inf)
-RECENT_EVENTS: NodeKey[RecentEvents] = NodeKey("inspect.events")
 QUEUES_REPORTED, METHODS_REPORTED, EVENTS_REPORTED = 5, 50, 100
 CHUNK = 500  # processes that the inspector reads in one turn of the event loop: a millisecond or two
 
@@ -327,7 +337,8 @@ class Inspector(SystemServer):
     def init(self) -> None:
         trap_exits(True)  # so that ``terminate`` runs
         scheduler = current_scheduler()
-        self._events: RecentEvents = scheduler.node_local.setdefault(RECENT_EVENTS, RecentEvents(scheduler.node))
+        events = RecentEvents(scheduler.node, shows_values=own_node().inspect_values)
+        self._events: RecentEvents = scheduler.node_local.setdefault(RECENT_EVENTS, events)
         self._events.attach()
 
     def terminate(self, reason: Any) -> None:
@@ -401,16 +412,28 @@ class Inspector(SystemServer):
         return voter_problems()
 
     def handle_call(self, request: Any, caller: Call) -> Any:
-        """See ``diagnose_at``. A diagnosis takes seconds, so it runs in a process of its own."""
+        """See ``diagnose_at`` and ``ask_about_workers``. They may take seconds, so each has a process of its own."""
         match request:
             case ("diagnose", str(target)):
                 spawn(_reply_with_diagnosis, target, caller)
+                return NoReply()
+            case ("workers", tuple(about)):
+                spawn(_reply_about_workers, about, caller)
                 return NoReply()
         return super().handle_call(request, caller)
 
 
 async def _reply_with_diagnosis(target: str, caller: Call) -> None:
     reply(caller, await diagnose_here(target))
+
+
+async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
+    if request == ("store",) and STATE_WRITER not in current_scheduler().node_local and not children_counts():
+        reply(caller, {"kinds": [], "store": None})  # each poll asks this, also of programs without workers
+        return
+    from zmqcluster.monitoring.worker_requests import answer  # slow to import, unless the program has workers
+
+    reply(caller, await answer(request))
 
 
 async def serve() -> None:
@@ -437,6 +460,15 @@ async def diagnose_here(target: str) -> Diagnosis:
 async def diagnose_at(name: str, target: str, timeout_s: float) -> Diagnosis:
     """Let the node ``name`` connect to ``target``, and return why that fails."""
     found: Diagnosis = await call((NAME, name), ("diagnose", target), timeout_s=timeout_s)
+    return found
+
+
+async def ask_about_workers(name: str, request: tuple[Any, ...], timeout_s: float) -> dict[str, Any]:
+    """Return the answer of the node ``name`` to a request of monitoring/worker_requests.py."""
+    terms = None if name == own_node().name else own_node().terms(name)
+    if terms is not None and MAIL not in terms.capabilities:
+        return {"problem": f"{name} runs release 0.1.0, which does not answer requests about workers"}
+    found: dict[str, Any] = await call((NAME, name), ("workers", request), timeout_s=timeout_s)
     return found
 
 

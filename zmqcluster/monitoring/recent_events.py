@@ -3,6 +3,7 @@
     telemetry ──> RecentEvents, the last 500 ──> NodeReport ──> dashboard
 
 Reasons and stacks are kept. The state and the messages of a crash report are not, because they may hold personal data.
+So may the exception of a durable server: its text is kept only with the setting ``inspect_values``.
 An overload is one event however long it lasts: each report replaces the last one, with the sum of both.
 """
 
@@ -10,17 +11,21 @@ from __future__ import annotations
 
 import logging
 import time
+import traceback
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
 from zmqcluster import telemetry
-from zmqcluster.core import message
+from zmqcluster.core import current_scheduler, message
+from zmqcluster.exits import Crashed
+from zmqcluster.monitoring.masking import masked_text
+from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.runtime.overload import REASONS, describe_overload
 
-__all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "Event", "RecentEvents"]
+__all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RECENT_EVENTS", "Event", "RecentEvents"]
 
 EVENTS_MAX = 500
 ABOUT_CHARS_MAX, TEXT_CHARS_MAX, DETAIL_CHARS_MAX = 200, 1_000, 4_000
@@ -28,6 +33,7 @@ FULL_MS = 10_000  # minimum time between two events of full mailboxes, which may
 PREFIX = "zmqcluster."
 OVERLOAD = "overload"  # the kind of its events is followed by a dot and the reason
 OVERLOAD_GAP_MS = 30_000  # without a report for so long, an overload has ended
+STAYS_DOWN = "stays down after too many restarts"
 MILD_REASONS = ("sender_paused", "node_unreachable", "no_receiver", "message_invalid")
 WHY_DOWN = {
     nodedown_reasons.CONNECTION_CLOSED: "its process ended, or the connection broke",
@@ -36,6 +42,8 @@ WHY_DOWN = {
     nodedown_reasons.HUNG: "its event loop was blocked for too long",
     nodedown_reasons.INCARNATION: "it was restarted",
 }
+
+RECENT_EVENTS: NodeKey[RecentEvents] = NodeKey("inspect.events")
 
 Level = Literal["good", "look", "bad"]
 Fields = Mapping[str, Any]
@@ -94,6 +102,25 @@ def _trace(fields: Fields) -> str:
     return str(getattr(fields["reason"], "trace", ""))
 
 
+def _class_of_reason(fields: Fields) -> str:
+    reason = fields["reason"]
+    return reason.kind if isinstance(reason, Crashed) else type(reason).__name__
+
+
+def _frames(fields: Fields) -> str:
+    """The stack of an exception, without its text."""
+    error = getattr(fields["reason"], "exception", None)
+    return "" if error is None else "".join(traceback.format_tb(error.__traceback__))
+
+
+def _worker_of(fields: Fields) -> tuple[str, str] | None:
+    """Return the kind and the key of the running server, which has crashed; None if it is not durable."""
+    server = current_scheduler().server_of(fields["pid"])
+    if (durable := getattr(server, "_durable", None)) is None:
+        return None
+    return durable.kind, getattr(getattr(server, "_saved", None), "key", None) or fields["child"] or ""
+
+
 def _function(fields: Fields) -> str:
     return " ".join(map(str, (fields["label"], *fields["names"])))
 
@@ -122,7 +149,7 @@ FORMATS = {
     "gen_server.terminated": EventFormat("bad", _server, lambda f: f"crashed: {_reason(f)}", _trace),
     "process.crashed": EventFormat("bad", _function, lambda f: f"crashed: {_reason(f)}", _trace),
     "supervisor.child_failed": EventFormat(
-        "bad", lambda f: f["child"], lambda f: f"stays down after too many restarts: {_reason(f)}", _trace
+        "bad", lambda f: f["child"], lambda f: f"{STAYS_DOWN}: {_reason(f)}", _trace
     ),
     "supervisor.taken": EventFormat(
         "look", lambda f: f["scope"], lambda f: f"starts {_workers(f['count'])} of {f['lost']} on {f['node']}"
@@ -147,8 +174,10 @@ LEFT = EventFormat("good", _peer, lambda _: "left")
 class RecentEvents:
     """The last events of the node ``name``, from ``attach`` to ``detach``."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, shows_values: bool = False) -> None:
         self._name = name
+        self._shows_values = shows_values
+        self._crashes: dict[tuple[str, str], Event] = {}  # of durable servers, by kind and key; the oldest first
         self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
         self._number = 0
         self._full_ms = -FULL_MS  # time of the last event of a full mailbox
@@ -167,6 +196,10 @@ class RecentEvents:
         """Return the events after the one with this ``number``, the oldest first."""
         return [event for event in self._events if event.number > number]
 
+    def last_crash(self, worker: tuple[str, str]) -> Event | None:
+        """Return the last crash of the durable server with this kind and key."""
+        return self._crashes.get(worker)
+
     def _add(self, event: str, fields: Fields) -> None:
         if (_node_of(fields) or self._name) != self._name:
             return  # of another node in this program
@@ -179,9 +212,23 @@ class RecentEvents:
             self._full_ms = now_ms
         if kind == OVERLOAD:
             self._add_overload(now_ms, fields)
+        elif kind == "gen_server.terminated" and "state" in fields and (worker := _worker_of(fields)):
+            self._append(now_ms, kind, self._of_worker(kind, "crashed"), fields)
+            self._crashes.pop(worker, None)
+            self._crashes[worker] = self._events[-1]
+            if len(self._crashes) > EVENTS_MAX:
+                del self._crashes[next(iter(self._crashes))]
+        elif kind == "supervisor.child_failed" and any(key == fields["child"] for _, key in self._crashes):
+            self._append(now_ms, kind, self._of_worker(kind, STAYS_DOWN), fields)
         else:
             form = LEFT if fields.get("reason") == nodedown_reasons.LEFT else FORMATS[kind]
             self._append(now_ms, kind, form, fields)
+
+    def _of_worker(self, kind: str, what: str) -> EventFormat:
+        form = FORMATS[kind]
+        if self._shows_values:
+            return form._replace(text=lambda f: masked_text(form.text(f)), detail=lambda f: masked_text(form.detail(f)))
+        return form._replace(text=lambda f: f"{what}: {_class_of_reason(f)}", detail=_frames)
 
     def _add_overload(self, now_ms: int, fields: Fields) -> None:
         if fields["level"] < logging.WARNING:

@@ -77,6 +77,7 @@ class Node:
         spawn_allow: modules whose public functions other nodes may run here, besides those decorated with ``remote``.
         store: where durable servers persist their state: the path of a SQLite file, ``postgresql://...``, ``"copies"``
             for the memory of the nodes themselves, or an object with the methods of ``zmqcluster.stores.store.Store``.
+        inspect_values: the dashboard may show the values of workers and the texts of their errors, without secrets.
         hidden: the node can connect and call, but other nodes do not list it and get no NodeUp. Meant for tools.
         connect_all: also connect to the peers of each peer, so that the nodes form a full mesh. Both ends must enable
             it; hidden nodes never do. Source: the ``connect_all`` of kernel(6).
@@ -106,6 +107,8 @@ class Node:
         self._options = options = checked_options(name, given)
         self.name = NO_NAME if name is None else NodeName.parse(name)
         self.incarnation = new_incarnation() if options["incarnation"] is None else options["incarnation"]
+        self.cluster = options["cluster"]
+        self.inspect_values = options["inspect_values"]
         self.timing = options["timing"] or Timing.lan()
         seed = SystemRandom().getrandbits(128) if options["seed"] is None else options["seed"]
         self.random = Random(f"{name} {self.incarnation} {seed}")  # nodes with one seed must draw different epochs
@@ -274,7 +277,7 @@ class Node:
         return NodeDescription(
             self.name,
             self.incarnation,
-            self._options["cluster"],
+            self.cluster,
             versions=self.versions,
             capabilities=self.capabilities,
             endpoints=endpoints.frames,

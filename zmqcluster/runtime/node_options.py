@@ -45,6 +45,7 @@ class KeywordOptions(TypedDict, total=False):
     allow: Annotated[Sequence[str], Option((), "texts")]
     spawn_allow: Annotated[Sequence[str], Option((), "texts")]
     store: Annotated[Store | str | PathLike[str] | None, Option(None, "store")]
+    inspect_values: Annotated[bool, Option(False, "flag")]
     hidden: Annotated[bool, Option(False, "flag")]
     connect_all: Annotated[bool, Option(True, "flag")]
     direct_ipc: Annotated[bool, Option(False, "flag")]
@@ -72,6 +73,7 @@ OPTIONS: dict[str, Option] = {name: annotation.__metadata__[0] for name, annotat
 # nothing.
 CHECKED_TYPES: dict[str, tuple[type | tuple[type, ...], str]] = {
     "cluster": (str, "a name"),
+    "inspect_values": (bool, "True or False"),
     "services": ((list, tuple), "a list of async functions"),
     "spawn_allow": ((list, tuple), "a list of modules, such as ['shop.jobs']"),
     "timing": ((Timing, type(None)), "a Timing, such as Timing.lan()"),

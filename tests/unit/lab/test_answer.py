@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+import zmqcluster as zc
 from zmqcluster.lab.answer import answer
 from zmqcluster.lab.output import LINES_MAX, collect_output
 from zmqcluster.lab.programs import PROGRAMS
@@ -19,6 +22,23 @@ from zmqcluster.program.load import load
 ROOT = Path(__file__).parents[3]
 CUT = {"at_ms": 500, "do": "cut", "one": ["a", "b", "c"], "other": ["d", "e"]}
 FAULTS = [CUT, {"at_ms": 2_500, "do": "heal"}, {"at_ms": 3_500, "do": "crash", "node": "b"}]
+
+
+class Counter(zc.GenServer, durable="lab_counters"):
+    total: int = 0
+
+    @zc.call
+    def add(self) -> None:
+        self.total += 1
+
+
+async def count() -> None:
+    counters = zc.Workers(Counter)
+    await zc.Supervisor.start_link([counters])
+    while True:
+        await asyncio.sleep(0.2)
+        with suppress(zc.ClusterError):
+            await counters["visits"].add()
 
 
 def answered(path: str, script: dict[str, Any], nodes: int) -> dict[str, Any]:
@@ -91,6 +111,16 @@ def test_output_and_errors_of_a_program_are_in_the_story(tmp_path: Path, monkeyp
     assert found["story"][-1][1:] == ("error", f"b: {error}")
     assert found["frames"][0]["sentences"]["reason"] == error
     assert "from lab_program import main\n" in found["test"]
+
+
+def test_lab_says_what_the_store_has_refused(answers: dict[str, dict[str, Any]]) -> None:
+    assert any("not durable" in frame["sentences"]["store"] for frame in answers["available"]["frames"])
+    cut = {"at_ms": 100, "do": "cut", "one": ["a"], "other": ["b"]}
+    found = answered(f"{__name__}:count", {"program": "own", "seed": 1, "until_ms": 4_000, "actions": [cut]}, 2)
+    first, *_, last = (frame["sentences"]["store"] for frame in found["frames"])
+    assert first == "The store has refused nothing."
+    assert last.startswith("The store has refused ") and "of lab_counters/visits, because another instance" in last
+    assert any(kind == "store" and "of lab_counters/visits, made on" in text for _, kind, text in found["story"])
 
 
 def test_endless_output_is_truncated_with_a_note() -> None:

@@ -3,7 +3,9 @@
 import { byId, element } from "./shared/element.js"
 import { Picture } from "./shared/picture.js"
 import { showFound, showNode } from "./details.js"
+import { labelLink, setKinds } from "./links.js"
 import { table, trend } from "./table.js"
+import { showWorker } from "./worker.js"
 import { Workers } from "./workers.js"
 
 const NODES_DRAWN_MAX = 9 // above this, only the table is shown
@@ -48,6 +50,9 @@ function keepFocus(draw) {
 }
 
 function show(view) {
+  setKinds(view.kinds)
+  document.title = view.cluster ? `${view.cluster} · dashboard` : "zmqcluster"
+  for (const each of document.querySelectorAll(".cluster")) each.textContent = `Cluster ${view.cluster}`
   nameOf.clear()
   for (const node of view.nodes) nameOf.set(node.name, node.full_name)
   byId("sentences").replaceChildren(...view.sentences.map(({ level, what, more }) =>
@@ -56,6 +61,7 @@ function show(view) {
   showNodes(view.nodes)
   showQueues(view.queues)
   showCalls(view.calls)
+  showStores(view.stores)
   showEvents(view)
   byId("clock").textContent = `As of ${new Date(view.clock_ms).toLocaleTimeString()}`
 }
@@ -83,22 +89,36 @@ const unknown = node => node.state === "down" ? "–" : "?"
 
 function showQueues(queues) {
   table(byId("queues"), ["process", "node", "#queued", "-", "#growth/s"], queues.slice(0, 8).map(queue =>
-    [queue.process, queue.node, queue.queued, trend(queue.queued_then), `${queue.growth < 0 ? "−" : "+"}${Math.abs(Math.round(queue.growth))}`]), "No queued messages.")
+    [labelLink(queue.process), queue.node, queue.queued, trend(queue.queued_then), `${queue.growth < 0 ? "−" : "+"}${Math.abs(Math.round(queue.growth))}`]), "No queued messages.")
 }
 
 function showCalls(calls) {
-  table(byId("calls"), ["method", "-calls/s", "-p50", "#p99", "#timed out or shed"], calls.slice(0, 8).map(call => [
-    call.method, call.rate < 10 ? call.rate.toFixed(1) : Math.round(call.rate), call.p50, call.p99,
+  table(byId("calls"), ["method", "-calls/s", "-p50", "#p99", "#failed", "#timed out or shed"], calls.slice(0, 8).map(call => [
+    call.method, rate(call.rate), call.p50, call.p99,
+    element("span", { class: call.failed ? "look" : null }, call.failed.toLocaleString("en")),
     element("span", { class: call.timeouts ? "bad" : null }, call.timeouts.toLocaleString("en")),
   ]), "No calls.")
 }
+
+function showStores(stores) {
+  byId("store").hidden = !stores.length
+  byId("store-name").textContent = [...new Set(stores.map(each => each.store))].join(", ")
+  const worst = [...stores].sort((one, other) => other.backlog - one.backlog || other.median_s - one.median_s).slice(0, NODES_DRAWN_MAX)
+  table(byId("stores"), ["node", "-changes/s", "#commit p50", "-slowest", "#backlog"], stores.filter(each => worst.includes(each)).map(each => [
+    each.node, rate(each.changes_per_s), seconds(each.median_s), seconds(each.slowest_s),
+    element("span", { class: each.trouble ? "bad" : null }, each.backlog.toLocaleString("en")),
+  ]), "")
+}
+
+const rate = perSecond => perSecond < 10 ? perSecond.toFixed(1) : Math.round(perSecond)
+const seconds = time => time == null ? "–" : time < 1 ? `${rate(1000 * time)} ms` : `${time.toFixed(1)} s`
 
 function showEvents({ events, clock_ms }) {
   byId("events").replaceChildren(...events.map(event => {
     const key = `${event.clock_ms} ${event.about}`, [first, ...rest] = event.text.split("\n")
     const brief = first.length > TEXT_MAX ? `${first.slice(0, TEXT_MAX)} …` : first
     const detail = event.detail || (brief === first ? rest : [first, ...rest]).join("\n"), times = event.times > 1 ? ` (${event.times} times)` : ""
-    const line = [element("b", { class: event.level }, event.about), ` ${brief}${times} `, element("small", {}, `reported by ${event.by.length > NAMED_MAX ? `${event.by.length} nodes` : event.by.map(short).join(", ")}`)]
+    const line = [element("b", { class: event.level }, event.kind === "gen_server.terminated" ? labelLink(event.about) : event.about), ` ${brief}${times} `, element("small", {}, `reported by ${event.by.length > NAMED_MAX ? `${event.by.length} nodes` : event.by.map(short).join(", ")}`)]
     return element("li", {}, element("time", {}, ago(clock_ms - event.clock_ms)), element("div", {}, ...(detail
       ? [element("details", { open: open.has(key), ontoggle: toggled => toggled.target.open ? open.add(key) : open.delete(key) },
         element("summary", { "data-key": key }, ...line), element("pre", {}, detail))]
@@ -118,5 +138,8 @@ document.addEventListener("visibilitychange", () => {
   lastView = performance.now()
   follow()
 })
+addEventListener("hashchange", showWorker)
+byId("refresh").addEventListener("click", showWorker)
+showWorker()
 setInterval(checkLate, LATE_MS)
 follow()

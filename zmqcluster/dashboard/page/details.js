@@ -1,6 +1,8 @@
 // Dialogs: a node with its supervision trees and mailboxes, or the result of a search for workers.
 
 import { byId, element } from "./shared/element.js"
+import { ask } from "./ask.js"
+import { childLink, labelLink } from "./links.js"
 import { table } from "./table.js"
 
 const FOUND_MAX = 20 // the server sends no more
@@ -9,18 +11,18 @@ export const showNode = name => showAnswer(name, `node?name=${encodeURIComponent
   const errors = Object.entries(found.counters).filter(([, count]) => count).map(([what, count]) => `, ${count} ${what}`).join("")
   const processes = element("table")
   table(processes, ["process", "status", "#queued", "current function"], found.processes.filter(each => each.queued)
-    .map(each => [each.name, each.status, each.queued, each.current]), "No queued messages.")
+    .map(each => [labelLink(each.name), each.status, each.queued, each.current]), "No queued messages.")
   const overload = element("table")
   table(overload, ["subject", "reason", "#count"], found.overload.map(each => [each.subject, each.reason, each.count]), "")
   return [element("p", { class: "faint" }, `OS process ${found.os_pid}, ${found.dropped_messages} dropped messages${errors}`),
     ...(found.overload.length ? [element("h3", {}, "Overload since startup"), element("div", { class: "scroll" }, overload)] : []),
-    element("h3", {}, "Supervision"), element("ul", { class: "tree" }, ...found.trees.map(branch)),
+    element("h3", {}, "Supervision"), element("ul", { class: "tree" }, ...found.trees.map(each => branch(each))),
     element("h3", {}, "Longest mailboxes"), element("div", { class: "scroll" }, processes)]
 })
 
 export const showFound = text => showAnswer(`Workers matching “${text}”`, `find?text=${encodeURIComponent(text)}`, found => {
   const workers = element("table")
-  table(workers, ["worker", "supervisor", "node", "state"], found.map(each => [each.id, each.scope, each.node, each.state]), "No worker matches.")
+  table(workers, ["worker", "supervisor", "node", "state"], found.map(each => [childLink(each.scope, each.id), each.scope, each.node, each.state]), "No worker matches. To find one that sleeps, type its whole key.")
   return [element("div", { class: "scroll" }, workers),
     found.length === FOUND_MAX && element("p", { class: "faint" }, `Showing the first ${FOUND_MAX}. Type more of the id to narrow the search.`)].filter(Boolean)
 })
@@ -34,16 +36,8 @@ async function showAnswer(title, path, draw) {
   waiting.replaceWith(...(found.problem ? [element("p", { class: "bad" }, found.problem)] : draw(found)))
 }
 
-const ask = async path => {
-  try {
-    return await (await fetch(path)).json()
-  } catch (error) {
-    return { problem: `Request failed: ${error.message}` }
-  }
-}
-
-function branch({ title, label, state, children, left_out }) {
-  const below = [...children.map(branch), ...(left_out ? [element("li", { class: "faint" }, `and ${left_out} more`)] : [])]
-  return element("li", {}, title, label && label !== title && element("span", { class: "faint" }, ` ${label}`),
+function branch({ title, id, scope, label, state, children, left_out }, parentScope) {
+  const below = [...children.map(each => branch(each, scope)), ...(left_out ? [element("li", { class: "faint" }, `and ${left_out} more`)] : [])]
+  return element("li", {}, childLink(parentScope, id, title), label && label !== title && element("span", { class: "faint" }, ` ${label}`),
     state !== "running" && element("span", { class: "look" }, ` ${state}`), below.length > 0 && element("ul", {}, ...below))
 }

@@ -145,6 +145,7 @@ function show(at_ms) {
   byId("workers").textContent = frame.sentences.workers
   byId("reason").textContent = frame.sentences.reason
   byId("names").textContent = frame.sentences.names
+  byId("store").textContent = frame.sentences.store
   byId("heal").hidden = !frame.cuts.length
   byId("heal").className = "next"
   byId("clock").textContent = seconds(at_ms)

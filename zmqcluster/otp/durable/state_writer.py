@@ -38,6 +38,7 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
+from zmqcluster.otp.durable.recent_commits import RecentCommits
 from zmqcluster.otp.durable.row_sweep import RowSweep
 from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.store_queries import StoreQueries
@@ -137,6 +138,7 @@ class StateWriter(ChangeQueue):
         self._latest: dict[Key, TrackedState] = {}  # of the instances that are awake; rarely two have one key
         self.followed: dict[Key, Callable[[TrackedState, WriteSet], None]] = {}  # told of their committed rows
         self.orphaned_casts = OrphanedCasts()
+        self.commits = RecentCommits()
         self.row_sweep = RowSweep(store, self.unix_ms, self.instance_of)
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
@@ -171,6 +173,11 @@ class StateWriter(ChangeQueue):
     def has_loads(self) -> bool:
         """Whether servers wait for their states."""
         return self._is_loading or bool(self._loads)
+
+    @property
+    def backlog_count(self) -> int:
+        """How many servers wait for a commit or a revision check."""
+        return len({*self.queued(), *self._unanswered[0]})
 
     def problem(self) -> str:
         """Return what is wrong with the store, for the error of a call without a reply; "" if nothing is known."""
@@ -368,6 +375,7 @@ class StateWriter(ChangeQueue):
         try:
             if states:
                 await self._save(states, changes)
+                self.commits.add(self.asked_s, self.now_s(), len(states))
             self._unanswered = ([], [])
             if unchanged:
                 self._on_answers(unchanged, await self._ask_for_check(checks))

@@ -34,10 +34,11 @@ log = logging.getLogger("zmqcluster.durable")
 PROBLEM_LENGTH_MAX = 1_000
 INTERRUPTED = "the worker or its node ended during the attempt"
 FORGOTTEN = "the worker that sent it has been forgotten"
+# Keys and the texts of errors come from users, and are logged with %r: they cannot forge a line or control a terminal.
 ABOUT = "%s %r: the message %s from %s %r "
-FAILED = ABOUT + "has failed at attempt %d of %d. Such errors are not logged again for a minute: %s\n%s"
-WAITS = ABOUT + "waits, with later ones of that sender, for a release that can handle it: %s"
-PARKED = ABOUT + "is parked until it is retried or dropped from the command line: %s"
+FAILED = ABOUT + "has failed at attempt %d of %d. Such errors are not logged again for a minute: %r\n%s"
+WAITS = ABOUT + "waits, with later ones of that sender, for a release that can handle it: %r"
+PARKED = ABOUT + "is parked until it is retried or dropped from the command line: %r"
 
 
 class Delivery:
@@ -98,7 +99,7 @@ class Delivery:
 
     def wait(self, error: Exception) -> None:
         if self._state.writer.may_log((self.letter.to.kind, self.body.method, WAITS)):
-            log.warning(WAITS, *self._about(), error)
+            log.warning(WAITS, *self._about(), str(error))
         if (problem := _text_of(error)) != self.body.problem:
             self._replace(problem=problem)
 

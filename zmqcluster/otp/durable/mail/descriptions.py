@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import NamedTuple
 
+from zmqcluster.core import encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.durable.mail.body import body_of, time_of, with_body
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["Description", "describe", "retried"]
+__all__ = ["Description", "describe", "retried", "short_id"]
 
 
 class Description(NamedTuple):
@@ -40,6 +42,11 @@ def describe(letter: Letter) -> Description:
     return Description(
         status, body.method, call, bool(body.error), time_of(letter), body.attempts, body.retry_ms, body.problem
     )
+
+
+def short_id(letter: Letter) -> str:
+    """Return the name of a letter on the command line. It is the same in each store."""
+    return blake2b(encode([*letter.to, letter.id]), digest_size=6).hexdigest()
 
 
 def retried(letter: Letter) -> Letter:

@@ -8,6 +8,7 @@ from typing import Any
 from zmqcluster.constants import DEPTH_MAX
 from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError
+from zmqcluster.monitoring.masking import MASK
 from zmqcluster.native import extension_types as types
 from zmqcluster.native.codec import split_parts
 from zmqcluster.native.declarations import find_by_tag
@@ -17,7 +18,6 @@ from zmqcluster.otp.durable.state_format import noted_entries
 __all__ = ["is_internal", "readable_state", "readable_value", "shown"]
 
 CLASS = "$class"
-HIDDEN = "**********"
 HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
 
 
@@ -99,6 +99,6 @@ def _noted(content: bytes, note: list[Any], depth: int) -> Any:
     pairs = note[len(values) :]
     found = dict(zip([*note[: len(values)], *pairs[::2]], [*values, *pairs[1::2]], strict=True))
     if SECRET in found:
-        return HIDDEN
+        return MASK
     # Private attributes and facts about the value are in ``encoded`` alone.
     return {CLASS: tag, **{name: part for name, part in found.items() if not str(name).startswith((".", "#"))}}

@@ -1,0 +1,24 @@
+// Links to the pages of workers.
+
+import { element } from "./shared/element.js"
+
+let kinds = [] // of the Workers that the nodes run, each with the scope of its supervisor and the name of its class
+
+export const setKinds = known => { kinds = known }
+
+export function workerLink(kind, key, text) {
+  const href = `#worker?${new URLSearchParams({ kind, key })}`
+  return element("a", { href, "data-key": href }, text)
+}
+
+// A child of the cluster supervisor `scope`. It stays text unless it belongs to Workers.
+export function childLink(scope, id, text = id) {
+  const found = kinds.find(each => each.scope === scope)
+  return found ? workerLink(found.kind, id, text) : text
+}
+
+// The label of a process, which for a worker is its class and its key.
+export function labelLink(label) {
+  const found = kinds.filter(each => label.startsWith(`${each.server} `))
+  return found.length === 1 ? workerLink(found[0].kind, label.slice(found[0].server.length + 1), label) : label
+}

@@ -1,0 +1,55 @@
+"""Masking of secrets in the values and error texts that a node shows to an operator.
+
+A secret is recognised by its type (those of pydantic, see readable_state.py), by the name under which it is stored, or
+by its place in a text, such as the password of a URL. Source: SafeExceptionReporterFilter of Django.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import fields, is_dataclass
+from typing import Any
+
+__all__ = ["MASK", "is_secret_name", "masked", "masked_text"]
+
+MASK = "**********"
+WORDS = (
+    r"pass(?:word|wd|phrase)s?|secrets?|token|(?:api|access|private|signing|session)[-_ ]?keys?"
+    r"|(?:api|access|refresh|auth)[-_ ]?tokens|authorization|cookies?|credentials?"
+)
+NAME = re.compile(rf"(?:{WORDS})(?![a-z])", re.IGNORECASE)
+WORD_START = re.compile(r"(?<=[a-z])(?=[A-Z])")  # in camelCase
+IN_TEXT = (
+    re.compile(r"(://[^/\s:@]{0,200}:)[^\s/]{1,500}(?=@)"),
+    re.compile(r"(\bBearer )[\w.~+/=-]{8,}"),
+    re.compile(rf"""((?:{WORDS})["']?(?:=|(?<=["']): ?))(?:"[^"]*"|'[^']*'|[^\s&,;)]+)""", re.IGNORECASE),
+)
+
+
+def is_secret_name(name: object) -> bool:
+    """Whether an attribute, field, parameter or key with this name probably holds a secret."""
+    return isinstance(name, str) and NAME.search(WORD_START.sub("_", name)) is not None
+
+
+def masked_text(text: str) -> str:
+    """Return ``text`` without the passwords of URLs, bearer tokens, and values such as ``password=...``."""
+    for pattern in IN_TEXT:
+        text = pattern.sub(rf"\1{MASK}", text)
+    return text
+
+
+def masked(value: Any) -> Any:
+    """Return a result of ``readable_value`` without its secrets, in the types of JSON."""
+    if is_dataclass(value) and not isinstance(value, type):
+        value = {"$class": type(value).__name__} | {each.name: getattr(value, each.name) for each in fields(value)}
+    if isinstance(value, dict):
+        # "$fields" were saved without their names, so any of them may be a secret.
+        return {
+            masked_text(str(name)): MASK if name == "$fields" or is_secret_name(name) else masked(part)
+            for name, part in value.items()
+        }
+    if isinstance(value, list | tuple | set | frozenset):
+        parts = [masked(part) for part in value]
+        is_pair = len(parts) == 2 and is_secret_name(parts[0]) and " " not in parts[0]  # such as an HTTP header
+        return [parts[0], MASK] if is_pair else parts
+    return value if value is None or isinstance(value, int | float) else masked_text(str(value))

@@ -1,0 +1,156 @@
+"""What the store holds of one worker, for its page in the dashboard. Reading it does not start the worker.
+
+The result has only the types of JSON, so that a later release can add to it. Its size is bounded by the counts below
+and the limits of shown_values.py. The queries go through the state writer, between two commits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from zmqcluster.errors import DecodeError
+from zmqcluster.monitoring.readable_state import is_internal
+from zmqcluster.monitoring.shown_values import ShownValues, sendable
+from zmqcluster.native.codec import split_parts
+from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
+from zmqcluster.otp.durable.mail.body import body_of
+from zmqcluster.otp.durable.mail.descriptions import describe, short_id
+from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.rows.layout import LOG, ROWS, Head, heads_of
+from zmqcluster.otp.durable.state_entries import is_placeholder
+from zmqcluster.otp.durable.state_format import decode_or_keep, noted_entries
+from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.stores.row_store import Letter, RowRange, RowStore, Stage
+from zmqcluster.stores.store import Key, Saved
+
+__all__ = ["load_saved", "saved_worker"]
+
+T = TypeVar("T")
+Fields = dict[str, Any]
+
+ROWS_SHOWN = 10  # of each Log and Table
+LISTED_MAX = 50  # alarms, jobs, steps of a job, and letters
+
+
+async def load_saved(key: Key) -> Saved:
+    """Return the row of a worker. It waits while the store is unreachable."""
+    loaded: asyncio.Future[Saved] = asyncio.get_running_loop().create_future()
+    current_writer().load(key, loaded)
+    saved = await loaded
+    return saved._replace(state=None) if is_placeholder(saved.state) else saved
+
+
+async def saved_worker(key: Key, values: ShownValues) -> Fields:
+    """Return the last commit of a worker, and its mail. ``size_bytes`` is None if it has no state.
+
+    Raises:
+        DecodeError: the state is damaged.
+    """
+    saved, writer = await load_saved(key), current_writer()
+    entries = {} if saved.state is None else noted_entries(saved.state)
+    own = {
+        name: decode_or_keep(entries[name])
+        for name in (LIFE, ROWS, ALARMS, REPEATS, *RETRIES.values())
+        if name in entries
+    }
+    alarms = _alarms(own, entries.get(TIMEOUTS))
+    found: Fields = {
+        "size_bytes": None if saved.state is None else len(saved.state),
+        "version": saved.version,
+        "hidden_by": values.hidden_by,
+        "attributes": [await _attribute(*each, values) for each in entries.items() if not is_internal(each[0])],
+        "alarms": alarms[:LISTED_MAX],
+        "alarms_count": len(alarms),
+        "collections": [],
+        "jobs": [],
+        "jobs_count": 0,
+        "mail": [],
+        "has_more_mail": False,
+    }
+    if isinstance(store := writer.store, RowStore) and writer.stage is not Stage.NO_ROWS:
+        for name, head in heads_of(own).items():
+            found["collections"].append(await _collection(store, key, own.get(LIFE), name, head, values))
+        letters = await _query(lambda: _first_letters(store, key))
+        found["mail"] = [await _letter(letter, values) for letter in letters[:LISTED_MAX]]
+        found["has_more_mail"] = len(letters) > LISTED_MAX
+    return found
+
+
+async def _query(read: Callable[[], Awaitable[T]]) -> T:
+    async def request(_: list[None]) -> list[T]:
+        return [await read()]
+
+    return await current_writer().queries.ask(request, None)
+
+
+async def _attribute(name: str, encoded: bytes, values: ShownValues) -> Fields:
+    await asyncio.sleep(0)
+    return {"name": name, "size_bytes": len(encoded), "value": values.value(encoded, name)}
+
+
+def _alarms(own: Fields, timeouts: bytes | None) -> list[Fields]:
+    """Return the alarms, and the timeouts of a state machine without their content; the earliest first."""
+    due = [(due_ms, name, ALARMS) for name, due_ms in own.get(ALARMS, {}).items()]
+    parts = split_parts(timeouts) if timeouts else []
+    contents: Any = zip(map(decode_or_keep, parts[::2]), map(decode_or_keep, parts[1::2]), strict=True)
+    due += [(each[0], name, TIMEOUTS) for name, each in contents if isinstance(each, tuple) and not is_internal(name)]
+    repeats = own.get(REPEATS, {})
+    return [
+        {
+            "name": sendable(name),
+            "due_ms": due_ms,
+            "every_ms": repeats[name][1] if table == ALARMS and name in repeats else None,
+            "failures": attempts_of(own, table, name, due_ms)[1],
+        }
+        for due_ms, name, table in sorted(due)
+    ]
+
+
+async def _collection(store: RowStore, key: Key, life: Any, name: str, head: Head, values: ShownValues) -> Fields:
+    """Return the size of a Log and its last items, or those of a Table and its first rows."""
+    queries, is_log = current_writer().queries, head.type == LOG
+    wanted = RowRange(key, life, head.collection, *head.key_range, ROWS_SHOWN, is_reversed=is_log)
+    count = head.end - head.start if is_log else await queries.ask(store.count_rows, wanted)
+    rows = []
+    if count and not values.hidden_by:
+        for encoded_key, value in sorted((await queries.ask(store.read_rows, wanted)).items):
+            row_key = head.decode_key(encoded_key)
+            names = row_key if isinstance(row_key, tuple) else (row_key,)
+            shown_key = str(row_key) if is_log else values.key(row_key, name)
+            rows.append({"key": shown_key, "value": values.value(value, name, *names)})
+            await asyncio.sleep(0)
+    return {"name": name, "type": "Log" if is_log else "Table", "count": count, "start": head.start, "rows": rows}
+
+
+async def _first_letters(store: RowStore, key: Key) -> list[Letter]:
+    found = []
+    async for letter in store.letters(*key):
+        found.append(letter)
+        if len(found) > LISTED_MAX:
+            break
+    return found
+
+
+async def _letter(letter: Letter, values: ShownValues) -> Fields:
+    await asyncio.sleep(0)
+    found, sender, arguments = describe(letter), letter.sender, None
+    with suppress(DecodeError):  # its problem says so
+        # An Undelivered has the arguments for a method of its sender, whose class may be another.
+        is_own = not found.is_undelivered or sender.kind == letter.to.kind
+        arguments = values.arguments(found.method if is_own else "", body_of(letter).arguments)
+    is_delayed = found.status == "pending" and (letter.due_ms or 0) > current_writer().unix_ms()
+    return {
+        "id": short_id(letter),
+        "status": "delayed" if is_delayed else found.status,
+        "sender": None if is_internal(sender.kind) else {"kind": sender.kind, "key": sender.name},
+        "method": found.method,
+        "arguments": arguments,
+        "is_undelivered": found.is_undelivered,
+        "due_ms": found.sent_ms,
+        "attempts": found.attempts,
+        "retry_ms": found.retry_ms,
+        "problem": values.error(found.problem),
+    }

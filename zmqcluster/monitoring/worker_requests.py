@@ -1,0 +1,182 @@
+"""Answers of an inspector to requests about workers, from the dashboard and the command ``call``.
+
+    ("store",)                      the node's commits and backlog, and the kinds of workers that it hosts
+    ("instance", kind, key)         whether the worker runs here, and its last crash here
+    ("saved", kind, key)            see saved_worker.py
+    ("find", text)                  the saved workers with this key, or KIND/KEY
+    ("call", kind, key, ...)        calls the worker, as a handle of ``Workers`` does
+
+Only "call" starts a worker. Each answer is a dict of plain values; one that has failed has only "problem".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict
+from inspect import signature
+from typing import Any
+
+from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.workers.call import WorkerCall
+from zmqcluster.cluster.workers.mail.bell import BELLS, Host
+from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.core import STATE_WRITER, CallMethod, CastMethod, current_scheduler
+from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError
+from zmqcluster.monitoring.masking import masked_text
+from zmqcluster.monitoring.recent_events import RECENT_EVENTS
+from zmqcluster.monitoring.saved_worker import load_saved, saved_worker
+from zmqcluster.monitoring.shown_values import ShownValues, sendable
+from zmqcluster.native.codec import encode_noted
+from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
+from zmqcluster.runtime.current_node import node
+from zmqcluster.stores.store import Key
+
+__all__ = ["answer"]
+
+log = logging.getLogger("zmqcluster.node")
+
+Fields = dict[str, Any]
+READ_S_MAX = 3.0
+
+
+async def answer(request: tuple[Any, ...]) -> Fields:
+    """Return the answer to one of the requests above."""
+    match request:
+        case ("store",):
+            return _store()
+        case ("instance", str(kind), str(key)):
+            return _instance(Key(kind, key))
+        case ("saved", str(kind), str(key)):
+            return await _read(lambda: _saved(Key(kind, key)))
+        case ("find", str(text)):
+            return await _read(lambda: _find(text)) if _hosts() else {"found": []}
+        case (
+            "call",
+            str(kind),
+            str(key),
+            str(method),
+            tuple(arguments),
+            dict(keywords),
+            bool(is_cast),
+            float(limit_s),
+        ):
+            try:
+                return await _call(Key(kind, key), method, arguments, keywords, is_cast, limit_s)
+            except Exception as error:  # also those that the method declares
+                is_ours = isinstance(error, ClusterError)
+                return {"problem": sendable(str(error) if is_ours else f"{type(error).__name__}: {error}")}
+    return {"problem": f"{node().name} does not know this request"}
+
+
+def _hosts() -> dict[str, Host]:
+    bells = current_scheduler().node_local.get(BELLS, {})
+    return {kind: bell.host for kind, bell in sorted(bells.items()) if bell.host is not None}
+
+
+def _writer() -> StateWriter | None:
+    writer: StateWriter | None = current_scheduler().node_local.get(STATE_WRITER)
+    return writer
+
+
+def _store() -> Fields:
+    kinds = [
+        {"kind": kind, "scope": host.supervisor.scope, "server": host.starter.server.__name__}
+        for kind, host in _hosts().items()
+    ]
+    if (writer := _writer()) is None:
+        return {"kinds": kinds, "store": None}
+    store = writer.store
+    is_ours = type(store).__module__.startswith("zmqcluster.stores.") and type(store).__repr__ is not object.__repr__
+    return {
+        "kinds": kinds,
+        "store": repr(store) if is_ours else type(store).__name__,  # the repr of another may have a password
+        "trouble": sendable(masked_text(writer.problem())),
+        "backlog": writer.backlog_count,
+        **writer.commits.summary(writer.now_s())._asdict(),
+    }
+
+
+def _server_class(key: Key) -> type[Any] | None:
+    if (host := _hosts().get(key.kind)) is not None:
+        return host.starter.server
+    state = None if (writer := _writer()) is None else writer.instance_of(key)
+    server = None if state is None else current_scheduler().server_of(state.pid)
+    return None if server is None else type(server)
+
+
+def _instance(key: Key) -> Fields:
+    """``found_on`` is from the registry, which also knows the workers on nodes of release 0.1.0."""
+    scheduler, server, host = current_scheduler(), _server_class(key), _hosts().get(key.kind)
+    state = None if (writer := _writer()) is None else writer.instance_of(key)
+    process = None if state is None else scheduler.describe(state.pid)
+    events = scheduler.node_local.get(RECENT_EVENTS)
+    crash = None if events is None else events.last_crash(key)
+    pid = None if host is None else host.names.whereis(key.name)
+    return {
+        "server": None if server is None else server.__name__,
+        "allows_values": node().inspect_values,
+        "found_on": None if pid is None else str(pid.node),
+        "process": process and {name: process[name] for name in ("status", "queued", "current")},
+        "crash": crash and asdict(crash),
+    }
+
+
+async def _read(read: Callable[[], Awaitable[Fields]]) -> Fields:
+    """Nothing is asked of a store that is in trouble, because requests would pile up."""
+    writer = current_writer()
+    if not writer.is_late:
+        try:
+            async with asyncio.timeout(READ_S_MAX):
+                return await read()
+        except TimeoutError:
+            pass
+        except Exception as error:
+            if writer.may_log(_read):
+                log.exception("the saved state of a worker cannot be inspected")
+            return {"problem": f"Reading the store failed with {type(error).__name__}: see the log of {node().name}."}
+    return {
+        "problem": sendable(masked_text(writer.problem())) or f"The store has not answered within {READ_S_MAX:g} s."
+    }
+
+
+async def _saved(key: Key) -> Fields:
+    if (server := _server_class(key)) is None:
+        return {"problem": f"{node().name} no longer runs workers of this kind."}
+    return await saved_worker(key, ShownValues(server, is_allowed=node().inspect_values))
+
+
+async def _find(text: str) -> Fields:
+    """KIND/KEY is found even without a state, because mail may wait for it."""
+    found = []
+    for kind in _hosts():
+        if text.startswith(f"{kind}/") and (name := text.removeprefix(f"{kind}/")):
+            found.append([kind, name])
+        if (await load_saved(Key(kind, text))).state is not None:
+            found.append([kind, text])
+    return {"found": found}
+
+
+async def _call(
+    key: Key, name: str, arguments: tuple[Any, ...], keywords: Fields, is_cast: bool, limit_s: float
+) -> Fields:
+    """The reply is encoded with its notes, so that a caller without its classes can read it."""
+    if (host := _hosts().get(key.kind)) is None:
+        raise NoProcessError(f"{key.kind}/{key.name}")
+    starter, via = host.starter, RegistryVia(*key)
+    method = getattr(starter.server, name, None)
+    if not isinstance(method, CallMethod | CastMethod):
+        raise NoSuchMethod(starter.server.__name__, "call or cast", name)
+    if isinstance(method, CastMethod) != is_cast:
+        raise UsageError(f"{name} is a call: omit --cast" if is_cast else f"{name} is a cast: add --cast")
+    try:
+        signature(method.function).bind(None, *arguments, **keywords)
+    except TypeError as error:
+        raise UsageError(f"{starter.server.__name__}.{name} was not called: {error}") from None
+    if isinstance(method, CastMethod):
+        await starter.start(key.name, limit_s)  # so that the caller learns of a worker that cannot start
+        current_outbox().cast(via, starter.start, name, arguments, keywords)
+        return {}
+    reply = await WorkerCall(starter, method.bind(via)).within(limit_s)(*arguments, **keywords)
+    return {"reply": encode_noted(reply)[0]}
