@@ -62,7 +62,7 @@ def test_a_sleeping_worker_is_shown_as_text_and_a_call_wakes_it(address: str) ->
         page.get_by_role("dialog").get_by_role("link", name=KEY).click()
         worker = page.locator("#worker")
         expect(worker).to_contain_text("Sleeps.", timeout=SHOWN_MS_MAX)
-        for text in (KEY, MARKUP, "Log of 12 items; the last 10", "digest", "Undelivered", "ValueError"):
+        for text in (KEY, MARKUP, "Log of 12 items; the last 10", "digest", "follow up", "Undelivered", "ValueError"):
             expect(worker).to_contain_text(text)
         expect(worker.locator("img, h1 b")).to_have_count(0)
         assert "hunter2" not in page.content()

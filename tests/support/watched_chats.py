@@ -31,6 +31,12 @@ class Profile:
     headers: list[tuple[str, str]] = field(default_factory=lambda: [("Authorization", "hunter2")])
 
 
+async def search(text: str) -> list[Turn]:
+    if not text:
+        raise LookupError("private failure")
+    return [Turn("tool", "private result")]
+
+
 class Chat(zc.GenServer, durable="watched_chats"):
     title: str = ""
     password: str = ""
@@ -48,7 +54,15 @@ class Chat(zc.GenServer, durable="watched_chats"):
         self.notes["private database"] = "postgresql://app:hunter2@db/shop"
         zc.set_alarm("digest", every_s=86_400)
         chats[zc.own_key()].login.on_commit.after(7_200)("private later", "hunter2")
+        self.answer.start("private question", "hunter2")
         chats["bob"].login.on_commit("private returned", "hunter2")
+
+    @zc.job
+    async def answer(chat: Chat, text: str, api_key: str) -> None:
+        await zc.step("search", search, text)
+        with suppress(LookupError):
+            await zc.step("check", search, "", retries=0)
+        await zc.sleep("follow up", 86_400)
 
     @zc.call
     def login(self, user: str, password: str) -> None:
@@ -70,6 +84,8 @@ async def fill() -> None:
     """Leave KEY asleep, after a crash, and with a parked Undelivered."""
     await chats[KEY].fill()
     while not [letter async for letter in zc.node().store.letters("watched_chats", KEY) if letter.due_ms is None]:
+        await asyncio.sleep(0.02)
+    while (await chats[KEY].answer.list())[0].status != "sleeping":
         await asyncio.sleep(0.02)
     with suppress(zc.ServerExited):
         await chats[KEY].login(MARKUP, "hunter" + "2")

@@ -7,15 +7,21 @@ and the limits of shown_values.py. The queries go through the state writer, betw
 from __future__ import annotations
 
 import asyncio
+import heapq
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
+from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.native.codec import split_parts
 from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
+from zmqcluster.otp.durable.jobs.layout import StepRecord
+from zmqcluster.otp.durable.jobs.listing import JobInfo, jobs_in, rows_of_job
 from zmqcluster.otp.durable.mail.body import body_of
 from zmqcluster.otp.durable.mail.descriptions import describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE
@@ -32,7 +38,8 @@ T = TypeVar("T")
 Fields = dict[str, Any]
 
 ROWS_SHOWN = 10  # of each Log and Table
-LISTED_MAX = 50  # alarms, jobs, steps of a job, and letters
+JOBS_SHOWN = 10
+LISTED_MAX = 50  # alarms, steps of a job, and letters
 
 
 async def load_saved(key: Key) -> Saved:
@@ -73,6 +80,9 @@ async def saved_worker(key: Key, values: ShownValues) -> Fields:
     if isinstance(store := writer.store, RowStore) and writer.stage is not Stage.NO_ROWS:
         for name, head in heads_of(own).items():
             found["collections"].append(await _collection(store, key, own.get(LIFE), name, head, values))
+        jobs = jobs_in(saved.state)
+        found["jobs"] = [await _job(store, key, own.get(LIFE), job, values) for job in jobs[:JOBS_SHOWN]]
+        found["jobs_count"] = len(jobs)
         letters = await _query(lambda: _first_letters(store, key))
         found["mail"] = [await _letter(letter, values) for letter in letters[:LISTED_MAX]]
         found["has_more_mail"] = len(letters) > LISTED_MAX
@@ -123,6 +133,40 @@ async def _collection(store: RowStore, key: Key, life: Any, name: str, head: Hea
             rows.append({"key": shown_key, "value": values.value(value, name, *names)})
             await asyncio.sleep(0)
     return {"name": name, "type": "Log" if is_log else "Table", "count": count, "start": head.start, "rows": rows}
+
+
+async def _job(store: RowStore, key: Key, life: Any, job: JobInfo, values: ShownValues) -> Fields:
+    """Return a job with its last steps. Their rows are ordered by name, so all are read."""
+    arguments, steps_count = None, 0
+    last: list[tuple[int, str, StepRecord]] = []
+    async for name, row in rows_of_job(partial(current_writer().queries.ask, store.read_rows), key, life, job.id):
+        if not name:
+            arguments = values.arguments(job.name, row)
+            continue
+        step, steps_count = StepRecord.of(row), steps_count + 1
+        (heapq.heappush if len(last) < LISTED_MAX else heapq.heappushpop)(last, (step.number, name, step))
+    return {
+        **{name: getattr(job, name) for name in ("id", "name", "status", "attempt", "started_ms", "wake_ms")},
+        "arguments": arguments,
+        "problem": values.error(job.problem),
+        "steps": [await _step(name, step, values) for _, name, step in sorted(last)],
+        "steps_count": steps_count,
+    }
+
+
+async def _step(name: str, step: StepRecord, values: ShownValues) -> Fields:
+    await asyncio.sleep(0)
+    shown = values.value(step.value, name) if step.status == "done" else None
+    if step.status == "failed":
+        error: Any = decode(step.value)  # see otp/durable/jobs/saved_errors.py
+        shown = values.error(f"{re.split(r'[.:]', error[0][0])[-1]}: {error[1]}")
+    return {
+        "name": sendable(name),
+        "status": step.status,
+        "at_ms": step.at_ms,
+        "size_bytes": len(step.value),
+        "value": shown,
+    }
 
 
 async def _first_letters(store: RowStore, key: Key) -> list[Letter]:

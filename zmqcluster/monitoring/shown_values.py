@@ -50,7 +50,7 @@ class ShownValues:
         return None if self.hidden_by else sendable(_json(MASK if is_secret_name(table) else masked(key)))
 
     def arguments(self, method: str, encoded: bytes) -> str | None:
-        """Return the arguments of a letter by name. Those without a known name are masked."""
+        """Return the arguments of a letter or a job by name. Those without a known name are masked."""
 
         def text_of(value: Any) -> str:
             positional, keywords = value

@@ -68,6 +68,7 @@ def test_no_value_and_no_error_text_leaves_a_node_by_default() -> None:
     with filled() as simulation:
         page, view = page_of(simulation), view_of(simulation)
     assert page["crash"]["text"] == "crashed: ValueError" and "in login" in page["crash"]["detail"]
+    assert [step["value"] for step in page["saved"]["jobs"][0]["steps"]] == [None, "LookupError", None]
     assert any(event["text"] == "crashed: ValueError" for event in view["events"])
     assert not any(word in json.dumps([page, view]) for word in ("private", "hunter2"))
 
@@ -79,6 +80,11 @@ def test_allowed_values_are_shown_without_secrets() -> None:
     assert json.loads(saved["attributes"][0]["value"]) == MARKUP
     assert [row["key"] for row in saved["collections"][0]["rows"]] == [str(number) for number in range(2, 12)]
     assert saved["mail"][1]["arguments"] == 'user="private later", password="**********"'
+    (job,) = saved["jobs"]
+    assert (job["status"], job["arguments"]) == ("sleeping", 'text="private question", api_key="**********"')
+    search, check, sleep = job["steps"]
+    assert json.loads(search["value"])[0]["text"] == "private result"
+    assert (check["value"], sleep["name"]) == ("LookupError: private failure", "follow up")
     assert MARKUP in page["crash"]["text"]
     assert "hunter2" not in json.dumps([page, view])
 

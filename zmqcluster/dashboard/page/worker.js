@@ -64,7 +64,8 @@ function collection({ name, type, count: total, start, rows }) {
 }
 
 const jobs = (saved, when) => section("jobs", "Jobs", first(saved.jobs, saved.jobs_count), entries(saved.jobs.map(job => [
-  element("p", {}, status(job.status), " ", element("code", {}, job.name)),
+  element("p", {}, status(job.status), " "),
+  value(`${job.name}(${job.arguments ?? "…"})`),
   note(`started ${when(job.started_ms)}`, `attempt ${job.attempt}`, job.wake_ms && `resumes ${when(job.wake_ms)}`, `id ${job.id}`),
   job.problem && element("p", { class: "bad" }, job.problem),
   job.steps.length > 0 && element("ol", { class: "steps" },
