@@ -145,6 +145,12 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.reply_rows.PREFETCH_MAX"),
         ],
         "recent events": [of("monitoring.recent_events.EVENTS_MAX")],
+        "workers whose last crash": [of("monitoring.recent_events.EVENTS_MAX")],
+        "the page of a worker": [
+            *(of(f"monitoring.saved_worker.{name}") for name in ("JOBS_SHOWN", "ROWS_SHOWN", "LISTED_MAX")),
+            of("monitoring.shown_values.VALUE_BYTES_MAX") / 1024,
+            of("monitoring.shown_values.TEXT_CHARS_MAX"),
+        ],
         "events on the dashboard": [of("dashboard.merged_events.EVENTS_MAX")],
         "history of": [of("dashboard.cluster_history.SAMPLES_MAX"), of("dashboard.call_history.SPAN_MS") / 1000],
         "methods whose calls": [of("constants.CALL_METHODS_MAX")],
