@@ -124,3 +124,20 @@ def test_web_program_keeps_its_total_after_a_kill(tmp_path: Path) -> None:
             url = f"http://127.0.0.1:{listener.getsockname()[1]}/donors/aisha?amount=10"
             with urllib.request.urlopen(url, data=b"", timeout=60) as reply:
                 assert json.load(reply) == {"total": total}
+
+
+def test_web_client_calls_the_workers_of_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    saved("web.md", tmp_path / "shop.py")
+    monkeypatch.setenv("ZMQCLUSTER_STORE", "shop.db")
+    (tmp_path / "serve.py").write_text("import uvicorn\nuvicorn.main()\n", encoding="utf-8")
+    (tmp_path / "command.py").write_text("from zmqcluster.__main__ import main\nmain()\n", encoding="utf-8")
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        terminal(tmp_path / "serve.py", "shop:app", "--fd", str(listener.fileno()), pass_fds=(listener.fileno(),)),
+        terminal(tmp_path / "command.py", "node", "shop@127.0.0.1", "--local", "--app", "shop:carts") as node,
+    ):
+        assert node.stdout is not None
+        assert "listens at" in node.stdout.readline()
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/carts/ada?item=tea"
+        with urllib.request.urlopen(url, data=b"", timeout=60) as reply:
+            assert json.load(reply) == ["tea"]

@@ -5,6 +5,7 @@ Not run: ``test_typing.py`` gives it to mypy --strict.
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import assert_type
 
 import zmqcluster as zc
@@ -41,3 +42,31 @@ assert_type(background.run(Till.at("till").add, 5), int)
 assert_type(background.run(main, "hello"), int)
 assert_type(background.run(zc.nodes), list[str])
 background.run(Tree.at("tree").terminate_child, 5)  # E: No overload variant
+
+
+@zc.shared
+async def words() -> AsyncIterator[list[str]]:
+    yield []
+
+
+@zc.shared
+async def awaited() -> int:
+    return 1
+
+
+@zc.shared
+def plain() -> str:
+    return ""
+
+
+async def numbers(stop: int) -> AsyncIterator[int]:
+    yield stop
+
+
+async def of_a_client() -> None:
+    assert_type(await words(), list[str])
+    assert_type(await awaited(), int)
+    assert_type(await plain(), str)
+    async with zc.client(zc.Workers(Till), zc.PubSub("news"), store="shop.db") as client:
+        assert_type(await client.arun(Till.at("till").add, 5), int)
+        assert_type(next(client.iterate(numbers, 5)), int)

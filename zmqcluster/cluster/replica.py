@@ -28,7 +28,6 @@ from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.protocol.core_driver import CoreDriver, Tick
 from zmqcluster.protocol.effects import Core, Effect
 from zmqcluster.protocol.node_events import Gossip, NodeDown, NodeUp
-from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send, send_after
 from zmqcluster.wire.frames import TOPIC_BYTES_MAX
@@ -99,7 +98,7 @@ def replica_core(name: NodeKey[C]) -> C:
         problem = f"no {kind} {scope!r} runs on {scheduler.node}: "
         if ABANDONED[name] in scheduler.node_local:
             problem += "it has crashed, and was not started again; the log says why"
-        elif is_client(node()):
+        elif node().is_client():
             problem += "pass it, or its Workers, to zc.client"
         else:
             problem += "list it in the children of a supervisor there"

@@ -20,6 +20,7 @@ from zmqcluster.discovery.discovery import Discovery
 from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError
+from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.load import import_by_name, load, search_current_folder
 from zmqcluster.program.run import SERVICES, run
 from zmqcluster.program.settings import TIMINGS, find_settings
@@ -34,7 +35,7 @@ NAMELESS = "the node needs a name: write it after `node`, or set ZMQCLUSTER_NAME
 
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("name", nargs="?", help="such as orders@10.0.0.7:7101; default: the setting ZMQCLUSTER_NAME")
-    options.add_argument("--app", metavar="MODULE:NAME", help="Supervisor, Application or async function to run")
+    options.add_argument("--app", metavar="MODULE:NAME", help="Workers, Supervisor, Application or async function")
     options.add_argument("--arg", action="append", default=[], metavar="VALUE", help="argument for --app: JSON or text")
     options.add_argument("--local", action="store_true", help="connect to the nodes of this host and user")
     options.add_argument("--static", action="append", default=[], metavar="NODE,NODE", help="connect to these nodes")
@@ -68,9 +69,14 @@ def _perform(options: Options) -> int | None:
     for module in options.modules:
         import_by_name(module)
     main = load(options.app) if options.app else forever
+    values = [json_or_text(each) for each in options.arg]
+    if isinstance(main, list | tuple) or (not callable(main) and hasattr(main, "child_spec")):  # such as Workers
+        if values:
+            raise ConfigError(f"--arg is for a class or a function, and {options.app} takes none")
+        main, values = Supervisor, [main if isinstance(main, list | tuple) else [main]]
     services = (*SERVICES, _announce, *_services_of_child(options))
     arguments: dict[str, Any] = {**security_of(options), **_given(options), "services": services}
-    run(main, *map(json_or_text, options.arg), **arguments)
+    run(main, *values, **arguments)
     return None
 
 

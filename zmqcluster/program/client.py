@@ -10,7 +10,8 @@ cluster/workers/remote_start.py.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+import traceback
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, Self, Unpack
 
@@ -26,7 +27,6 @@ from zmqcluster.program.background import Background
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import running_node
 from zmqcluster.protocol.session.handshake import CLIENT
-from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
@@ -35,6 +35,7 @@ __all__ = ["Client", "client"]
 
 Part = Workers[Any] | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry
 PARTS = (Workers, PubSub, Presence, Groups, ClusterRegistry, StrongRegistry)
+Application = Callable[[Any, Any, Any], Awaitable[None]]  # of ASGI
 JOIN_S_MAX = 1.0  # the start waits this long for a first peer
 
 
@@ -60,6 +61,28 @@ class Client(Background):
         """Run the node during the lifespan of an ASGI application."""
         async with self:
             yield
+
+    def wrap(self, application: Application) -> Application:
+        """Return the ASGI application with this client as its lifespan, for a framework that has none, such as Django.
+
+        Without a lifespan, uvicorn exits without a graceful shutdown of the client.
+        """
+
+        async def with_lifespan(scope: Any, receive: Any, send: Any) -> None:
+            if scope["type"] != "lifespan":
+                await application(scope, receive, send)
+                return
+            phase = (await receive())["type"]
+            try:
+                async with self:
+                    await send({"type": f"{phase}.complete"})
+                    phase = (await receive())["type"]
+            except Exception:
+                await send({"type": f"{phase}.failed", "message": traceback.format_exc()})
+                raise
+            await send({"type": f"{phase}.complete"})
+
+        return with_lifespan
 
     async def __aenter__(self) -> Self:
         if self._block is not None or self._node_thread is not None:
@@ -91,7 +114,7 @@ class Client(Background):
     async def _joined(self, node: Node, shutdown_s: float) -> AsyncIterator[Node]:
         specs = [part.client_spec() if isinstance(part, Workers) else part.child_spec() for part in self._parts]
         async with running_node(node, Supervisor, (specs,), shutdown_s):
-            await wait_until(lambda: not all(is_client(node, peer) for peer in node.nodes()), JOIN_S_MAX)
+            await wait_until(lambda: bool(node.nodes_without_clients()), JOIN_S_MAX)
             with suppress(TimeoutError):
                 async with asyncio.timeout(JOIN_S_MAX):
                     await asyncio.gather(*(_catch_up(node, each.name) for each in specs if isinstance(each.name, str)))

@@ -9,6 +9,7 @@ import os
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from secrets import token_hex
 
 from zmqcluster.discovery.local import Local
@@ -17,6 +18,7 @@ from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.hidden_node import AnyPort, own_address
 from zmqcluster.program.run import SERVICES
 from zmqcluster.program.settings import complete
+from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.node_options import NodeOptions, checked_options
 from zmqcluster.runtime.topologies import Topology
 from zmqcluster.stores.open_store import COPIES
@@ -37,6 +39,8 @@ def client_options(given: NodeOptions) -> tuple[NodeOptions, float]:
     options["name"] = f"client-{os.getpid()}-{token_hex(3)}@{host}"  # processes in two containers may have one pid
     if "listen" not in given and (listen := found.get("listen")):
         options["listen"] = _bracketed(parse_listen_address(listen)[0])
+    if not all(isinstance(each, Local) for each in topologies):  # a node that restarts does not find its clients
+        options["timing"] = replace(found.get("timing") or Timing.lan(), rejoin_ms=0)
     if found.get("store") == COPIES:
         options["store"] = None
     return options, program.shutdown_s

@@ -27,7 +27,16 @@ from zmqcluster.errors import AlreadyRunning, ConfigError, UsageError
 from zmqcluster.ids import NodeName, Pid
 from zmqcluster.protocol.failure_detector.detector_events import NodeState
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import COPIES, VERSION_MAX, VERSION_MIN, VIEWS, NodeDescription, Terms, terms
+from zmqcluster.protocol.session.handshake import (
+    CLIENT,
+    COPIES,
+    VERSION_MAX,
+    VERSION_MIN,
+    VIEWS,
+    NodeDescription,
+    Terms,
+    terms,
+)
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel
 from zmqcluster.runtime.connections.network import Network
@@ -371,6 +380,15 @@ class Node:
         their = self.links.up.get(node) if self.links else None
         return terms(self.links.own, their) if self.links and their else None
 
+    def is_client(self, node: str | None = None) -> bool:
+        """Whether the connected ``node``, by default this one, is that of a ``zc.client``."""
+        described = self if node is None else self.links.up.get(node) if self.links else None
+        return described is not None and CLIENT in described.capabilities
+
+    def nodes_without_clients(self) -> list[str]:
+        """Return ``nodes()`` without those of ``zc.client``."""
+        return [node for node in self.nodes() if not self.is_client(node)]
+
     def process_of(self, node: str) -> NameHolder | None:
         """Return the OS process that runs ``node``, for the caller to close; None: it is not known on this host."""
         if self._run_dirs is None or self.name is None or not is_of_this_host(NodeName.parse(node), self.name.host):
@@ -429,7 +447,7 @@ class Node:
         return self.links is not None and self.links.is_wanted(node, incarnation)
 
     async def joined(self, min_nodes: int, timeout_s: float) -> None:
-        """Wait until at least ``min_nodes`` other nodes are connected.
+        """Wait until at least ``min_nodes`` other nodes are connected. Clients do not count.
 
         Raises:
             TimeoutError: fewer are connected after ``timeout_s``; the message says how many. A node without a name
@@ -445,7 +463,7 @@ class Node:
         enough = asyncio.Event()
 
         def count_nodes(_: object = None) -> None:
-            if len(self.nodes()) >= min_nodes:
+            if len(self.nodes_without_clients()) >= min_nodes:
                 enough.set()
 
         unwatch = self.watch(count_nodes)
@@ -455,7 +473,7 @@ class Node:
                 await enough.wait()
         except TimeoutError:
             reasons = "".join(f"; {reason}" for reason in self.reasons_to_be_alone())
-            text = f"{len(self.nodes())} of {min_nodes} nodes joined within {timeout_s} s{reasons}"
+            text = f"{len(self.nodes_without_clients())} of {min_nodes} nodes joined within {timeout_s} s{reasons}"
             raise TimeoutError(text) from None
         finally:
             unwatch()

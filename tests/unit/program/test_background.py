@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -141,3 +142,61 @@ def test_forked_child_then_it_starts_its_own_node(shop: zc.Background) -> None:
             os._exit(1)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
     assert shop.run(Till.at("till").add, 5) == 10
+
+
+def test_arun_on_another_loop_starts_the_node(shop: zc.Background) -> None:
+    assert [asyncio.run(shop.arun(Till.at("till").add, 5)) for _ in range(2)] == [5, 10]
+
+
+def test_iterate_reads_on_demand_and_closes_the_source(shop: zc.Background) -> None:
+    made, closed = [], threading.Event()
+
+    async def numbers() -> AsyncIterator[int]:
+        try:
+            for number in range(100):
+                made.append(await Till.at("till").add(1))
+                yield number
+        finally:
+            closed.set()
+
+    for number in shop.iterate(numbers):
+        if number == 2:
+            break
+    assert closed.wait(30)
+    assert made == [1, 2, 3]
+
+
+def test_error_of_the_source_follows_its_items(shop: zc.Background) -> None:
+    async def failing() -> AsyncIterator[None]:
+        yield None
+        raise KeyError("late")
+
+    async def read() -> None:
+        items = shop.aiterate(failing)
+        assert await anext(items) is None
+        await anext(items)
+
+    with pytest.raises(KeyError, match="late"):
+        list(shop.iterate(failing))
+    with pytest.raises(KeyError, match="late"):
+        asyncio.run(read())
+
+
+def test_cancelled_reader_closes_a_source_that_waits(shop: zc.Background) -> None:
+    closed = threading.Event()
+
+    async def quiet() -> AsyncIterator[int]:
+        try:
+            yield 1
+            await asyncio.Event().wait()
+        finally:
+            closed.set()
+
+    async def read() -> None:
+        items = shop.aiterate(quiet)
+        await anext(items)
+        await asyncio.wait_for(anext(items), 0.01)
+
+    with pytest.raises(TimeoutError):
+        asyncio.run(read())
+    assert closed.wait(30)

@@ -62,7 +62,6 @@ from zmqcluster.otp.supervision.start_child import NotStarted, Started
 from zmqcluster.protocol.core_driver import Tick
 from zmqcluster.protocol.effects import ReplicaJoined
 from zmqcluster.protocol.node_events import Gossip
-from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, send, trap_exits
@@ -137,7 +136,7 @@ class SupervisorServer(Replica):
 
     def may_have_replica(self, peer: str) -> bool:
         """Starts wait for the records of a new peer, and a client sends none."""
-        return not is_client(self._node, peer)
+        return not self._node.is_client(peer)
 
     def is_flush_delayed(self) -> bool:
         """Delay while the last update is in flight, so a single caller never waits. Source: Nagle's algorithm."""

@@ -17,7 +17,6 @@ from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import NoMember, NotExported, RemoteBusy, RemoteError, RemoteExit
 from zmqcluster.ids import Pid
 from zmqcluster.otp import erpc
-from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node
 
 __all__ = ["START_FOR_CLIENT", "start_remotely"]
@@ -28,7 +27,7 @@ START_FOR_CLIENT = "zmqcluster.workers:start_for_client"  # see supervisor.py
 async def start_remotely(name: RegistryVia, timeout_s: float) -> None:
     """Have a peer start the worker. Raises as ``ClusterSupervisor.ensure``, and NoMember at once if no peer can."""
     here, before = node(), name.whereis()
-    peers = [peer for peer in here.nodes() if not is_client(here, peer)]
+    peers = here.nodes_without_clients()
     for peer in sorted(filter(reads_mail, peers), key=lambda peer: hash64(f"{peer} {name.key}".encode())):
         with suppress(NotExported, RemoteBusy, RemoteExit):  # it has no workers, is too busy, or stops
             try:

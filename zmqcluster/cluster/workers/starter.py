@@ -9,7 +9,6 @@ from typing import Any
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import CALLS_MAX, ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.workers.remote_start import start_remotely
-from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.store import Key
@@ -36,7 +35,7 @@ class WorkerStarter:
         """Start the worker, unless it runs. ``limit_s`` is the timeout of the call that needs it."""
         timeout_s = START_S_MAX if limit_s is None else min(limit_s, START_S_MAX)
         here = node()
-        if is_client(here):
+        if here.is_client():
             await start_remotely(self._names.via(key), self._options.get("timeout_s", timeout_s))
             return
         if isinstance(store := here.store, CopiesStore):
@@ -45,7 +44,7 @@ class WorkerStarter:
         await self._supervisor.ensure(key, self.server, **options)
 
     async def start_many(self, keys: Iterable[str]) -> None:
-        if is_client(node()):
+        if node().is_client():
             await self._start_each(list(dict.fromkeys(keys)))
             return
         await self._supervisor.start_many(self.server, dict.fromkeys(keys, ()), name=self._names.via, **self._options)

@@ -31,7 +31,6 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.session.handshake import RECEIPTS
-from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -65,7 +64,7 @@ class WorkersSupervisor(Supervisor):
             await _hand_over([running.pop(kind) for kind in (list(running) if is_stopping() else [self._kind])])
         outbox.closed.add(self._kind)
         await _wait_for_casts([self])
-        clients = [peer for peer in node().nodes() if is_client(node(), peer)]
+        clients = [peer for peer in node().nodes() if node().is_client(peer)]
         peers = () if (replica := self._replica()) is None else (*replica.peers, *clients)
         await super().terminate(reason)
         outbox.abandon(self._kind)

@@ -11,7 +11,6 @@ from typing import Any
 from zmqcluster.core import message
 from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.runtime.clients import is_client
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive, send
 from zmqcluster.stores.store import Store
@@ -58,8 +57,8 @@ class OtherStores:
                 self._tell(peer)
             case NodeDown(peer):
                 self._identities.pop(peer, None)
-            case StoreInUse(peer, identity) if is_client(node(), peer):  # its mistake must not stop the workers here
-                if identity != self.own_identity and not is_client(node()):
+            case StoreInUse(peer, identity) if node().is_client(peer):  # its mistake must not stop the workers here
+                if identity != self.own_identity and not node().is_client():
                     self._tell(peer)
             case StoreInUse(peer, identity) if self.own_identity not in ("", identity):
                 if peer not in self._identities:

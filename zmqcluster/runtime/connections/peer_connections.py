@@ -29,7 +29,6 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.session import handshake, nodedown_reasons
 from zmqcluster.protocol.session.handshake import (
-    HIDDEN,
     MESH,
     Control,
     Hello,
@@ -239,7 +238,7 @@ class PeerConnections:
     def lost_nodes(self) -> list[str]:
         """Return the visible nodes whose session ended without a goodbye; they may connect again."""
         lost = [peer for peer in self.peers.all() if peer.name not in self.up and not peer.session.has_left]
-        return [peer.name for peer in lost if peer.session.offers.connected is not None and not _is_hidden(peer)]
+        return [peer.name for peer in lost if peer.session.offers.connected is not None and not peer.is_transient]
 
     def send_neighbours(self, node: str) -> None:
         """Send a new peer the names of all other peers, if both want to mesh."""
@@ -375,12 +374,6 @@ class PeerConnections:
             if deadline_ms is not None and now_ms >= deadline_ms:
                 self._driver.perform(peer, peer.session.on_tick(now_ms))
         return now_ms + self._timing.beat_ms
-
-
-def _is_hidden(peer: PeerRecord) -> bool:
-    """Return whether the last session of ``peer`` was with a hidden node, such as a tool."""
-    offer = peer.session.offer
-    return offer is not None and HIDDEN in offer.node.capabilities
 
 
 def split_neighbours(neighbours: Iterable[Neighbour]) -> Iterator[tuple[Neighbour, ...]]:

@@ -25,6 +25,7 @@ from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.session import handshake, nodedown_reasons, session_events
 from zmqcluster.protocol.session.handshake import (
+    CLIENT,
     DEADLINES,
     ERRORS,
     HIDDEN,
@@ -255,6 +256,7 @@ class SessionDriver:
         self.up[peer.name] = up.node
         self.all_down.clear()
         self._forget_problem(peer.name)
+        peer.is_transient = HIDDEN in up.node.capabilities or CLIENT in up.node.capabilities
         peer.refusal = None
         peer.unanswered_until_ms = 0
         peer.dial.established()

@@ -1,0 +1,139 @@
+"""Clients in a simulated cluster: they call workers, and count for nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+
+import zmqcluster as zc
+from zmqcluster.protocol.session.handshake import CLIENT
+from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.testing.simulation import Machine, Simulation
+
+
+class Tab(zc.GenServer, durable="tabs of clients"):
+    total: int = 0
+
+    @zc.call
+    def add(self, amount: int) -> tuple[int, str]:
+        self.total += amount
+        return self.total, zc.node().name[0]
+
+    @zc.cast
+    def tip(self, amount: int) -> None:
+        self.total += amount
+
+
+tabs = zc.Workers(Tab)
+quorate = zc.Workers(Tab, supervisor=zc.ClusterSupervisor("tabs of clients", distribution=zc.UniformQuorum(3)))
+
+
+class Host(zc.Supervisor):
+    children = (tabs,)
+
+
+class QuorateHost(zc.Supervisor):
+    children = (quorate,)
+
+
+class Web(zc.Supervisor):
+    children = (tabs.client_spec(),)
+
+
+class WithClients(Simulation):
+    """The nodes x and y are clients."""
+
+    def _make(self, machine: Machine) -> zc.Node:
+        node = super()._make(machine)
+        if node.name[0] in "xy":
+            node.capabilities += (CLIENT,)
+        return node
+
+    def add(self, key: str, amount: int = 1) -> tuple[int, str]:
+        return self.run_on("x", partial(tabs[key].add, amount))
+
+
+@pytest.fixture(params=range(2))
+def web(request: pytest.FixtureRequest) -> Iterator[WithClients]:
+    with WithClients(request.param, list("abcxy")) as simulation:
+        simulation.start("x", Web)
+        simulation.start("y", Web)
+        yield simulation
+
+
+def test_without_a_host_calls_fail_and_messages_wait_for_one(web: WithClients) -> None:
+    with pytest.raises(zc.NoMember, match="no node that runs the workers 'tabs of clients' is up"):
+        web.add("ada")
+    web.run_on("x", lambda: tabs["ada"].tip(10))
+    web.run_on("x", lambda: tabs["ada"].tip.enqueue(100))
+    web.start("b")  # connected, without the workers
+    web.start("a", Host)
+    web.run_ms(2_000)
+    assert web.add("ada") == (111, "a")
+
+
+def test_workers_run_on_hosts_only_and_fail_over(web: WithClients) -> None:
+    web.start("a", Host)
+    web.start("b", Host)
+    web.run_ms(1_000)
+    keys = [str(number) for number in range(20)]
+    web.run_on("y", lambda: tabs.start_many(keys))
+    assert {web.add(key) for key in keys} == {(1, "a"), (1, "b")}
+    assert web.at("a", tabs.supervisor.members) == [web.full_name("a"), web.full_name("b")]
+    web.crash("a")
+    assert {web.run_on("x", partial(tabs[key].add.once("second"), 1)) for key in keys} == {(2, "b")}
+
+
+def test_restart_of_the_only_host_loses_no_call(web: WithClients) -> None:
+    web.start("a", Host)
+    totals: list[int] = []
+
+    async def keep_calling() -> None:
+        for _ in range(200):
+            totals.append((await tabs["ada"].add(1))[0])
+            await asyncio.sleep(0.002)
+
+    web.spawn("x", keep_calling)
+    web.eventually(lambda: totals, 5_000, step_ms=1)
+    web.stop("a")
+    assert len(totals) < 200
+    web.restart("a")
+    web.eventually(lambda: len(totals) == 200, 20_000)
+    assert totals == list(range(1, 201))
+
+
+def test_clients_give_no_quorum_and_have_not_joined(web: WithClients) -> None:
+    web.start("a", QuorateHost)
+    web.run_ms(2_000)
+    with pytest.raises(zc.NoQuorum, match="1 of 3"):
+        web.add("ada")
+    with pytest.raises(TimeoutError, match="0 of 1"):
+        web.run_on("a", lambda: zc.joined(1, 1.0))
+    web.start("b", QuorateHost)
+    web.run_ms(2_000)
+    assert web.add("ada")[0] == 1
+
+
+def test_client_with_another_store_cannot_enqueue_and_stops_no_host(web: WithClients) -> None:
+    class Other(MemoryStore):
+        async def identity(self) -> str:
+            return "another"
+
+    web.node("x").store = Other()
+    web.start("a", Host)
+    web.run_ms(1_000)
+    with pytest.raises(zc.ConfigError, match="uses another store"):
+        web.run_on("x", lambda: tabs["ada"].tip.enqueue(100))
+    assert web.add("ada") == (1, "a")
+
+
+def test_killed_client_is_not_waited_for_by_a_change_of_cookies(web: WithClients) -> None:
+    links = web.start("a", Host).links
+    web.add("ada")
+    web.crash("x")
+    web.run_ms(1_000)
+    assert links is not None
+    assert links.lost_nodes() == []

@@ -1,0 +1,37 @@
+"""Workers for the tests of ``zc.client``."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import zmqcluster as zc
+
+
+class Basket(zc.GenServer, durable="baskets of clients"):
+    total: int = 0
+
+    @zc.call
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+    @zc.cast
+    def tip(self, amount: int) -> None:
+        self.total += amount
+
+    @zc.call
+    def subscribe(self) -> None:
+        news.subscribe("tips")
+
+    def handle_info(self, message: int) -> None:
+        self.total += message
+
+    @zc.stream
+    async def count(self, stop: int) -> AsyncIterator[int]:
+        for number in range(stop):
+            yield number
+
+
+baskets = zc.Workers(Basket)
+news = zc.PubSub("news of clients")
+children = [news, baskets]
