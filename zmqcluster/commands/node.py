@@ -68,9 +68,9 @@ def _perform(options: Options) -> int | None:
         raise ConfigError("--arg is an argument for --app, which is missing")
     for module in options.modules:
         import_by_name(module)
-    main = load(options.app) if options.app else forever
+    main: Any = load(options.app) if options.app else forever
     values = [json_or_text(each) for each in options.arg]
-    if isinstance(main, list | tuple) or (not callable(main) and hasattr(main, "child_spec")):  # such as Workers
+    if _is_children(main):
         if values:
             raise ConfigError(f"--arg is for a class or a function, and {options.app} takes none")
         main, values = Supervisor, [main if isinstance(main, list | tuple) else [main]]
@@ -78,6 +78,11 @@ def _perform(options: Options) -> int | None:
     arguments: dict[str, Any] = {**security_of(options), **_given(options), "services": services}
     run(main, *values, **arguments)
     return None
+
+
+def _is_children(app: object) -> bool:
+    """Whether ``app`` needs a supervisor: it is a child, such as ``Workers``, or a list of them."""
+    return isinstance(app, list | tuple) or (not callable(app) and hasattr(app, "child_spec"))
 
 
 def _run_processes(options: Options) -> int:

@@ -33,7 +33,7 @@ def client_options(given: NodeOptions) -> tuple[NodeOptions, float]:
     """Return the arguments of the node, with a new name, and its time to stop. Raises ConfigError."""
     found, program = complete(given)
     name = found.pop("name", None)
-    topologies = checked_options(name or "client", found)["topologies"] or [Local()]
+    topologies = checked_options(name or "client", found).get("topologies") or [Local()]
     host = _own_host(topologies) if name is None else _bracketed(NodeName.parse(name).host)
     options: NodeOptions = {"services": SERVICES, **found, "topologies": [*topologies, AnyPort()], "hidden": False}
     options["name"] = f"client-{os.getpid()}-{token_hex(3)}@{host}"  # processes in two containers may have one pid
