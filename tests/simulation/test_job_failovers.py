@@ -7,6 +7,8 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.testing import Simulation
 
 BEGUN: list[tuple[str, int]] = []
@@ -27,6 +29,10 @@ class Writer(zc.GenServer, durable="job_writers"):
     def read(self) -> list[tuple[int, int]]:
         return self.words
 
+    @zc.cast
+    def crash(self) -> None:
+        raise KeyError
+
     @zc.job
     async def write(writer: Writer) -> int:
         job = zc.current_job()
@@ -37,12 +43,34 @@ class Writer(zc.GenServer, durable="job_writers"):
         return job.attempt
 
 
-writers = zc.Workers(Writer)
+class Fetcher(zc.GenServer, durable="job_fetchers"):
+    @zc.call
+    def begin(self) -> str:
+        return self.fetch.start()
+
+    @zc.call
+    async def linger(self) -> None:
+        await asyncio.sleep(2)
+
+    @zc.job
+    async def fetch(fetcher: Fetcher) -> int:
+        return await zc.step("fetch", fetch_with_a_client_that_closes)
+
+
+async def fetch_with_a_client_that_closes() -> int:
+    while zc.current_job().attempt < 4:
+        await asyncio.sleep(0.1)
+        if is_stopping():
+            raise ConnectionError("closed")
+    return zc.current_job().attempt
+
+
+writers, fetchers = zc.Workers(Writer), zc.Workers(Fetcher)
 KEYS = [f"w{number}" for number in range(9)]
 
 
 async def program() -> None:
-    await zc.Supervisor.start_link([writers])
+    await zc.Supervisor.start_link([writers, fetchers])
     await zc.forever()
 
 
@@ -78,3 +106,34 @@ def test_jobs_resume_without_a_call_and_attempts_never_interleave(fault: str) ->
             assert words == sorted(set(words))
             assert words[-20:] == [(results[key], number) for number in range(20)]
             assert fault in ("cut", "stall") or results[key] == 1 + (key in moved)
+
+
+def test_graceful_shutdowns_neither_fail_nor_delay_a_job() -> None:
+    with Simulation(1, 1) as simulation:
+        simulation.start("a", program)
+        simulation.run_ms(3_000)
+        job_id = simulation.run_on("a", fetchers["f"].begin.__call__)
+        for attempt in (1, 2, 3):
+            (job,) = simulation.run_on("a", fetchers["f"].fetch.list)
+            assert (job.status, job.attempt) == ("running", attempt)
+            simulation.spawn("a", fetchers["f"].linger.within(None).__call__)
+            simulation.run_ms(200)
+            simulation.stop("a")
+            simulation.restart("a")
+            simulation.run_ms(3_000)
+        assert simulation.run_on("a", lambda: fetchers["f"].fetch.result(job_id)) == 4
+
+
+def test_an_attempt_whose_worker_does_not_restart_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Simulation(1, 2) as simulation:
+        for name in simulation.names:
+            simulation.start(name, program)
+        simulation.run_ms(3_000)
+        job_id = simulation.run_on("a", writers["w"].begin.__call__)
+        with monkeypatch.context() as patch:
+            patch.setattr(Writer, "init", lambda _: 1 / 0)
+            simulation.at("a", writers["w"].crash)
+            simulation.run_ms(6_000)
+            assert [simulation.at(name, lambda: node_jobs().running.total()) for name in "ab"] == [0, 0]
+        simulation.eventually(lambda: ("w", 2) in BEGUN, 60_000)
+        assert simulation.run_on("a", lambda: writers["w"].write.result(job_id), 120_000) == 2

@@ -15,6 +15,7 @@ from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.jobs.layout import Outcome, Status
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import exit, process_info, send, spawn
 from zmqcluster.stores.store import Key
 
@@ -103,6 +104,8 @@ class Attempt(UndroppableMessage):
             send(server, self)
 
     def _on_exit(self, _: Pid) -> None:
+        if is_stopping():
+            self.end(self.interruption())
         self.is_over = self.has_exited = True
         if self.server is not None:
             send(self.server, self)
@@ -114,6 +117,16 @@ class Attempt(UndroppableMessage):
         """Unwind a task that continues after the end of the attempt."""
         if self.is_over:
             raise ProcessExit(OVER)
+
+    def check_failure(self) -> None:
+        """Called before an error is saved. If the node stops, that may be its cause, so the next attempt decides."""
+        self.check()
+        if is_stopping():
+            self.pause(self.interruption())
+
+    def interruption(self) -> Pause:
+        """Return the ending after which the job resumes at once, and that does not count as a loss."""
+        return Pause("interrupted", self.writer.unix_ms())
 
     def end(self, ending: Outcome | Pause) -> None:
         if not self.is_over:
@@ -158,7 +171,7 @@ class Attempt(UndroppableMessage):
             self._held_casts.append((copy_arguments(request), copy_keywords(keywords)))
         else:
             self._held_casts.clear()
-            self.pause(Pause("interrupted", 0))  # the next attempt sends them again
+            self.pause(self.interruption())  # the next attempt sends them again
 
 
 def _is_about(error: Overloaded | MailboxFull, server: Pid) -> bool:

@@ -124,6 +124,7 @@ class BoundJob(Generic[P, R_co]):
         Raises:
             JobFailed, JobCancelled: so it has ended. NoSuchJob: the id is unknown, or its outcome is no longer kept.
             CallTimeout: it has not ended within ``timeout_s``, and continues.
+            RestartsExceeded: its worker fails to start. The job resumes when it does.
         """
         _check_id(job_id)
         if timeout_s is None:

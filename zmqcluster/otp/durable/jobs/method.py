@@ -116,6 +116,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         except BaseException as error:
             attempt.check()
             if (end := find_process_exit(error)) is None:
+                attempt.check_failure()
                 return self._failed(attempt, error, type(error).__name__, text_of(error))
             if isinstance(end.reason, Crashed):  # of a linked process; any other exit signal is a loss
                 attempt.end(self._failed(attempt, error, end.reason.kind, end.reason.text))

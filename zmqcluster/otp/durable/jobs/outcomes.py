@@ -54,7 +54,8 @@ class Outcomes:
         if job_id in entries.get(JOBS, ()):
             self._waiting.setdefault(job_id, []).append(caller())
             if self._timer is None:
-                self._timer = current_scheduler().loop.call_later(POLL_S, self._end_poll)
+                scheduler = current_scheduler()
+                self._timer = scheduler.loop.call_later(POLL_S, self._end_poll, context=scheduler.context.copy())
         elif ENDED in entries and len(job_id) <= ID_LENGTH_MAX and job_id.isascii():
             spawn(self._reply_from_store, caller(), job_id, entries[ENDED][0])
         else:

@@ -256,8 +256,9 @@ class ServerJobs:
                 attempt.stop()
         if orphans:
             scheduler, key = current_scheduler(), self._state.store_key
-            scheduler.node_local.setdefault(ORPHANS, {}).setdefault(key, []).extend(orphans)
-            scheduler.loop.call_later(ORPHAN_S, _stop_orphans, key, scheduler.node_local[ORPHANS][key])
+            kept = scheduler.node_local.setdefault(ORPHANS, {}).setdefault(key, [])
+            kept += orphans
+            scheduler.loop.call_later(ORPHAN_S, _stop_orphans, key, kept, context=scheduler.context.copy())
 
     def _adopt_orphans(self) -> None:
         for attempt in current_scheduler().node_local.get(ORPHANS, {}).pop(self._state.store_key, ()):

@@ -11,6 +11,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from functools import partial
+from types import FunctionType
 from typing import Any, Literal, NamedTuple, TypeVar, TypeVarTuple, overload
 
 from zmqcluster.core import BoundCall, decode, encode
@@ -65,6 +66,7 @@ class Steps:
         for task in list(self._tasks.values()):
             if task is not None and task is not self._process:
                 task.cancel()
+        self._process = None  # its context refers to this object
 
     async def step(self, name: str, function: Any, arguments: tuple[Any, ...], retries: int) -> Any:
         asked, cause = fingerprint(arguments), None
@@ -77,6 +79,7 @@ class Steps:
                 except Exception as error:
                     if find_process_exit(error) is not None:
                         raise
+                    self.attempt.check_failure()
                     cause, value = error, encode_error(error)
                 record = await self._save(name, "done" if cause is None else "failed", asked, value)
         finally:
@@ -161,6 +164,8 @@ class Steps:
 
 
 async def _call(function: Any, arguments: tuple[Any, ...]) -> Any:
+    if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:  # as most are
+        return await function(*arguments)
     if isinstance(function, partial) and hasattr(function, "enqueue"):  # the cast of a worker, which may be lost
         function = getattr(function, "enqueue")  # noqa: B009
     if _is_async(function):
