@@ -156,7 +156,7 @@ async def _find_host(nodes: list[NodeName], kind: str, options: Options) -> str:
 
 
 def _not_a_node(name: str) -> str:
-    return f"no node of this host is called {name!r} in {RunDirectories()}"
+    return f"no node of this host is called {name!r} in {', '.join(map(str, RunDirectories().open()))}"
 
 
 def split_arguments(arguments: list[str]) -> tuple[tuple[Any, ...], dict[str, Any] | None]:

@@ -111,9 +111,10 @@ class Watch:
 
     async def _poll(self) -> None:
         names = self.members()
-        reports, stores, _ = await asyncio.gather(
-            asyncio.gather(*map(self._report, names)),
+        # In this order a report does not count the other request as queued at the inspector.
+        stores, reports, _ = await asyncio.gather(
             asyncio.gather(*map(self._store, names)),
+            asyncio.gather(*map(self._report, names)),
             self._connect_to_others(),
         )
         self._history.add_stores(dict(zip(names, stores, strict=True)))

@@ -15,7 +15,7 @@ from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.shapes.library_shape import SECRET
 from zmqcluster.otp.durable.state_format import noted_entries
 
-__all__ = ["is_internal", "readable_state", "readable_value", "shown"]
+__all__ = ["CLASS", "is_internal", "readable_state", "readable_value", "shown"]
 
 CLASS = "$class"
 HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type

@@ -13,7 +13,7 @@ from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.masking import MASK, is_secret_name, masked, masked_text
-from zmqcluster.monitoring.readable_state import readable_value
+from zmqcluster.monitoring.readable_state import CLASS, readable_value
 from zmqcluster.otp.gen_server import GenServer
 
 __all__ = ["ShownValues", "sendable"]
@@ -42,12 +42,12 @@ class ShownValues:
         self.hidden_by = "setting" if not is_allowed else "format_status" if has_own_status else ""
 
     def value(self, encoded: bytes, *names: object) -> str | None:
-        """Return a value as JSON. ``names`` are those under which it is stored."""
-        return self._text(encoded, lambda value: _json(MASK if any(map(is_secret_name, names)) else masked(value)))
+        """Return a value as text. ``names`` are those under which it is stored."""
+        return self._text(encoded, lambda value: _written(MASK if any(map(is_secret_name, names)) else masked(value)))
 
     def key(self, key: object, table: str) -> str | None:
-        """Return a key of a Table as JSON."""
-        return None if self.hidden_by else sendable(_json(MASK if is_secret_name(table) else masked(key)))
+        """Return a key of a Table as text."""
+        return None if self.hidden_by else sendable(_written(MASK if is_secret_name(table) else masked(key)))
 
     def arguments(self, method: str, encoded: bytes) -> str | None:
         """Return the arguments of a letter or a job by name. Those without a known name are masked."""
@@ -55,7 +55,7 @@ class ShownValues:
         def text_of(value: Any) -> str:
             positional, keywords = value
             named = dict(zip(self._parameters(method), positional, strict=False))
-            parts = [f"{name}={_json(part)}" for name, part in masked(named | keywords).items()]
+            parts = [f"{name}={_written(part)}" for name, part in masked(named | keywords).items()]
             return ", ".join([*parts, *[MASK] * (len(positional) - len(named))])
 
         return self._text(encoded, text_of)
@@ -83,5 +83,13 @@ class ShownValues:
             return "(cannot be read)"
 
 
-def _json(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False)
+def _written(value: object) -> str:
+    """Return a result of ``masked`` as JSON, in which a value of a class is written ``Turn(role="user")``."""
+    if isinstance(value, list):
+        return f"[{', '.join(map(_written, value))}]"
+    if not isinstance(value, dict):
+        return json.dumps(value, ensure_ascii=False)
+    if CLASS not in value:
+        return f"{{{', '.join(f'{_written(name)}: {_written(part)}' for name, part in value.items())}}}"
+    fields = ", ".join(f"{name}={_written(part)}" for name, part in value.items() if name != CLASS)
+    return f"{str(value[CLASS]).rpartition(':')[2]}({fields})"

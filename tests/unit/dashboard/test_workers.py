@@ -83,7 +83,7 @@ def test_allowed_values_are_shown_without_secrets() -> None:
     (job,) = saved["jobs"]
     assert (job["status"], job["arguments"]) == ("sleeping", 'text="private question", api_key="**********"')
     search, check, sleep = job["steps"]
-    assert json.loads(search["value"])[0]["text"] == "private result"
+    assert search["value"] == '[Turn(role="tool", text="private result")]'
     assert (check["value"], sleep["name"]) == ("LookupError: private failure", "follow up")
     assert MARKUP in page["crash"]["text"]
     assert "hunter2" not in json.dumps([page, view])

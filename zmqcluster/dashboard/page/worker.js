@@ -31,7 +31,7 @@ export async function showWorker() {
 function draw(found) {
   const { saved, clock_ms } = found, when = ms => time(ms, clock_ms)
   const sections = saved.problem ? [[], []] : [
-    [attributes(saved), ...saved.collections.map(collection)],
+    [attributes(saved), ...(saved.hidden_by ? [] : saved.collections.map(collection))],
     [jobs(saved, when), mail(saved, when), alarms(saved, when)],
   ]
   return [
@@ -39,7 +39,7 @@ function draw(found) {
       saved.hidden_by && element("p", { class: "note" }, HIDDEN[saved.hidden_by]),
       found.unasked.length > 0 && element("p", { class: "note" }, `Not answering, or of release 0.1.0: ${found.unasked.join(", ")}. Crashes there are not shown.`)),
     element("div", { class: "column" }, ...sections[0]), element("div", { class: "column" }, crash(found.crash, when), ...sections[1]),
-    element("footer", { class: "faint" }, `The last commit as of ${new Date(clock_ms).toLocaleTimeString()}`),
+    element("footer", { class: "faint" }, `Its last commit, read at ${new Date(clock_ms).toLocaleTimeString()}`),
   ]
 }
 
@@ -54,19 +54,23 @@ function place({ instances, server, saved }) {
   return [element("p", {}, element("b", { class: level }, what), ` ${more}`), element("p", { class: "note" }, facts.filter(Boolean).join(" · "))]
 }
 
-const attributes = saved => section("attributes", "Attributes", "", listing(["name", "#size", ...(saved.hidden_by ? [] : ["value"])],
-  saved.attributes.map(each => [each.name, size(each.size_bytes), ...(saved.hidden_by ? [] : [value(each.value)])]), "None are saved.", saved.hidden_by ? null : "values"))
+// Without values, a Log or a Table is one more line here.
+const attributes = saved => section("attributes", "Attributes", "", saved.hidden_by
+  ? listing(["name", "#size"], [...saved.attributes.map(each => [each.name, size(each.size_bytes)]), ...saved.collections.map(each => [each.name, length(each)])], "None are saved.")
+  : listing(["name", "#size", "value"], saved.attributes.map(each => [each.name, size(each.size_bytes), value(each.value)]), "None are saved.", "values"))
 
-function collection({ name, type, count: total, start, rows }) {
-  const isLog = type === "Log", part = rows.length && rows.length < total ? `; the ${isLog ? "last" : "first"} ${rows.length}` : ""
-  return section(null, name, `${type} of ${count(total, isLog ? "item" : "row")}${start ? `, from position ${start.toLocaleString("en")}` : ""}${part}`,
+const length = ({ type, count: total, start }) => `${type} of ${count(total, type === "Log" ? "item" : "row")}${start ? `, from position ${start.toLocaleString("en")}` : ""}`
+
+function collection(found) {
+  const { name, type, count: total, rows } = found, isLog = type === "Log", part = rows.length && rows.length < total ? `; the ${isLog ? "last" : "first"} ${rows.length}` : ""
+  return section(null, name, `${length(found)}${part}`,
     rows.length > 0 && listing([isLog ? "position" : "key", "value"], rows.map(row => [value(row.key), value(row.value)]), "", "values"))
 }
 
 const jobs = (saved, when) => section("jobs", "Jobs", first(saved.jobs, saved.jobs_count), entries(saved.jobs.map(job => [
   element("p", {}, status(job.status), " "),
   value(`${job.name}(${job.arguments ?? "…"})`),
-  note(`started ${when(job.started_ms)}`, `attempt ${job.attempt}`, job.wake_ms && `resumes ${when(job.wake_ms)}`, `id ${job.id}`),
+  note(`started ${when(job.started_ms)}`, `attempt ${job.attempt}`, job.wake_ms && `resumes ${when(job.wake_ms)}`, `id\u00a0${job.id}`),
   job.problem && element("p", { class: "bad" }, job.problem),
   job.steps.length > 0 && element("ol", { class: "steps" },
     job.steps_count > job.steps.length && element("li", { class: "faint" }, count(job.steps_count - job.steps.length, "earlier step")),
@@ -78,7 +82,7 @@ const mail = (saved, when) => section("mail", "Mail", saved.has_more_mail ? `the
   element("p", {}, status(letter.status), letter.is_undelivered ? " Undelivered: " : " "),
   value(`${letter.method}(${letter.arguments ?? "…"})`),
   note(letter.sender ? element("span", {}, letter.is_undelivered ? "returned by " : "from ", workerLink(letter.sender.kind, letter.sender.key, `${letter.sender.kind}/${letter.sender.key}`)) : "enqueued",
-    `due ${when(letter.due_ms)}`, letter.attempts > 0 && count(letter.attempts, "attempt"), letter.retry_ms > 0 && `retry ${when(letter.retry_ms)}`, `id ${letter.id}`),
+    `due ${when(letter.due_ms)}`, letter.attempts > 0 && count(letter.attempts, "attempt"), letter.retry_ms > 0 && `retry ${when(letter.retry_ms)}`, `id\u00a0${letter.id}`),
   letter.problem && element("p", { class: "bad" }, letter.problem),
 ]), "No mail waits."), saved.mail.some(letter => letter.status === "parked") && element("p", { class: "note" }, "To deliver a parked message again: ", element("code", {}, "python -m zmqcluster mail --retry ID")))
 
