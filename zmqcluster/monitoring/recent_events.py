@@ -151,6 +151,9 @@ FORMATS = {
     "supervisor.child_failed": EventFormat(
         "bad", lambda f: f["child"], lambda f: f"{STAYS_DOWN}: {_reason(f)}", _trace
     ),
+    "job.failed": EventFormat(
+        "bad", lambda f: f"{f['kind']}/{f['key']}", lambda f: f"failed in the job {f['job']}: {_reason(f)}", _trace
+    ),
     "supervisor.taken": EventFormat(
         "look", lambda f: f["scope"], lambda f: f"starts {_workers(f['count'])} of {f['lost']} on {f['node']}"
     ),
@@ -197,7 +200,7 @@ class RecentEvents:
         return [event for event in self._events if event.number > number]
 
     def last_crash(self, worker: tuple[str, str]) -> Event | None:
-        """Return the last crash of the durable server with this kind and key."""
+        """Return the last crash of the durable server with this kind and key, or of one of its jobs."""
         return self._crashes.get(worker)
 
     def _add(self, event: str, fields: Fields) -> None:
@@ -214,15 +217,21 @@ class RecentEvents:
             self._add_overload(now_ms, fields)
         elif kind == "gen_server.terminated" and "state" in fields and (worker := _worker_of(fields)):
             self._append(now_ms, kind, self._of_worker(kind, "crashed"), fields)
-            self._crashes.pop(worker, None)
-            self._crashes[worker] = self._events[-1]
-            if len(self._crashes) > EVENTS_MAX:
-                del self._crashes[next(iter(self._crashes))]
+            self._keep_as_last_crash(worker)
+        elif kind == "job.failed":
+            self._append(now_ms, kind, self._of_worker(kind, f"failed in the job {fields['job']}"), fields)
+            self._keep_as_last_crash((fields["kind"], fields["key"]))
         elif kind == "supervisor.child_failed" and any(key == fields["child"] for _, key in self._crashes):
             self._append(now_ms, kind, self._of_worker(kind, STAYS_DOWN), fields)
         else:
             form = LEFT if fields.get("reason") == nodedown_reasons.LEFT else FORMATS[kind]
             self._append(now_ms, kind, form, fields)
+
+    def _keep_as_last_crash(self, worker: tuple[str, str]) -> None:
+        self._crashes.pop(worker, None)
+        self._crashes[worker] = self._events[-1]
+        if len(self._crashes) > EVENTS_MAX:
+            del self._crashes[next(iter(self._crashes))]
 
     def _of_worker(self, kind: str, what: str) -> EventFormat:
         form = FORMATS[kind]

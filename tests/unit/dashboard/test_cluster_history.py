@@ -62,6 +62,13 @@ def history() -> ClusterHistory:
     return ClusterHistory()
 
 
+def test_calls_that_mostly_raise_are_reported(history: ClusterHistory) -> None:
+    for clock_ms, count in ((1_000, 0), (2_000, 6)):
+        charges = CallInfo("shop:Bank.charge", {"ok": count // 2, "error": count, "exited": count // 6}, {})
+        add(history, clock_ms, {name: report(name, calls=[charges] if name == NAMES[0] else ()) for name in NAMES})
+    assert summary(history) == ["Calls to Bank.charge fail: 7 of 10 in the last minute raised an error."]
+
+
 def test_all_is_well(history: ClusterHistory) -> None:
     add(history, 1_000, {name: report(name) for name in NAMES})
     view = history.view()

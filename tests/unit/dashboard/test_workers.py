@@ -114,6 +114,19 @@ def test_a_crash_in_init_is_the_last_crash_and_keeps_its_text_out_of_all_events(
     assert page["crash"]["text"].endswith(": KeyError")
 
 
+def test_a_failed_job_is_the_last_crash(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def search(text: str) -> None:
+        raise KeyError(text)
+
+    with filled(nodes=1) as simulation:
+        monkeypatch.setattr("tests.support.watched_chats.search", search)
+        simulation.run_on("a", lambda: chats["carol"].fill())
+        simulation.run_ms(60_000)
+        view, page = view_of(simulation), page_of(simulation, "carol")
+    assert page["crash"]["text"] == "failed in the job answer: KeyError" and page["saved"]["jobs"] == []
+    assert "private" not in json.dumps([view, page])
+
+
 def test_a_running_worker_names_its_node_and_an_unknown_kind_says_so() -> None:
     with filled() as simulation:
         (pid,) = simulation.children()[f"{KIND}/bob"]

@@ -12,6 +12,7 @@ const NODES_DRAWN_MAX = 9 // above this, only the table is shown
 const NAMED_MAX = 4 // nodes named as reporters of an event
 const TEXT_MAX = 200 // characters of a collapsed event
 const LATE_MS = 5000 // without a View for this long, the server counts as unreachable
+const OF_WORKERS = ["gen_server.terminated", "job.failed"] // events that may be about a worker
 const URGENCY = { down: 0, up: 2 } // other states are between them
 
 const picture = new Picture(byId("picture"), { onNode: name => showNode(nameOf.get(name) ?? name) })
@@ -118,7 +119,7 @@ function showEvents({ events, clock_ms }) {
     const key = `${event.clock_ms} ${event.about}`, [first, ...rest] = event.text.split("\n")
     const brief = first.length > TEXT_MAX ? `${first.slice(0, TEXT_MAX)} …` : first
     const detail = event.detail || (brief === first ? rest : [first, ...rest]).join("\n"), times = event.times > 1 ? ` (${event.times} times)` : ""
-    const line = [element("b", { class: event.level }, event.kind === "gen_server.terminated" ? labelLink(event.about) : event.about), ` ${brief}${times} `, element("small", {}, `reported by ${event.by.length > NAMED_MAX ? `${event.by.length} nodes` : event.by.map(short).join(", ")}`)]
+    const line = [element("b", { class: event.level }, OF_WORKERS.includes(event.kind) ? labelLink(event.about) : event.about), ` ${brief}${times} `, element("small", {}, `reported by ${event.by.length > NAMED_MAX ? `${event.by.length} nodes` : event.by.map(short).join(", ")}`)]
     return element("li", {}, element("time", {}, ago(clock_ms - event.clock_ms)), element("div", {}, ...(detail
       ? [element("details", { open: open.has(key), ontoggle: toggled => toggled.target.open ? open.add(key) : open.delete(key) },
         element("summary", { "data-key": key }, ...line), element("pre", {}, detail))]

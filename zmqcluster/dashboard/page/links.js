@@ -17,8 +17,8 @@ export function childLink(scope, id, text = id) {
   return found ? workerLink(found.kind, id, text) : text
 }
 
-// The label of a process, which for a worker is its class and its key.
+// A text that may name a worker: by its class and key, as the label of its process does, or as KIND/KEY.
 export function labelLink(label) {
-  const found = kinds.filter(each => label.startsWith(`${each.server} `))
-  return found.length === 1 ? workerLink(found[0].kind, label.slice(found[0].server.length + 1), label) : label
+  const found = kinds.flatMap(({ kind, server }) => [`${server} `, `${kind}/`].filter(start => label.startsWith(start)).map(start => [kind, label.slice(start.length)]))
+  return found.length === 1 ? workerLink(...found[0], label) : label
 }

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import inspect
 import logging
+import traceback
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar, overload
 
+from zmqcluster import telemetry
 from zmqcluster.core import CallMethod, CastMethod, decode
+from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, DecodeError, Refusal, UsageError, find_process_exit
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
@@ -125,6 +128,9 @@ class JobMethod(JobFunction, Generic[P, R_co]):
     def _failed(self, attempt: Attempt, error: BaseException, error_type: str, text: str) -> Outcome:
         if attempt.writer.may_log((attempt.kind, self.name, error_type)):
             log.error(FAILED, *attempt.key, self.name, attempt.id, exc_info=error)
+        kind, key = attempt.key
+        reason = Crashed(error_type, text, "".join(traceback.format_exception(error)), error)
+        telemetry.emit("zmqcluster.job.failed", pid=current_pid(), kind=kind, key=key, job=self.name, reason=reason)
         return Outcome(self.name, "failed", (error_type, text))
 
 
