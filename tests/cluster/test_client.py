@@ -91,6 +91,7 @@ def test_client_of_a_static_list_reconnects_after_a_graceful_restart(shop: Comma
     with zc.client(baskets, cluster="static", topologies=[zc.Static([name])], timing=zc.Timing.local()) as cluster:
         for total in (1, 2):
             host = shop.node(name, "--app", "tests.support.client_shop:baskets", **own)
+            assert host.ready
             assert cluster.run(baskets["static"].add.within(25.0), 1) == total  # less than Timing.rejoin_ms
             assert host.stop() == 0
         with pytest.raises(zc.NoMember, match="no node that runs the workers"):

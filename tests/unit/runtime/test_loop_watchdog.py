@@ -72,7 +72,9 @@ def test_blocked_loop_then_its_stack_is_logged_and_in_telemetry(
         hung_ms = runner.run(main())
     blocked, *_, after = caplog.records
     assert hang.__name__ in blocked.getMessage() and NAME in blocked.getMessage()
-    assert "asyncio" not in blocked.getMessage()  # only the frames of the callback
+    stack, _, advice = blocked.getMessage().rpartition("\n")
+    assert "asyncio" not in stack  # only the frames of the callback
+    assert "await asyncio.to_thread(" in advice
     assert blocked.zmqcluster["event"] == "loop.stalled"  # type: ignore[attr-defined]
     assert "has resumed" in after.getMessage()
     stall = stalls[-1]
