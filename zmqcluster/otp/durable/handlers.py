@@ -70,11 +70,12 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
     if state.has_begun and (count := server._count_postponed_casts()):
         why = f"it had postponed them, and has exited with {reason!r}"
         lost_casts().report(state.store_key.kind, state.key, count, why)
+    is_duplicate = reason == DUPLICATE or isinstance(reason, NameConflict)
     if is_expected(reason):  # a crash leaves the last good state
         state.check_init(server)  # which may have returned Ignore or Stop
-        if state.jobs is not None and reason not in (DUPLICATE, NO_QUORUM):  # a change would make its duplicate stale
+        if state.jobs is not None and not is_duplicate and reason != NO_QUORUM:  # a change would make the other stale
             state.jobs.on_shutdown()
         state.settle(server, None, None)
     await state.wait()
-    if reason == DUPLICATE or isinstance(reason, NameConflict):
+    if is_duplicate:
         state.writer.on_duplicate_ended()

@@ -21,6 +21,11 @@ NO_DEFAULT = object()
 
 
 def fingerprint(arguments: tuple[Any, ...]) -> int:
+    if PLAIN.issuperset(map(type, arguments)):
+        try:
+            return hash64(encode(arguments)) >> 1
+        except EncodeError:
+            pass  # the others are compared below
     return hash64(_canonical(arguments, DEPTH_MAX)) >> 1
 
 

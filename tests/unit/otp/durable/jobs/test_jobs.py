@@ -447,6 +447,22 @@ async def test_jobs_and_steps_are_bounded(desk, monkeypatch):
         await run(lambda _: asyncio.gather(*(zc.step(name, asyncio.sleep, 1) for name in "abc")))
 
 
+@pytest.mark.parametrize("policy", ["drop_new", "drop_old", "refuse"])
+async def test_concurrent_steps_pass_a_full_mailbox_and_survive_a_kill(desk, monkeypatch, policy):
+    async def body(_):
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(zc.step(name, mark, name)) for name in "abcdef"]
+            group.create_task(zc.step("slow", hang_in_first_attempt))
+        return [task.result() for task in tasks]
+
+    for name, value in {"mailbox_bound": 1, "mailbox_policy": policy, "_behaviour": None}.items():
+        monkeypatch.setattr(Desk, name, value)
+    job_id = await begin(body)
+    await kill()
+    await asyncio.sleep(1)
+    assert await desk.work.result(job_id) == RAN == list("abcdef")
+
+
 async def test_forget_ends_a_job(desk):
     job_id = await begin(lambda _: zc.forever())
     await zc.forget(*KEY)
