@@ -1,5 +1,6 @@
 """Test kit: a cluster in virtual time, with partitions, crashes and stalls. See ``Simulation`` and ``plugin``.
 
+``check_jobs`` kills a node at each step boundary of your jobs.
 ``StoreContract``, ``RowStoreContract`` and their variants for servers are the tests for a store of your own.
 
 The modules are imported at their first use, because pytest imports the plugin in every run.
@@ -18,6 +19,7 @@ MODULE_OF = {
     "StoreContract": "zmqcluster.testing.store_contract",
     "Trace": "zmqcluster.testing.trace",
     "VirtualLoop": "zmqcluster.testing.virtual_loop",
+    "check_jobs": "zmqcluster.testing.job_check",
     "checkers": "zmqcluster.testing",
     "note": "zmqcluster.testing.simulation",
 }

@@ -1,6 +1,7 @@
 """Types of the public names, see ``__init__.py``."""
 
 from zmqcluster.testing import checkers
+from zmqcluster.testing.job_check import check_jobs
 from zmqcluster.testing.row_store_contract import RowStoreContract
 from zmqcluster.testing.seeded_faults import Conditions
 from zmqcluster.testing.server_row_store_contract import ServerRowStoreContract
@@ -21,6 +22,7 @@ __all__ = [
     "StoreContract",
     "Trace",
     "VirtualLoop",
+    "check_jobs",
     "checkers",
     "note",
 ]

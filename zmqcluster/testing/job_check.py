@@ -1,0 +1,115 @@
+"""Crash test of a user's jobs: ``check_jobs`` compares runs with a kill at each step boundary to one without."""
+
+from __future__ import annotations
+
+import asyncio
+import reprlib
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from typing import Any, TypeVar, cast
+
+from zmqcluster.cluster.workers import Workers
+from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.runtime.process import is_duration
+from zmqcluster.testing.job_run import RESULT, JobRun
+
+__all__ = ["check_jobs"]
+
+T = TypeVar("T")
+
+SHOWN_MAX = 5  # differences of a run, and further boundaries
+ABSENT = "<absent>"
+OUTSIDE = "Code outside of steps runs again when a job resumes. Move its effects, and what may change, into steps."
+INSIDE = "A step runs again if its result was not saved. Give an outside service zc.step_key() as an idempotency key."
+UNSTABLE = (
+    "two runs without a kill differ, so runs with one cannot be compared:\n{}\nLet the scenario reset your fakes and "
+    "seed random values, or name the attribute in ignore=."
+)
+NO_JOB = "the scenario has started no job, so there is nothing to check"
+SHORT = reprlib.Repr()
+SHORT.maxstring = SHORT.maxother = 300
+SHORT.maxlist = SHORT.maxtuple = SHORT.maxdict = SHORT.maxset = 12
+
+
+def check_jobs(
+    scenario: Callable[[], Awaitable[T]], /, *children: Any, ignore: Collection[str] = (), within_s: float = 600.0
+) -> T:
+    """Run ``scenario`` in a simulated cluster, and again for each step boundary of its jobs with a ``kill -9`` there.
+
+    Every run must end with the same result of the scenario, outcome of each job, and state and rows of each worker.
+    Call it in a plain ``def`` test, without the fixtures ``node`` and ``cluster``.
+
+    Args:
+        scenario: an async function that starts jobs. It gets an empty store, is never killed, and its calls count once.
+            To have effects on your fakes compared, let it reset them first, and return what they record.
+        children: the ``Workers`` that it uses, and other children that each node runs.
+        ignore: attributes that may differ, such as timestamps.
+        within_s: the virtual time in which the scenario and its jobs must end. Long sleeps of jobs are skipped.
+    Returns:
+        The result of the run without a kill. An exception of that run is raised.
+    Raises:
+        AssertionError: a run differs; the message names the boundary and the difference.
+    """
+    _check_arguments(scenario, children, ignore, within_s)
+
+    def run(kill_at: int | None = None) -> JobRun:
+        return JobRun(scenario, children, ignore, kill_at).run(within_s)
+
+    expected = run()
+    if not (count := len(expected.store.boundaries)):
+        raise AssertionError(NO_JOB)
+    if differences := _differences(expected, run(), "in the second run", "in the first"):
+        raise AssertionError(UNSTABLE.format(differences))
+    runs = map(run, range(count))
+    failed = [(each.killed, _differences(expected, each, "after the kill", "without")) for each in runs]
+    # A mistake outside of steps also shows at kills inside of them, where the advice would be wrong.
+    if failed := sorted((each for each in failed if each[1]), key=lambda each: each[0].is_in_step):
+        (first, differences), *others = failed
+        lines = [f"a kill {first.place} changes the outcome:", differences, INSIDE if first.is_in_step else OUTSIDE]
+        if others:
+            lines += [f"So do {len(others)} more of {count} kills:"]
+            lines += [f"  {boundary.place}" for boundary, _ in others[:SHOWN_MAX]]
+        raise AssertionError("\n".join(lines))
+    return cast("T", expected.outcome[RESULT])
+
+
+def _check_arguments(scenario: object, children: tuple[Any, ...], ignore: Collection[str], within_s: float) -> None:
+    if asyncio.iscoroutine(scenario):
+        scenario.close()
+    if not callable(scenario) or not any(isinstance(each, Workers) for each in children):
+        raise ConfigError("check_jobs takes an async function and the Workers that it uses: check_jobs(buy, orders)")
+    if isinstance(ignore, str):
+        raise ConfigError(f"ignore is a list of attributes: write ignore=[{ignore!r}]")
+    if not is_duration(within_s):
+        raise ConfigError(f"within_s is a number of seconds, not {within_s!r}")
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return
+    raise UsageError("check_jobs runs clusters of its own: call it in a plain `def` test")
+
+
+def _differences(expected: JobRun, found: JobRun, found_in: str, expected_in: str) -> str:
+    """Return a line for each of the first differences. Of a run that has not ended, only that is known."""
+    if found.problem:
+        return f"  {found.problem}"
+    names = dict.fromkeys([*expected.outcome, *found.outcome])
+    lines = [
+        f"  {where}: {SHORT.repr(other)} {found_in}, {SHORT.repr(one)} {expected_in}"
+        for name in names
+        for where, one, other in _compare(name, expected.outcome.get(name, ABSENT), found.outcome.get(name, ABSENT))
+        if expected.without_ids(one) is None or expected.without_ids(one) != found.without_ids(other)
+    ]
+    return "\n".join(lines[:SHOWN_MAX])
+
+
+def _compare(name: str, one: Any, other: Any) -> Iterator[tuple[str, Any, Any]]:
+    """Iterate over the places at which two values differ, inside of those that are too long to be shown whole."""
+    if one == other:
+        return
+    if type(one) is not type(other) or not isinstance(one, list | dict) or max(len(one), len(other)) <= SHORT.maxlist:
+        yield name, one, other
+        return
+    if isinstance(one, list):
+        one, other = dict(enumerate(one)), dict(enumerate(other))
+    for key in {**one, **other}:
+        yield from _compare(f"{name}[{key!r}]", one.get(key, ABSENT), other.get(key, ABSENT))

@@ -1,0 +1,100 @@
+"""The store of ``check_jobs``. It sees the steps of jobs in its commits, and kills the writer at one of them.
+
+    a step runs ── kill ── the commit of its result ── kill ── ... the job ends ── kill ── the commit of its outcome
+
+A kill anywhere else leaves the same in the store as one of these, and less outside of it. Runs are equal up to their
+kill, so a boundary is identified by its index.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from zmqcluster.core import decode
+from zmqcluster.otp.durable.jobs.layout import ENDED, JOBS, Outcome
+from zmqcluster.otp.durable.jobs.listing import jobs_in
+from zmqcluster.otp.durable.jobs.running_step import RunningStep
+from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.row_store import RowChange
+from zmqcluster.stores.store import Change, Key
+
+__all__ = ["Boundary", "KillingStore", "name_of"]
+
+
+class Boundary(NamedTuple):
+    """``place`` completes "a kill ...". After one ``is_in_step``, a step that has run runs again."""
+
+    place: str
+    is_in_step: bool = False
+
+
+def name_of(worker: Key, attribute: str) -> str:
+    return f"{worker.kind}[{worker.name!r}].{attribute}"
+
+
+class KillingStore(MemoryStore):
+    """Calls ``kill`` on the writer's node at the boundary with the index ``kill_at``, and never answers that request.
+
+    Attributes:
+        outcomes: how each job has ended, by its name.
+        names: of job ids and step keys, which depend on the time. The names are the same in each run.
+    """
+
+    def __init__(self, kill_at: int | None, kill: Callable[[], None]) -> None:
+        super().__init__()
+        self.boundaries: list[Boundary] = []
+        self.outcomes: dict[str, Any] = {}
+        self.names: dict[str, str] = {}
+        self._kill_at, self._kill = kill_at, kill
+        self._counts: dict[str, int] = {}  # of the jobs of each method of each worker
+
+    async def save(self, changes: list[Change]) -> list[bool]:
+        rows = [change for change in changes if isinstance(change, RowChange)]
+        steps = [step for change in rows for step in self._steps(change)]
+        ends = [(change.key, job_id, outcome) for change in rows for job_id, outcome in _ends(change)]
+        ended = [self.names[job_id] for _, job_id, _ in ends if job_id in self.names]
+        if steps:
+            await self._reach(Boundary(f"after {steps[0]} has run, and before it is saved", is_in_step=True))
+        elif ended:
+            await self._reach(Boundary(f"after {ended[0]} has ended, and before its outcome is saved"))
+        accepted = await super().save(changes)
+        for change in rows:
+            for job in jobs_in(change.state):
+                self._name(change.key, job.id, job.name)
+        for worker, job_id, (method, status, value) in ends:
+            details = [decode(value)] if status == "done" else value or []
+            self.outcomes[self._name(worker, job_id, method)] = (status, *details)
+        if steps:
+            await self._reach(Boundary(f"after {steps[0]} is saved"))
+        return accepted
+
+    async def _reach(self, boundary: Boundary) -> None:
+        self.boundaries.append(boundary)
+        if len(self.boundaries) - 1 == self._kill_at:
+            self._kill()
+            await asyncio.get_running_loop().create_future()
+
+    def _steps(self, change: RowChange) -> Iterator[str]:
+        for collection, key, _ in change.rows.written:
+            if collection == JOBS:
+                job_id, _, step = key.decode(errors="surrogatepass").partition("/")
+                if step and job_id in self.names:
+                    name = f"the step {step!r} of {self.names[job_id]}"
+                    self.names[RunningStep(change.key, job_id, step, 0).key] = name
+                    yield name
+
+    def _name(self, worker: Key, job_id: str, method: str) -> str:
+        if job_id not in self.names:
+            name = name_of(worker, method)
+            count = self._counts[name] = self._counts.get(name, 0) + 1
+            self.names[job_id] = name if count == 1 else f"{name} (job {count})"
+        return self.names[job_id]
+
+
+def _ends(change: RowChange) -> Iterator[tuple[str, Outcome]]:
+    for collection, key, row in change.rows.written:
+        if collection == ENDED and row is not None:
+            fields: Any = decode(row)
+            yield key[8:].decode(), Outcome(*fields)
