@@ -305,7 +305,7 @@ def run_seed(seed: int, *, prints: bool = False) -> BankStore:
     return store
 
 
-def run_seeds(seeds: range) -> int:
+def run_seeds(seeds: range, run_seed: Callable[[int], object] = run_seed) -> int:
     """Run all seeds, and print each that fails; return their number."""
     logging.disable(logging.CRITICAL)
     failed_count = 0

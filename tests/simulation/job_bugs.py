@@ -1,0 +1,67 @@
+"""Bugs to plant into jobs. The checks of job_faults.py must find each."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from tests.simulation.job_workers import BUILDERS
+from zmqcluster.otp.durable.jobs import method
+from zmqcluster.otp.durable.jobs.attempt import Attempt
+from zmqcluster.otp.durable.jobs.listing import rows_of_job
+from zmqcluster.otp.durable.jobs.running_step import RunningStep
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
+from zmqcluster.otp.durable.jobs.steps import Steps
+from zmqcluster.otp.durable.write_set import WriteSet
+
+
+def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
+    async def only_arguments(*arguments: Any) -> AsyncIterator[tuple[str, bytes]]:
+        async for name, row in rows_of_job(*arguments):
+            if not name:
+                yield name, row
+
+    patch.setattr(method, "rows_of_job", only_arguments)
+
+
+def calls_of_steps_have_no_key(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(RunningStep, "next_key", lambda step, to, method: None)
+
+
+def job_begins_before_the_commit(patch: pytest.MonkeyPatch) -> None:
+    start = ServerJobs.start
+
+    def start_and_launch(jobs: ServerJobs, *arguments: Any) -> str:
+        job_id = start(jobs, *arguments)
+        jobs._state.pending_rows().writes().callbacks.pop()()
+        return job_id
+
+    patch.setattr(ServerJobs, "start", start_and_launch)
+
+
+def stale_attempt_reaches_the_live_worker(patch: pytest.MonkeyPatch) -> None:
+    """The casts of a job go to its worker by name, as with a plain handle, and the worker accepts each attempt."""
+
+    def cast(attempt: Attempt, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+        attempt.check()
+        name, *rest = arguments
+        getattr(BUILDERS[attempt.key.name], name)(*rest, **keywords)
+
+    patch.setattr(Attempt, "cast", cast)
+
+
+def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
+    """A sleep is taken for finished when it is saved, like any other step."""
+    sleep = Steps.sleep
+
+    async def sleep_unless_saved(steps: Steps, name: str, delay_s: float) -> None:
+        if name not in steps._saved:
+            await sleep(steps, name, delay_s)
+
+    patch.setattr(Steps, "sleep", sleep_unless_saved)
+
+
+def steps_are_not_deleted(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(WriteSet, "delete_range", lambda *arguments: None)

@@ -1,0 +1,167 @@
+"""Jobs under the faults of bank_faults.py: ``run_seed``. The workers are in job_workers.py.
+
+At all times: a job runs only after the commit of its handler. A step is recorded once, and does not run again after
+that. Its payment to a worker counts once. No attempt writes after a later one, or after a cancel. No sleep ends early.
+After the last heal, without any call: every job that was committed has ended, and its steps' rows, its processes and
+its alarms are gone. Its outcome is the planned one, and the one that its waiters were told.
+
+``python -m tests.simulation.job_faults 17`` runs one seed, and prints its trace; with ``200 5000`` it runs that range.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections.abc import Iterator
+from unittest.mock import patch
+
+import zmqcluster as zc
+from tests.simulation import bank_faults
+from tests.simulation.bank_faults import FAULTS_COUNT, PAUSES_MS, BankCampaign
+from tests.simulation.durable_campaign import JOIN_MS_MAX, TIMING
+from tests.simulation.job_workers import BUILDERS, KIND, PAYING, RESULT, Note, Plan, Step, Witness, main
+from zmqcluster.testing import Simulation
+
+__all__ = ["run_seed"]
+
+KEYS = [f"builder {number}" for number in range(3)]
+KINDS = [*PAYING, "plain", "stream", "stream", "flaky", "raise", "sleep", "sleep", "pair"]
+TAKES_S = (0.0, 0.05, 0.5, 3.0)
+AWAKE_S_MAX = 2.0  # instead of a minute, so that the longest sleeps here are alarms
+FATES = {"returns": 0.8, "raises": 0.1, "void": 0.1}
+JOBS_MAX = 10  # in a run
+
+
+class JobCampaign(BankCampaign):
+    """The run of one seed. Faults overlap."""
+
+    store: Witness
+
+    def __init__(self, simulation: Simulation, store: Witness) -> None:
+        super().__init__(simulation, store)
+        self.plans: dict[int, Plan] = {}
+        self.told: list[tuple[int, str]] = []  # the outcomes that waiters got, with the number of the job
+
+    def run(self) -> None:
+        """Run the campaign. Raises AssertionError if a promise does not hold."""
+        for name in self.simulation.names:
+            self.simulation.start(name, main)
+        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        for fault in [self.fault] * self.chance.randint(*FAULTS_COUNT) + [self.crash]:
+            self.call_some()
+            self.simulation.run_ms(self.chance.choice(PAUSES_MS))
+            fault()
+            self.check()
+        self.end_faults()
+        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        self.settle()
+        self.simulation.run_on(self.survivor, self._compare_outcomes, within_ms=60_000)
+        self.check()
+
+    # --- callers
+
+    def call_some(self) -> None:
+        for _ in range(self.chance.randint(1, 2) if self.awake else 0):
+            node = self.chance.choice(self.awake)
+            if self.plans and self.chance.random() < 0.15:
+                plan = self.plans[self.chance.randint(max(1, len(self.plans) - 2), len(self.plans))]
+                self.simulation.spawn(node, self._try, f"cancel {plan.number}", self._cancel, plan)
+            elif len(self.plans) < JOBS_MAX:
+                plan = self._new_plan()
+                self.simulation.spawn(node, self._try, str(plan), self._begin, plan)
+            else:
+                self.read_on(node)
+
+    def read_on(self, node: str) -> None:
+        """A call starts a second instance of a worker whose node is unreachable."""
+        self.simulation.spawn(node, self._try, "visit", BUILDERS[self.chance.choice(KEYS)].job_id, 0)
+
+    def _new_plan(self) -> Plan:
+        choice, number = self.chance.choice, len(self.plans) + 1
+        steps = [Step(choice(KINDS), choice(TAKES_S), choice(KEYS)) for _ in range(self.chance.randint(1, 4))]
+        (fate,) = self.chance.choices(list(FATES), list(FATES.values()))
+        self.plans[number] = Plan(number, choice(KEYS), steps, fate)
+        return self.plans[number]
+
+    async def _begin(self, plan: Plan) -> None:
+        job_id = await BUILDERS[plan.key].begin(plan)
+        self.acknowledged.add(plan.number)
+        if plan.number % 2:  # the others must resume without a waiter, whose calls start the worker
+            self.told.append((plan.number, await outcome_of(plan, job_id)))
+
+    async def _cancel(self, plan: Plan) -> None:
+        await BUILDERS[plan.key].abandon(plan.number)
+
+    async def _compare_outcomes(self) -> None:
+        for number, plan in self.plans.items():
+            job_id = await BUILDERS[plan.key].job_id(number)
+            if job_id is None:
+                if number in self.acknowledged or self.store.attempts[number]:
+                    self.problems.append(f"job {number} was acknowledged or has run, and its worker does not know it")
+                continue
+            told = {await outcome_of(plan, job_id), *(outcome for each, outcome in self.told if each == number)}
+            planned = f"returned {number}" if plan.fate == "returns" else f"raised Declined: job {number}"
+            is_cancelled = self.store.has("cancelled", number)
+            if plan.fate == "void" or told != {"cancelled" if is_cancelled else planned}:
+                self.problems.append(f"job {number} has a wrong outcome: {sorted(told)}")
+            elif not is_cancelled:
+                self.problems += self._missing(plan)
+
+    # --- checks
+
+    def check(self) -> None:
+        problems = [*self.store.problems, *self.problems]
+        assert not problems, "\n".join(problems)
+
+    def _missing(self, plan: Plan) -> Iterator[str]:
+        for index, step in enumerate(plan.steps):
+            if step.kind != "sleep" and (plan.number, index) not in self.store.results:
+                yield f"job {plan.number} has ended without a record of step {index}"
+            if step.kind in PAYING and Note("paid", plan.number, index) not in self.store.notes[plan.number]:
+                yield f"job {plan.number} has ended without the payment of step {index}"
+
+    def _under_way(self) -> list[str]:
+        self.check()
+        store, simulation = self.store, self.simulation
+        rows = (row for key, life in store.row_table.lives() for row in store.row_table.rows_of(key, life))
+        schedulers = [simulation.node(name).scheduler for name in simulation.running]
+        pids = {pid for scheduler in schedulers for pid in scheduler.pids()}
+        return [
+            *(f"a row is left: {row}" for row in rows if RESULT.search(row.value)),
+            *(f"a process is left: job and attempt {job}" for job, pid in store.running.items() if pid in pids),
+            *(f"an alarm is left: {key.name}" for key in store.alarms if key.kind == KIND),
+            *(f"a letter is left: {letter}" for letter in store.mail_table.letters()),
+            *(f"a worker does not sleep: {child}" for child in simulation.children()),
+        ]
+
+
+async def outcome_of(plan: Plan, job_id: str) -> str:
+    try:
+        return f"returned {await BUILDERS[plan.key].build.result(job_id)}"
+    except zc.JobFailed as error:
+        return f"raised {error.error_type.rpartition('.')[2]}: {error.text}"
+    except zc.JobCancelled:
+        return "cancelled"
+    except zc.NoSuchJob:
+        return "unknown"
+
+
+def run_seed(seed: int, *, prints: bool = False) -> Witness:
+    """Run one seed, and return its store. Raises AssertionError if a promise does not hold."""
+    store = Witness(random.Random(f"store {seed}"))
+    short_sleeps = patch("zmqcluster.otp.durable.jobs.steps.AWAKE_S_MAX", AWAKE_S_MAX)
+    with short_sleeps, Simulation(seed, 3, store=store, timing=TIMING) as simulation:
+        store.note = simulation.trace.add
+        try:
+            JobCampaign(simulation, store).run()
+        finally:
+            if prints:
+                print(simulation.trace.tail(100_000))
+    return store
+
+
+if __name__ == "__main__":
+    if len(sys.argv) == 2:
+        run_seed(int(sys.argv[1]), prints=True)
+    else:
+        sys.exit(bank_faults.run_seeds(range(int(sys.argv[1]), int(sys.argv[2])), run_seed) > 0)

@@ -1,0 +1,63 @@
+"""Jobs under random faults finish each step once, and leave nothing; planted bugs are found. See job_faults.py."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+
+import pytest
+
+from tests.simulation import job_bugs
+from tests.simulation.job_faults import run_seed
+
+SEEDS_PER_BUG = 100  # at most
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def test_faults_then_each_step_is_recorded_once_and_nothing_is_left(seeds: Sequence[int]) -> None:
+    for seed in seeds[::2]:
+        run_seed(seed)
+
+
+@pytest.mark.soak
+def test_faults_with_more_seeds(soak_seeds: Sequence[int]) -> None:
+    for seed in soak_seeds:
+        run_seed(seed)
+
+
+def test_seeds_have_repeated_steps_cancels_and_stale_instances() -> None:
+    wanted = {"resumed", "repeated", "woken", "cancelled", "refused", "commit arrives late", "commit loses its answer"}
+    counts: Counter[str] = Counter()
+    for seed in range(SEEDS_PER_BUG):
+        counts += run_seed(seed).counts
+        if wanted <= counts.keys():
+            break
+    assert wanted <= counts.keys()
+
+
+def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
+    run_seed(3, prints=True)
+    first = capsys.readouterr().out
+    run_seed(3, prints=True)
+    assert "resumed" in first and capsys.readouterr().out == first
+
+
+@pytest.mark.parametrize(
+    ("plant", "problem"),
+    [
+        (job_bugs.finished_steps_are_not_loaded, "runs again after its commit"),
+        (job_bugs.calls_of_steps_have_no_key, "counts twice"),
+        (job_bugs.job_begins_before_the_commit, "its handler has not committed"),
+        (job_bugs.stale_attempt_reaches_the_live_worker, "has written"),
+        (job_bugs.resumed_sleep_ends_at_once, "is cut short"),
+        (job_bugs.steps_are_not_deleted, "a row is left"),
+    ],
+)
+def test_planted_bug_is_found_by_one_of_a_few_seeds(
+    plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match=problem):
+        for seed in range(SEEDS_PER_BUG):
+            run_seed(seed)
