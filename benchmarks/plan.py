@@ -179,6 +179,11 @@ MEASURES += [  # plain: a loop that commits the same rows; changes: 1,000 worker
     Measure("commit.lone_send_postgres", TIME, "x", ("goal",), needs="initdb"),
 ]
 
+MEASURES += [  # durable: the row durable.takeover_ms, measured again beside this one
+    Measure("jobs.three_steps_postgres", RATE, "jobs/s", ("dbos",), needs="initdb"),
+    Measure("jobs.takeover_ms", TIME, "ms", ("durable",), row_s=15.0, like="durable"),
+]
+
 MEASURES += [  # link_calls: as link.call_100, which saves nothing
     Measure("copies.change", RATE, "changes/s", ("link_calls",)),
 ]
@@ -242,6 +247,8 @@ FLOORS: dict[tuple[str, str], float] = {
     ("commit.transfers_2_sqlite", "changes"): 0.25,
     ("commit.transfers_2_postgres", "changes"): 0.25,
     ("commit.transfers_2_postgres", "dbos"): 15,
+    ("jobs.three_steps_postgres", "dbos"): 25,
+    ("jobs.takeover_ms", "durable"): 2,
     ("detect.kill9_ms", "beam"): 4,
     ("mesh.20_ms", "beam"): 1.5,
     ("strong.register_p50_ms", "beam"): 1,

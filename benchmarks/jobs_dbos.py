@@ -1,0 +1,39 @@
+"""Baseline dbos: workflows of three steps from 20 threads, on PostgreSQL: see ``make bench-peers``."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from dbos import DBOS
+
+from benchmarks.contender import Figures, scaled, serve
+from tests.support.postgres_server import new_database
+
+THREADS_COUNT = 20
+
+
+@DBOS.step()
+def increment(number: int) -> int:
+    return number + 1
+
+
+@DBOS.workflow()
+def add_three(number: int) -> int:
+    return increment(increment(increment(number)))
+
+
+def workflows() -> Figures:
+    count, began_s = scaled(200), time.perf_counter()
+    with ThreadPoolExecutor(THREADS_COUNT) as threads:
+        assert list(threads.map(add_three, range(count))) == list(range(3, count + 3))
+    return {"jobs.three_steps_postgres": count / (time.perf_counter() - began_s)}
+
+
+if __name__ == "__main__":
+    DBOS(config={"name": "benchmark", "system_database_url": new_database(), "log_level": "WARNING"})
+    DBOS.launch()
+    try:
+        serve({"jobs.three_steps_postgres": workflows})
+    finally:
+        DBOS.destroy()
