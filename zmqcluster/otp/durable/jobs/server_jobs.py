@@ -11,7 +11,7 @@ import logging
 from functools import partial
 from typing import Any
 
-from zmqcluster.core import UndroppableMessage, current_scheduler, hash64
+from zmqcluster.core import Scheduler, UndroppableMessage, current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.ids import Ref
 from zmqcluster.node_local import NodeKey
@@ -258,7 +258,7 @@ class ServerJobs:
             scheduler, key = current_scheduler(), self._state.store_key
             kept = scheduler.node_local.setdefault(ORPHANS, {}).setdefault(key, [])
             kept += orphans
-            scheduler.loop.call_later(ORPHAN_S, _stop_orphans, key, kept, context=scheduler.context.copy())
+            scheduler.loop.call_later(ORPHAN_S, _stop_orphans, scheduler, key, kept, context=scheduler.context.copy())
 
     def _adopt_orphans(self) -> None:
         for attempt in current_scheduler().node_local.get(ORPHANS, {}).pop(self._state.store_key, ()):
@@ -269,9 +269,9 @@ class ServerJobs:
                 attempt.stop()
 
 
-def _stop_orphans(key: Key, orphans: list[Attempt]) -> None:
+def _stop_orphans(scheduler: Scheduler, key: Key, orphans: list[Attempt]) -> None:
     """Their server has not restarted on this node, unless it has taken them."""
-    table = current_scheduler().node_local[ORPHANS]
-    if table.get(key) is orphans:
+    table = scheduler.node_local[ORPHANS]
+    if scheduler.process_count and table.get(key) is orphans:  # else the node has stopped, and they with it
         for attempt in table.pop(key):
             attempt.stop()
