@@ -184,6 +184,12 @@ MEASURES += [  # durable: the row durable.takeover_ms, measured again beside thi
     Measure("jobs.takeover_ms", TIME, "ms", ("durable",), row_s=15.0, like="durable"),
 ]
 
+MEASURES += [
+    Measure("follow.latency_calls", TIME, "x", ("goal",)),  # from the commit to the reader, over a remote call
+    Measure("follow.one_log_mb", SIZE, "MB", ("goal",), fresh=True),
+    Measure("follow.many_logs_mb", SIZE, "MB", ("goal",), fresh=True),
+]
+
 MEASURES += [  # link_calls: as link.call_100, which saves nothing
     Measure("copies.change", RATE, "changes/s", ("link_calls",)),
 ]

@@ -82,6 +82,7 @@ MODULES = {
     ("jobs", OURS): "benchmarks.jobs_ours",
     ("jobs", "dbos"): "benchmarks.jobs_dbos",
     ("jobs", "durable"): "benchmarks.durable_ours",
+    ("follow", OURS): "benchmarks.follow_ours",
     ("copies", OURS): "benchmarks.copies_ours",
     ("copies", "link_calls"): "benchmarks.copies_link",
     ("mesh", OURS): "benchmarks.mesh_ours",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import starmap
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -60,20 +61,21 @@ async def read_pages(kind: str, wanted: list[tuple[Address, Cursor]]) -> list[Lo
     writer = current_writer()
     if not writer.stages.may_have_rows:
         return [_without_rows(cursor) for _, cursor in wanted]
-    names = list(dict.fromkeys(name for (name, _), _ in wanted))
-    loads = [writer.queries.ask(writer.store.load, Key(kind, name)) for name in names]
-    states = dict(zip(names, await asyncio.gather(*loads, return_exceptions=True), strict=True))
+    ask, load = writer.queries.ask, writer.store.load
+    loads = {name: ask(load, Key(kind, name)) for name in dict.fromkeys(name for (name, _), _ in wanted)}
     pages: dict[int, LogPage] = {}
-    reads = {}
+    changed = {}
     for index, ((name, attribute), cursor) in enumerate(wanted):
-        saved = states[name]
-        if isinstance(saved, BaseException):
-            pages[index] = _failed(cursor, saved)
-        elif saved.revision == cursor.idle_revision:
+        try:
+            saved = await loads[name]
+        except Exception as error:
+            pages[index] = _failed(cursor, error)
+            continue
+        if saved.revision == cursor.idle_revision:
             pages[index] = LogPage(cursor, [])
         else:
-            reads[index] = _read_page(Key(kind, name), attribute, cursor, saved)
-    pages.update(zip(reads, await asyncio.gather(*reads.values()), strict=True))
+            changed[index] = (Key(kind, name), attribute, cursor, saved)
+    pages.update(zip(changed, await asyncio.gather(*starmap(_read_page, changed.values())), strict=True))
     return [pages[index] for index in range(len(wanted))]
 
 
@@ -148,7 +150,7 @@ def _without_rows(cursor: Cursor) -> LogPage:
     return _failed(cursor, ConfigError(f"{current_writer().store!r} has no rows: use SQLite or PostgreSQL"))
 
 
-def _failed(cursor: Cursor, error: BaseException) -> LogPage:
+def _failed(cursor: Cursor, error: Exception) -> LogPage:
     if isinstance(error, DecodeError):
         return LogPage(cursor, [], problem=CORRUPT, detail=error.problem)
     return LogPage(cursor, [], problem=REFUSED, detail=str(error) if isinstance(error, ConfigError) else repr(error))

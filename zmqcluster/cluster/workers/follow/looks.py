@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from zmqcluster.cluster.workers.follow.log_pages import Address, Cursor, LogPage, read_pages
 from zmqcluster.cluster.workers.follow.publisher import PUBLISHER, READ_S_MAX
+from zmqcluster.cluster.workers.mail.relay import reads_mail
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ClusterError
 from zmqcluster.runtime.current_node import node
@@ -75,10 +76,11 @@ class Looks:
     async def _ask_hosts(self, wanted: list[tuple[Address, Cursor]]) -> list[LogPage]:
         """Return the pages of the first cursors. Each node has its own order of hosts, which spreads the load."""
         me, warned_from_s = current_scheduler().node, asyncio.get_running_loop().time() + READ_S_MAX
+        hosts = list(self.hosts)
         while True:
             self._has_new_host.clear()
-            for host in sorted(self.hosts, key=lambda host: (host != self._host, hash64(f"{me} {host}".encode()))):
-                if host in self.hosts and (pages := await self._ask_host(host, wanted)):
+            for host in sorted(hosts, key=lambda host: (host != self._host, hash64(f"{me} {host}".encode()))):
+                if reads_mail(host) and (pages := await self._ask_host(host, wanted)):
                     self._host = host
                     return pages
             if asyncio.get_running_loop().time() >= warned_from_s:
@@ -86,6 +88,7 @@ class Looks:
                 log.warning(NO_HOST, self._kind)
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._has_new_host.wait(), RETRY_S)
+            hosts = list(self.hosts) or node().nodes("connected")  # a busy connection may have lost a host's answer
 
     async def _ask_host(self, host: str, wanted: list[tuple[Address, Cursor]]) -> list[LogPage]:
         request = [(address, tuple(cursor)) for address, cursor in wanted]

@@ -1,0 +1,156 @@
+"""Readers of the bank's audit logs under the faults of bank_faults.py: ``run_seed``. A fourth node has no store.
+
+At every item: it is the next one of the committed log, so what a reader has seen is always a prefix of the final log.
+A reader whose node is lost resumes on another one with the text of its last position, as a browser does.
+After the last heal every reader has the whole log, and when they have ended no node keeps anything for them.
+
+``python -m tests.simulation.follow_faults 17`` runs one seed and prints its trace; with ``200 5000`` it runs a range.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import sys
+from dataclasses import dataclass, field
+
+import zmqcluster as zc
+from tests.simulation.bank_faults import FAULTS_COUNT, KEYS, PAUSES_MS, BankCampaign, BankStore, run_seeds
+from tests.simulation.durable_campaign import JOIN_MS_MAX, TIMING
+from tests.support import bank
+from tests.support.bank import ACCOUNTS, KIND, Entry
+from zmqcluster.cluster.workers.follow.follower import CHECK_S, FOLLOWERS
+from zmqcluster.core import STATE_WRITER
+from zmqcluster.testing import Simulation
+
+__all__ = ["run_seed"]
+
+CLIENT = "d"
+READERS_COUNT = 8
+DELAYS_S = (0.0, 0.0, 0.01, 0.7)  # that a reader takes for each item
+CHECK_MS = CHECK_S * 1000
+
+
+@dataclass
+class Browser:
+    """A reader that outlasts its nodes."""
+
+    key: str
+    delay_s: float
+    seen: list[Entry] = field(default_factory=list)
+    last_event_id: str = ""
+    node: str = ""
+    pid: zc.Pid | None = None
+    scheduler: object = None  # of the node on which it was started
+
+
+async def client() -> None:
+    zc.node().store = None
+    await zc.forever()
+
+
+class FollowCampaign(BankCampaign):
+    """The run of one seed."""
+
+    def __init__(self, simulation: Simulation, store: BankStore) -> None:
+        super().__init__(simulation, store)
+        self.survivor = self.chance.choice(simulation.names[:-1])
+        self.fates.pop("poison", None)
+        self.browsers = [Browser(self.chance.choice(KEYS), self.chance.choice(DELAYS_S)) for _ in range(READERS_COUNT)]
+
+    def run(self) -> None:
+        for name in self.simulation.names:
+            self.simulation.start(name, client if name == CLIENT else bank.main)
+        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        for _ in range(self.chance.randint(*FAULTS_COUNT)):
+            self.call_some()
+            self.simulation.run_ms(self.chance.choice(PAUSES_MS))
+            self.fault()
+            self.check()
+        self.call_some()
+        self.simulation.run_ms(self.chance.choice(PAUSES_MS))
+        self.crash()  # with the pushes that it has not sent
+        self.end_faults()
+        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        self.reconnect(1.0)
+        self.settle()
+        slowest_ms = max(1000 * each.delay_s * len(self.store.books[each.key].entries) for each in self.browsers)
+        self.simulation.holds(self._behind, 2 * CHECK_MS + slowest_ms, step_ms=250)
+        for browser in self.browsers:
+            self._disconnect(browser)
+        self.simulation.holds(self._left_behind, 2 * CHECK_MS + 1_000, step_ms=1_000)
+        self.check()
+
+    def call_some(self) -> None:
+        super().call_some()
+        self.reconnect(0.6)
+
+    def reconnect(self, share: float) -> None:
+        """Start this share of the readers that do not run, and move a few others."""
+        for browser in self.browsers if self.awake else ():
+            if self._is_connected(browser) and browser.node in self.awake and self.chance.random() < 0.05:
+                self._disconnect(browser)
+            if not self._is_connected(browser) and self.chance.random() < share:
+                browser.node = self.chance.choice(self.awake)
+                browser.scheduler = self.simulation.node(browser.node).scheduler
+                browser.pid = self.simulation.spawn(browser.node, self._follow, browser)
+
+    def _is_connected(self, browser: Browser) -> bool:
+        is_up = browser.pid is not None and browser.node in self.simulation.running
+        return is_up and self.simulation.node(browser.node).scheduler is browser.scheduler
+
+    def _disconnect(self, browser: Browser) -> None:
+        pid, browser.pid = browser.pid, None
+        self.simulation.at(browser.node, lambda: zc.exit(pid, "kill"))
+
+    async def _follow(self, browser: Browser) -> None:
+        me, key = zc.self(), browser.key
+        try:
+            async for position, entry in ACCOUNTS[key].audit.follow(browser.last_event_id):
+                if browser.pid != me:
+                    return
+                self.simulation.trace.add(browser.node, f"reads {position} of {key}")
+                if list(self.store.books[key].entries[: position + 1]) != [*browser.seen, entry]:
+                    self.problems.append(f"{key}: {entry} at {position} is not the next item of the committed log")
+                browser.seen.append(entry)
+                browser.last_event_id = str(position)
+                if browser.delay_s:
+                    await asyncio.sleep(browser.delay_s)
+        except zc.NoMember:
+            return  # its node stops
+        except zc.ClusterError as error:
+            self.problems.append(f"a reader of {key} fails: {error!r}")
+
+    def _behind(self) -> list[str]:
+        self.check()
+        behind = [each for each in self.browsers if each.seen != list(self.store.books[each.key].entries)]
+        return [f"a reader of {each.key} on {each.node} is behind, with {len(each.seen)} items" for each in behind]
+
+    def _left_behind(self) -> list[str]:
+        kept = {name: self.simulation.node(name).scheduler.node_local for name in self.simulation.names}
+        return [
+            f"{name} keeps something for readers that have ended"
+            for name, local in kept.items()
+            if FOLLOWERS[KIND] in local or (STATE_WRITER in local and local[STATE_WRITER].followed)
+        ]
+
+
+def run_seed(seed: int, *, prints: bool = False) -> int:
+    """Run one seed; return how many items were read. Raises AssertionError if a promise does not hold."""
+    store = BankStore(random.Random(f"store {seed}"))
+    with Simulation(seed, 4, store=store, timing=TIMING) as simulation:
+        store.note = simulation.trace.add
+        campaign = FollowCampaign(simulation, store)
+        try:
+            campaign.run()
+        finally:
+            if prints:
+                print(simulation.trace.tail(100_000))
+    return sum(len(browser.seen) for browser in campaign.browsers)
+
+
+if __name__ == "__main__":
+    if len(sys.argv) == 2:
+        run_seed(int(sys.argv[1]), prints=True)
+    else:
+        sys.exit(run_seeds(range(int(sys.argv[1]), int(sys.argv[2])), run_seed) > 0)

@@ -1,0 +1,73 @@
+"""Under random faults, a reader of a Log always has a prefix of it; planted bugs are found. See follow_faults.py."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import pytest
+
+from tests.simulation.follow_faults import run_seed
+from zmqcluster.cluster.workers.follow.feed import Feed
+from zmqcluster.cluster.workers.follow.publisher import Publisher
+from zmqcluster.otp.durable.pending_rows import PendingRows
+
+SEEDS_PER_BUG = 100  # at most
+SEEDS_STEP = 10  # a run takes four nodes and a long virtual time, so CI takes every tenth seed
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def test_faults_then_each_reader_has_each_item_once_and_in_order(seeds: Iterable[int]) -> None:
+    for seed in list(seeds)[::SEEDS_STEP]:
+        run_seed(seed)
+
+
+@pytest.mark.soak
+def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
+    for seed in soak_seeds:
+        run_seed(seed)
+
+
+def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_seed(3, prints=True)
+    first = capsys.readouterr().out
+    run_seed(3, prints=True)
+    assert capsys.readouterr().out == first
+
+
+def push_before_the_commit(patch: pytest.MonkeyPatch) -> None:
+    attach = PendingRows.attach
+
+    def attach_and_push(rows: PendingRows, change: Any) -> Any:
+        state, settled = rows._state, rows._settled
+        if settled is not None and (publish := state.writer.followed.get(state.store_key)) is not None:
+            publish(state, settled)
+        return attach(rows, change)
+
+    patch.setattr(PendingRows, "attach", attach_and_push)
+
+
+def pushes_are_trusted_to_arrive(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Feed, "doubt", lambda *_, **__: None)
+
+
+def followers_are_never_removed(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Publisher, "_remove", lambda *_: None)
+
+
+@pytest.mark.parametrize(
+    ("plant", "problem"),
+    [
+        (push_before_the_commit, "is not the next item of the committed log"),
+        (pushes_are_trusted_to_arrive, "is behind"),
+        (followers_are_never_removed, "keeps something"),
+    ],
+)
+def test_planted_bug_is_found_by_one_of_a_few_seeds(
+    plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match=problem):
+        for seed in range(SEEDS_PER_BUG):
+            run_seed(seed)
