@@ -71,14 +71,14 @@ def _output(lines: list[Line]) -> Iterator[StoryEntry]:
 
 
 def _refused(refused: list[Refused]) -> Iterator[StoryEntry]:
-    """Yield a line for the changes that the store has refused in each second."""
+    """Yield a line for the changes that the store has refused in each second, at the time of the last."""
     changes = [each for each in tuple(refused) if each.is_change and each.at_ms >= 0]
     for _, group in groupby(changes, lambda each: each.at_ms // TOGETHER_MS):
         together = [*group]
         what = "a change" if len(together) == 1 else f"{len(together)} changes"
         workers = listed(sorted({each.worker for each in together}), NAMES_MAX)
         nodes = listed(sorted({each.node for each in together}))
-        yield StoryEntry(round(together[0].at_ms), "store", f"The store refuses {what} of {workers}, made on {nodes}")
+        yield StoryEntry(round(together[-1].at_ms), "store", f"The store refuses {what} of {workers}, made on {nodes}")
 
 
 def _noticed(trace: list[TraceEntry]) -> Iterator[StoryEntry]:
