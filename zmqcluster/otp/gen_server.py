@@ -261,9 +261,11 @@ class GenServer(Starter):
             return self._dest
         except AttributeError:
             name = type(self).__name__
+            advice = ". A worker sends a message to itself with workers[zc.own_key()].<method>.on_commit(...)"
             raise UsageError(
                 f"this is the state of {name}, not a handle: {name}.start(...) gives one; "
                 f"inside the server call the plain function {name}.<method>.function(self, ...)"
+                + ("" if self._durable is None else advice)
             ) from None
 
     @dest.setter

@@ -12,6 +12,7 @@ from uuid import uuid4
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import CallTimeout, ClusterError, UsageError
 from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.mail.inbox import find_inbox
 from zmqcluster.otp.durable.row_sweep import names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.saved_state import SavedState
@@ -60,6 +61,8 @@ async def forget(kind: str, name: str) -> bool:
     elif outbox is not None:
         await outbox.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
     found = await delete_state(writer.store, key)
+    if (steps := STEPS.get()) is not None and steps.attempt.key == key:
+        spawn(remove_rows, writer.store, key, found, writer.unix_ms())  # this job ends with its server
     if found.state is not None:
         if own is not None:
             own.end_after_handler()
