@@ -83,6 +83,7 @@ class Follower:
         register(FOLLOWER + self._kind)
         node().monitor_nodes(current_pid(), node_type="all")
         looks = spawn_link(self._looks.run)
+        register(f"zmqcluster.looks:{looks!r}", looks)  # so a test does not report it as its own leak
         self._check_later()
         try:
             while self.feeds:

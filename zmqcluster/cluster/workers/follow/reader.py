@@ -13,7 +13,9 @@ from zmqcluster.cluster.workers.follow.feed import UNCHECKED, Place, Waiter
 from zmqcluster.cluster.workers.follow.follower import STOPPED, follower_of
 from zmqcluster.cluster.workers.follow.log_pages import CORRUPT, REPLACED, TRIMMED, Address, Cursor, LogPage
 from zmqcluster.cluster.workers.follow.publisher import names_of_logs
+from zmqcluster.core import is_in_durable
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError, LogReplaced, LogTrimmed, NoMember, UsageError
+from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.rows.iteration import Iteration
 from zmqcluster.otp.durable.rows.layout import decode_value
 from zmqcluster.otp.durable.rows.position import Mark, Position, parse_position
@@ -89,6 +91,11 @@ class Reader(Iteration[tuple[Position, Any]]):
             self._waiter.finish(None)
 
     async def _turn_page(self) -> None:
+        if is_in_durable() and own_state("follow()").store_key == (self._kind, self._address[0]):
+            raise UsageError(
+                f"a handler cannot follow its own {self._log}, which gets no item while it waits: read "
+                f"self.{self._address[1]}, or follow it in a job or in the caller"
+            )
         if self._page.values:
             self._page, self._taken_count = LogPage(self._page.cursor.after(self._page.values), []), 0
         if self._waiter is None:

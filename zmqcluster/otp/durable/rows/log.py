@@ -112,8 +112,8 @@ class Log(Collection, Generic[T]):
             BadPosition: at once. LogTrimmed, LogReplaced: during the iteration, which cannot continue without a gap.
         """
         raise UsageError(
-            f"follow() is for readers outside of the server, whose own handler would wait forever: call it on a handle "
-            f"of Workers, as in workers[key].{self._name}.follow()"
+            f"follow() is for readers outside of the server, whose own handler would wait forever: call it there on a "
+            f"handle of Workers, as in workers[key].{self._name}.follow()"
         )
 
     def take_old_value(self) -> Any:
