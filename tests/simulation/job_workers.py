@@ -27,7 +27,6 @@ KIND = "test builders"
 RESULT = re.compile(rb"execution (\d+) of job (\d+), step (\d+), attempt (\d+);")
 NOTE = re.compile(rb"note (\w+) of job (\d+), step (\d+), attempt (\d+);")
 PAYING = ("call own", "call other", "enqueue")  # the kinds of steps that send a payment to a worker
-RETRIES = 30  # of a step whose worker is unreachable
 
 
 class Declined(Exception):
@@ -210,7 +209,7 @@ class Builder(zc.GenServer, durable=KIND):
 
         async def run_step(index: int, step: Step) -> None:
             try:
-                result = await zc.step(f"step {index}", execute, index, step, retries=RETRIES * (step.kind != "raise"))
+                result = await zc.step(f"step {index}", execute, index, step, retries=int(step.kind == "flaky"))
             except Declined as error:
                 result = str(error)
             witness().on_step_end(number, index, result)
