@@ -78,7 +78,8 @@ class WorkerCall:
 
     async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Call the method. If the worker has stopped, start it and retry, unless the call could then run twice."""
-        if (step := STEP.get()) is not None and (counted := step.counted(self._method)) is not self._method:
+        step = STEP.get()
+        if step is not None and (counted := step.counted(self._method, arguments, keywords)) is not self._method:
             return await WorkerCall(self._starter, counted)(*arguments, **keywords)
         method, outbox, scheduler = self._method, current_outbox(), current_scheduler()
         via, number, began_s = method.dest, next(outbox.numbers), scheduler.loop.time()

@@ -128,7 +128,7 @@ class Enqueue:
         enqueuer = current_enqueuer()
         once_key, timeout_s = self._once_key, self._timeout_s
         if (step := STEP.get()) is not None and step.is_running:  # see ``RunningStep.counted``
-            once_key = step.next_key(to, name) if once_key is None else once_key
+            once_key = step.key_by_order(to, name, arguments, keywords) if once_key is None else once_key
             timeout_s = None if timeout_s is DEFAULT_TIMEOUT_S else timeout_s
         body = new_body(name, arguments, keywords, once_key)
         bell_of(to.kind).scan.admit(to.name)

@@ -13,6 +13,7 @@ from zmqcluster.otp.durable.jobs.attempt import CALL, Attempt, JobFunction
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.streams.method import StreamMethod
 
 __all__ = ["JobHandle"]
@@ -28,6 +29,8 @@ NO_STATE = (
     "the job {0} gets a handle to its worker, not its state, because it runs beside the handlers: {1} {2!r} in a "
     "@zc.call method, and await that"
 )
+NO_MAIL = "a job's handle has no {0}.{1}(): call {0}(...) in a step, or write await workers[key].{0}.enqueue(...)"
+NO_FOLLOW = ". To follow it, write workers[zc.own_key()].{0}.follow()"
 
 
 class JobHandle:
@@ -54,7 +57,8 @@ class JobHandle:
             return self._of_server(cls, name)
         if isinstance(member, staticmethod | classmethod) or not (member is self or hasattr(member, "__get__")):
             return getattr(cls, name)
-        raise AttributeError(NO_STATE.format(attempt.function.name, "use", name), name=name)
+        advice = NO_FOLLOW.format(name) if name in fields.collections and fields.collections[name].cls is Log else ""
+        raise AttributeError(NO_STATE.format(attempt.function.name, "use", name) + advice, name=name)
 
     def __setattr__(self, name: str, value: object) -> NoReturn:
         raise UsageError(NO_STATE.format(self._attempt.function.name, "change", name))
@@ -89,6 +93,12 @@ class JobCall:
     def once(self, key: str) -> JobCall:
         return JobCall(self._attempt, self._method, self._timeout_s, key)
 
+    def on_commit(self, /, *_: object, **__: object) -> NoReturn:
+        raise UsageError(NO_MAIL.format(self._method.name, "on_commit"))
+
+    def enqueue(self, /, *_: object, **__: object) -> NoReturn:
+        raise UsageError(NO_MAIL.format(self._method.name, "enqueue"))
+
     async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """In a step the key includes the arguments: what a later try streams to the server is no repetition."""
         name, key, step = self._method.name, self._once_key, STEP.get()
@@ -110,11 +120,14 @@ class JobCast(partial[None]):
     def __new__(cls, attempt: Attempt, name: str) -> JobCast:
         return super().__new__(cls, _cast, attempt, name)
 
+    def on_commit(self, /, *_: object, **__: object) -> NoReturn:
+        raise UsageError(NO_MAIL.format(self.args[1], "on_commit"))
+
     async def enqueue(self, /, *arguments: Any, **keywords: Any) -> None:
         """Return when the server has handled the message. As the function of a step it counts once."""
         attempt, name = self.args
         step = STEP.get()
-        key = None if step is None else step.next_key(None, name)
+        key = None if step is None else step.key_by_order(attempt.key, name, arguments, keywords)
         await attempt.call(CALL, (name, key, *arguments), keywords or None)
 
 

@@ -2,27 +2,38 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextvars import ContextVar
 from hashlib import blake2b
 from typing import Any
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, BoundCall
+from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.stores.store import Key
 
 __all__ = ["STEP", "RunningStep"]
 
 STEP: ContextVar[RunningStep | None] = ContextVar("zmqcluster.step", default=None)
+# A task that is only a message, as in ``gather(worker.add(1), worker.add(2))``, sends it in the order of its creation.
+MESSAGES = ("WorkerCall.__call__", "Enqueue.__call__", "JobCast.enqueue")
+UNORDERED = (
+    "several tasks of the step {0!r} call {1}() of the worker {2!r}. If the step ran again in another order, one call "
+    "would be lost and another doubled, so this one was not sent. Make each task a step of its own, or name each call: "
+    '.once(f"{{zc.step_key()}} {{item_id}}")'
+)
 
 
 class RunningStep:
     """One try of a step. A task that it has started may outlive it, and then ``is_running`` is false."""
 
-    __slots__ = ("_counts", "_job_id", "_server", "is_running", "name", "retry")
+    __slots__ = ("_counts", "_job_id", "_senders", "_server", "is_running", "name", "retry")
 
     def __init__(self, server: Key, job_id: str, name: str, retry: int) -> None:
         self._server = server
         self._job_id = job_id
         self._counts: dict[object, int] = {}
+        self._senders: dict[object, tuple[set[object], set[int]]] = {}  # the tasks, and what they have sent
         self.name = name
         self.retry = retry
         self.is_running = True
@@ -37,12 +48,27 @@ class RunningStep:
         """Return the idempotency key of this try's next message of a method to a worker."""
         return f"{self.key}/{self.count(to, method)}" if self.is_running else None
 
+    def key_by_order(self, to: Key, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str | None:
+        """Return a key that has only the number of the message. Raises UsageError if that depends on a race."""
+        if not self.is_running:
+            return None
+        task = asyncio.current_task()
+        tasks, sent = self._senders.setdefault((to, method), (set(), set()))
+        if task is not None and getattr(task.get_coro(), "__qualname__", "") not in MESSAGES:
+            tasks.add(task)
+        sent.add(fingerprint((arguments, keywords)))
+        if len(tasks) > 1 and len(sent) > 1:
+            raise UsageError(UNORDERED.format(self.name, method, to.name))
+        return self.next_key(to, method)
+
     def count(self, to: object, method: str) -> int:
         """Count a message; return how many this try has sent with it."""
         count = self._counts[to, method] = self._counts.get((to, method), 0) + 1
         return count
 
-    def counted(self, call: BoundCall[..., Any]) -> BoundCall[..., Any]:
+    def counted(
+        self, call: BoundCall[..., Any], arguments: tuple[Any, ...], keywords: dict[str, Any]
+    ) -> BoundCall[..., Any]:
         """Return a call to a worker with an idempotency key, and without the default timeout; or ``call`` itself.
 
         A step that timed out during a failover would be saved as failed, although its call may have run.
@@ -50,6 +76,6 @@ class RunningStep:
         if self.is_running and call.timeout_s is DEFAULT_TIMEOUT_S:
             call = call.within(None)
         if call.once_key is None and not call.read_only:
-            key = self.next_key(Key(call.dest.scope, call.dest.key), call.name)
+            key = self.key_by_order(Key(call.dest.scope, call.dest.key), call.name, arguments, keywords)
             return call if key is None else call.once(key)
         return call
