@@ -27,7 +27,7 @@ def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
 
 
 def calls_of_steps_have_no_key(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(RunningStep, "next_key", lambda step, to, method: None)
+    patch.setattr(RunningStep, "key_by_order", lambda *_: None)
 
 
 def job_begins_before_the_commit(patch: pytest.MonkeyPatch) -> None:

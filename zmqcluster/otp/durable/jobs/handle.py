@@ -11,7 +11,6 @@ from zmqcluster.core import CallMethod, CastMethod
 from zmqcluster.errors import NoProcessError, UsageError
 from zmqcluster.otp.durable.jobs.attempt import CALL, Attempt, JobFunction
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
-from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.streams.method import StreamMethod
@@ -22,8 +21,8 @@ log = logging.getLogger("zmqcluster.durable")
 
 STREAMING_CALLS = 10  # of one method in one step
 STREAMS = (
-    "%s.%s: a step calls %s() again and again. Each call in a step counts once, so a later attempt skips those that "
-    "equal an earlier one. If this streams tokens or progress, make the method a @zc.cast"
+    "%s.%s: a step calls %s() again and again. Each call in a step counts once, so a later attempt skips as many as "
+    "an earlier one has made. If this streams tokens or progress, make the method a @zc.cast"
 )
 NO_STATE = (
     "the job {0} gets a handle to its worker, not its state, because it runs beside the handlers: {1} {2!r} in a "
@@ -100,15 +99,12 @@ class JobCall:
         raise UsageError(NO_MAIL.format(self._method.name, "enqueue"))
 
     async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
-        """In a step the key includes the arguments: what a later try streams to the server is no repetition."""
         name, key, step = self._method.name, self._once_key, STEP.get()
         if key is None and step is not None and not self._method.read_only:
             attempt, is_often = self._attempt, step.count(JobCall, name) == STREAMING_CALLS
             if is_often and attempt.writer.may_log((attempt.kind, name, STREAMS)):
                 log.warning(STREAMS, attempt.cls.__qualname__, attempt.function.name, name)
-            asked = fingerprint((arguments, keywords))
-            key = step.next_key(asked, name)
-            key = key and f"{key}/{asked:x}"
+            key = step.key_by_order(attempt.key, name, arguments, keywords)
         return await self._attempt.call(CALL, (name, key, *arguments), keywords or None, self._timeout_s)
 
 

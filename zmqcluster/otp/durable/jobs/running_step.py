@@ -16,7 +16,7 @@ __all__ = ["STEP", "RunningStep"]
 
 STEP: ContextVar[RunningStep | None] = ContextVar("zmqcluster.step", default=None)
 # A task that is only a message, as in ``gather(worker.add(1), worker.add(2))``, sends it in the order of its creation.
-MESSAGES = ("WorkerCall.__call__", "Enqueue.__call__", "JobCast.enqueue")
+MESSAGES = ("WorkerCall.__call__", "Enqueue.__call__", "JobCall.__call__", "JobCast.enqueue")
 UNORDERED = (
     "several tasks of the step {0!r} call {1}() of the worker {2!r}. If the step ran again in another order, one call "
     "would be lost and another doubled, so this one was not sent. Make each task a step of its own, or name each call: "
@@ -44,10 +44,6 @@ class RunningStep:
         origin = "\0".join((*self._server, self._job_id, self.name))
         return blake2b(origin.encode(errors="surrogatepass"), digest_size=16).hexdigest()
 
-    def next_key(self, to: object, method: str) -> str | None:
-        """Return the idempotency key of this try's next message of a method to a worker."""
-        return f"{self.key}/{self.count(to, method)}" if self.is_running else None
-
     def key_by_order(self, to: Key, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str | None:
         """Return a key that has only the number of the message. Raises UsageError if that depends on a race."""
         if not self.is_running:
@@ -59,7 +55,7 @@ class RunningStep:
         sent.add(fingerprint((arguments, keywords)))
         if len(tasks) > 1 and len(sent) > 1:
             raise UsageError(UNORDERED.format(self.name, method, to.name))
-        return self.next_key(to, method)
+        return f"{self.key}/{self.count(to, method)}"
 
     def count(self, to: object, method: str) -> int:
         """Count a message; return how many this try has sent with it."""

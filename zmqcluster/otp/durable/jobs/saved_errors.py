@@ -19,12 +19,14 @@ __all__ = ["decode_error", "encode_error", "text_of"]
 
 TEXT_LENGTH_MAX = 1_000
 ATTRIBUTES_BYTES_MAX = 64 * 1024
+MEMBERS_MAX = 100  # of an ExceptionGroup
 
 
 def text_of(error: BaseException) -> str:
     """Return the text of an error, even if its ``__str__`` raises or has lone surrogates."""
     try:
-        return str(error)[:TEXT_LENGTH_MAX].encode(errors="replace").decode()
+        text = f"{error}, first {error.exceptions[0]!r}" if isinstance(error, ExceptionGroup) else str(error)
+        return text[:TEXT_LENGTH_MAX].encode(errors="replace").decode()
     except Exception:
         return f"<a {type(error).__name__} whose __str__ raises>"
 
@@ -37,18 +39,24 @@ def encode_error(error: Exception) -> bytes:
             if len(encoded := encode_value(value)) <= left_bytes:
                 attributes[name] = encoded
                 left_bytes -= len(encoded)
-    return encode(([wire_name(each) for each in type(error).__mro__], text_of(error), attributes))
+    members: list[bytes] = []
+    if isinstance(error, ExceptionGroup):
+        attributes["args"] = encode((error.message[:TEXT_LENGTH_MAX].encode(errors="replace").decode(),))
+        members = [encode_error(each) for each in error.exceptions[:MEMBERS_MAX]]
+    return encode(([wire_name(each) for each in type(error).__mro__], text_of(error), attributes, members))
 
 
 def decode_error(encoded: bytes) -> Exception:
     """Return a copy of what ``encode_error`` was given."""
     saved: Any = decode(encoded)
-    names, text, stored = saved
+    names, text, stored, members = saved
     attributes: dict[str, Any] = {"args": (text,)}
     for name, value in stored.items():
         with suppress(DecodeError):  # this release lacks its class
             attributes[name] = decode(value)
     arguments = attributes.pop("args")
+    if members:
+        arguments = (*arguments, [decode_error(each) for each in members])
     classes = _classes(set(names), [Exception])
     for name in names:
         with suppress(Exception):  # the program lacks this class, or it needs what was not stored: try its base

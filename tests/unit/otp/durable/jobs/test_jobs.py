@@ -281,7 +281,8 @@ async def test_a_failed_step_is_retried_with_one_key_and_raises_the_same_on_resu
 
 async def test_a_step_that_calls_workers_counts_once(desk):
     async def pay(desk):
-        replies = [await desks["other"].note(1), await desks["other"].note(1), await desk.note(2), await desk.note(2)]
+        replies = [await desks["other"].note(1), await desks["other"].note(1), await desk.note(2)]
+        replies.append(await desk.note(1 + zc.current_job().attempt))  # as the time would, it differs in each attempt
         await desks["other"].jot.enqueue(3)
         await hang_in_first_attempt()
         return replies
@@ -484,6 +485,11 @@ def test_a_fingerprint_ignores_order_new_defaults_and_clients():
     assert fingerprint((later({"b", "a"}), {3: 4, 1: 2}, threading.Lock())) == same
     assert fingerprint((later({"b", "a"}, "x"), {3: 4, 1: 2}, threading.Lock())) != same
     assert fingerprint((Basket({"a", "b"}), {1: 4, 3: 2}, threading.Lock())) != same
+
+
+def test_a_saved_group_keeps_its_members():
+    copy = decode_error(encode_error(ExceptionGroup("outer", [ValueError(1), ExceptionGroup("inner", [KeyError(2)])])))
+    assert repr(copy) == "ExceptionGroup('outer', [ValueError(1), ExceptionGroup('inner', [KeyError(2)])])"
 
 
 def test_a_saved_error_keeps_its_class_or_the_nearest_base():
