@@ -4,7 +4,7 @@ A listing whose first line is ``# name`` is saved as that file. A ``console`` bl
 print the lines that it shows; ``...`` stands for any text. Its first line may name a terminal, or machines.
 
 Two things differ from the page: the machines are loopback addresses with a folder each, and the test does the work of
-systemd, from the page's unit file.
+systemd, from the page's unit files.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ pytestmark = [
 
 BLOCK = re.compile(r"^```(\w+).*\n(?:# (.*)\n)?((?s:.*?))^```$", re.MULTILINE)
 PID = re.compile(r"\b(471\d)\b")
+STARTED = {"finance": "... listens at ...", "finance-web": "... Uvicorn running on ..."}  # what each service logs
 WITHIN_S = 60.0
 
 
@@ -108,14 +109,14 @@ class Reader:
                     self.run(command, shown)
 
     def run(self, command: str, shown: str) -> None:
-        """Run a command to its end. ``ls`` is repeated, because what it shows takes a moment to happen."""
+        """Run a command to its end. ``ls`` and ``states`` are repeated: what they show takes a moment to happen."""
         command, deadline_s = PID.sub(lambda pid: self.pids[f"pid{pid[1]}"], command), time.monotonic() + WITHIN_S
         while True:
             ran = subprocess.run(
                 command, shell=True, cwd=self.project, env=self.environment, capture_output=True, text=True
             )
             found = re.search(pattern(shown), ran.stdout, re.MULTILINE)
-            if found or not command.startswith("zmqcluster ls") or time.monotonic() > deadline_s:
+            if found or not re.match("zmqcluster (ls|states)", command) or time.monotonic() > deadline_s:
                 break
         assert found and ran.returncode == 0, f"$ {command}\n{ran.stdout}{ran.stderr}"
         self.pids |= found.groupdict()
@@ -129,25 +130,31 @@ class Reader:
             self.terminals[name].wait_for(line)
 
     def systemctl(self, machines: list[str], command: str) -> None:
-        """Start or restart the service on one machine after the other, and wait until its node has joined."""
-        assert command in ("sudo systemctl enable --now finance", "sudo systemctl restart finance")
-        unit = dict(re.findall(r"(\w+)=(.*)", self.server_files["/etc/systemd/system/finance.service"]))
+        """Start or restart the services on one machine after the other, and wait until its node has joined."""
+        action, _, services = command.partition(" finance ")
+        assert action in ("sudo systemctl enable --now", "sudo systemctl restart") and services == "finance-web"
         for machine in machines:
-            if "restart" in command:
-                self.terminals[machine].stop(signal.SIGTERM)
-            folder = self.root / machine
-            folder.mkdir(exist_ok=True)
-            for name in ("finance.py", "web.py", "cookie"):
-                shutil.copy(self.project / name, folder)
-            (folder / "zmqcluster.toml").write_text(self.server_files[f"{unit['WorkingDirectory']}/zmqcluster.toml"])
-            variables = self.server_files[unit["EnvironmentFile"]].replace(f"{self.hosts}5", machine)
-            environment = {**self.environment, **dict(re.findall(r"(\w+)=(.*)", variables))}
-            environment["ZMQCLUSTER_RUN_DIR"] = str(folder / "run")  # so the nodes meet over TCP
-            program = unit["ExecStart"].removeprefix(f"{unit['WorkingDirectory']}/.venv/bin/")
-            self.terminals[machine] = Program(program, folder, environment)
-            self.started.append(self.terminals[machine])
-            self.terminals[machine].wait_for("... Uvicorn running on ...")
-        self.run(f"zmqcluster ls web@{machines[0]}", f"web@{machines[1]} up ...")
+            if "restart" in action:
+                for service in reversed(STARTED):
+                    self.terminals[f"{service} on {machine}"].stop(signal.SIGTERM)
+            for service in STARTED:
+                self.start_service(service, machine)
+        self.run(f"zmqcluster ls finance@{machines[0]}", f"finance@{machines[1]} up ...")
+
+    def start_service(self, service: str, machine: str) -> None:
+        unit = dict(re.findall(r"(\w+)=(.*)", self.server_files[f"/etc/systemd/system/{service}.service"]))
+        folder = self.root / machine
+        folder.mkdir(exist_ok=True)
+        for name in ("finance.py", "web.py", "cookie"):
+            shutil.copy(self.project / name, folder)
+        (folder / "zmqcluster.toml").write_text(self.server_files[f"{unit['WorkingDirectory']}/zmqcluster.toml"])
+        variables = self.server_files[unit["EnvironmentFile"]].replace(f"{self.hosts}5", machine)
+        environment = {**self.environment, **dict(re.findall(r"(\w+)=(.*)", variables))}
+        environment["ZMQCLUSTER_RUN_DIR"] = str(folder / "run")  # so the machines meet over TCP
+        command = unit["ExecStart"].removeprefix(f"{unit['WorkingDirectory']}/.venv/bin/")
+        program = self.terminals[f"{service} on {machine}"] = Program(command, folder, environment)
+        self.started.append(program)
+        program.wait_for(STARTED[service])
 
 
 @pytest.fixture
