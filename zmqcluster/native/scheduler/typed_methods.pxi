@@ -238,7 +238,8 @@ cdef object decorated(str what, object function):
         raise UsageError(f"@{what} decorates a method; to declare an error write @call(raises={function.__name__})")
     if inspect.isasyncgenfunction(function) or (what == "cast" and inspect.isgeneratorfunction(function)):
         raise ConfigError(f"{function.__qualname__} cannot be a {what}, because it yields: its body would not run in "
-                          "the server. Return a list, or take a pid as an argument and zc.send each item to it")
+                          "the server. Return a list, or take a pid as an argument and zc.send each item to it. To "
+                          "stream the items, use @zc.stream on an `async def`")
     if inspect.isgeneratorfunction(function):
         warnings.warn(f"{function.__qualname__} yields: its body runs in the caller, not in the server, and no caller "
                       "on another node gets a reply. Return a list", RuntimeWarning)
