@@ -28,6 +28,7 @@ __all__ = [
     "MISSING",
     "REFUSED",
     "REPLIES_MAX",
+    "STEP_KEY",
     "Found",
     "KeptReplies",
     "ReplyRecord",
@@ -42,6 +43,7 @@ RECORD = struct.Struct(">QIIq")
 MISSING: Final = object()
 ANY_METHOD = 0
 REFUSED = "\0\0refused"  # ends the key under which a refusal is stored
+STEP_KEY = "zc.step/"  # begins the key of a call that a job's step makes
 
 
 class ReplyRecord(NamedTuple):

@@ -4,6 +4,10 @@
 Such a retry runs only if it is certain that no attempt has run. If an attempt changed the state and then refused the
 call, the retry gets the same refusal.
 
+A job's step numbers its calls, and the number is part of their keys (jobs/running_step.py). Such a key also counts
+a refusal once. If it comes again with other arguments, the step may have changed the order of its calls, so that one
+would be lost and another doubled: the call with the next number is then refused.
+
 Replies are rows (reply_rows.py), or part of the blob (kept_replies.py) if the store has no rows. Until the store is
 upgraded (store_stage.py) they are both, because release 0.1.0 reads and writes only the blob.
 """
@@ -22,6 +26,7 @@ from zmqcluster.native.notes import Undecoded, warn_once
 from zmqcluster.otp.durable.kept_replies import (
     MISSING,
     REFUSED,
+    STEP_KEY,
     Found,
     KeptReplies,
     ReplyRecord,
@@ -43,6 +48,12 @@ WINDOW_S = 86_400.0  # unless the class has ``once_window_s``
 NEW_STORE_REPLIES_MAX = 32  # a blob with more upgrades a new store
 TOO_LATE = "a server that has dropped the replies of that time"  # ``server`` of the CallTimeout that refuses a retry
 OTHER_ARGUMENTS = "%s %r: %s.once(%.100r) came again with other arguments. It did not run, and got the first reply"
+REORDERED = (
+    "a step has run again, and has called {0}() of {1} {2!r} with other arguments than before. Its calls may be in "
+    "another order, so this one did not run. Make them in the same order with the same arguments, or name each call: "
+    '.once(f"{{zc.step_key()}} {{item_id}}")'
+)
+NO_REPLY_ROWS = RowsOfKey()
 NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
 
 
@@ -62,11 +73,13 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
     call = OnceCall(name, key, hash_of_arguments(arguments, keywords), stamp)
     found = KeptReplies(state.extra_fields).find(name, key)
     if found[0] is not MISSING:
+        _repeat_refusal(state, call, False, NO_REPLY_ROWS)
         return _repeat_reply(state, call, found)
     if GENERATIONS in state.extra_fields and not _reply_rows(state).is_new(key):
         return _call_after_query(calls, server, call, is_retry, arguments, keywords)
+    _repeat_refusal(state, call, is_retry, NO_REPLY_ROWS)
     if is_retry:
-        _check_retry(state, call, RowsOfKey())
+        _check_retry(state, call)
     return _run(calls, server, call, arguments, keywords)
 
 
@@ -81,10 +94,11 @@ async def _call_after_query(
     state: SavedState = server._saved
     rows = await _read_rows(state, call.key)
     found = rows.find(call.method, call.key)
+    _repeat_refusal(state, call, is_retry and found[0] is MISSING, rows)
     if found[0] is not MISSING:
         return _repeat_reply(state, call, found)
     if is_retry:
-        _check_retry(state, call, rows)
+        _check_retry(state, call)
     reply = _run(calls, server, call, arguments, keywords)
     return await reply if inspect.iscoroutine(reply) else reply
 
@@ -123,6 +137,8 @@ def _repeat_reply(state: SavedState, call: OnceCall, found: Found) -> Any:
     is_other = record is not None and record.arguments not in (0, call.arguments)
     if is_other and state.writer.may_log((state.store_key.kind, call.method)):
         log.warning(OTHER_ARGUMENTS, *state.store_key, call.method, call.key)
+    if is_other and call.key.startswith(STEP_KEY):
+        _refuse_next_of_step(state, call)
     if type(reply) is Undecoded and reply.error is not None:  # the call ran, but this release lacks the class
         raise Refusal(reply.error)
     return reply
@@ -151,16 +167,29 @@ def _run(
     return _keep_reply(state, call, reply)
 
 
-def _check_retry(state: SavedState, call: OnceCall, rows: RowsOfKey) -> None:
-    """Raise the Refusal of an earlier attempt, or one that reports that its reply may have been dropped."""
-    replies = KeptReplies(state.extra_fields)
-    refused, record = replies.find(call.method, call.key + REFUSED)
+def _repeat_refusal(state: SavedState, call: OnceCall, is_retry: bool, rows: RowsOfKey) -> None:
+    """Raise the stored Refusal of an earlier attempt of this call, or of an earlier run of its step."""
+    is_of_step = call.key.startswith(STEP_KEY)
+    if not (is_retry or is_of_step):
+        return
+    refused, record = KeptReplies(state.extra_fields).find(call.method, call.key + REFUSED)
     if record is None:
         refused, record = rows.find(call.method, call.key + REFUSED)
-    if record is not None and record.stamp == call.stamp:
+    if record is not None and (is_of_step or record.stamp == call.stamp):
         raise Refusal(failure_error(refused[0], refused[1], current_pid()))
-    if replies.may_have_dropped(call.stamp):
+
+
+def _check_retry(state: SavedState, call: OnceCall) -> None:
+    """Refuse a retry if the reply to an earlier attempt may have been dropped."""
+    if KeptReplies(state.extra_fields).may_have_dropped(call.stamp):
         raise Refusal(CallTimeout(TOO_LATE, None))
+
+
+def _refuse_next_of_step(state: SavedState, call: OnceCall) -> None:
+    step, _, number = call.key.rpartition("/")
+    if number.isdecimal():
+        refused = failure_code(UsageError(REORDERED.format(call.method, *state.store_key)), True)
+        _keep(state, call._replace(key=f"{step}/{int(number) + 1}{REFUSED}"), refused)
 
 
 async def _keep_later(server: Any, call: OnceCall, handler: Coroutine[Any, Any, Any]) -> Any:

@@ -21,8 +21,8 @@ log = logging.getLogger("zmqcluster.durable")
 
 STREAMING_CALLS = 10  # of one method in one step
 STREAMS = (
-    "%s.%s: a step calls %s() again and again. Each call in a step counts once, so a later attempt skips as many as "
-    "an earlier one has made. If this streams tokens or progress, make the method a @zc.cast"
+    "%s.%s: a step calls %s() again and again. Each call in a step counts once, so a later attempt with other "
+    "arguments fails. If this streams tokens or progress, make the method a @zc.cast"
 )
 NO_STATE = (
     "the job {0} gets a handle to its worker, not its state, because it runs beside the handlers: {1} {2!r} in a "

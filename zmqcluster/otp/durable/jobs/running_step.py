@@ -10,6 +10,7 @@ from typing import Any
 from zmqcluster.core import DEFAULT_TIMEOUT_S, BoundCall
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
+from zmqcluster.otp.durable.kept_replies import STEP_KEY
 from zmqcluster.stores.store import Key
 
 __all__ = ["STEP", "RunningStep"]
@@ -55,7 +56,7 @@ class RunningStep:
         sent.add(fingerprint((arguments, keywords)))
         if len(tasks) > 1 and len(sent) > 1:
             raise UsageError(UNORDERED.format(self.name, method, to.name))
-        return f"{self.key}/{self.count(to, method)}"
+        return f"{STEP_KEY}{self.key}/{self.count(to, method)}"
 
     def count(self, to: object, method: str) -> int:
         """Count a message; return how many this try has sent with it."""

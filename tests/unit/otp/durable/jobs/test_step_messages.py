@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.stores.row_store import Stage
 
 BODIES = []
 
@@ -21,6 +22,11 @@ class Till(zc.GenServer, durable="job_tills"):
     @zc.call
     def pay(self, amount):
         self.payments.append(amount)
+
+    @zc.call
+    def pay_and_refuse(self, amount):
+        self.payments.append(amount)
+        raise zc.Refusal(ValueError("too late"))
 
     @zc.cast
     def tip(self, amount):
@@ -72,6 +78,35 @@ async def test_messages_whose_order_is_a_race_are_refused(node, send):
 async def test_racing_calls_with_own_keys_or_equal_arguments_count_once(node, send, paid):
     await run(racing(send))
     assert await tills["b"].read() == paid
+
+
+@pytest.mark.parametrize("stage", [Stage.SHARED, Stage.UPGRADED])
+@pytest.mark.parametrize("first", [[1], [1, 2]])
+async def test_a_step_that_changes_the_order_of_its_calls_fails(node, stage, first):
+    """Numbered alone, the retry's call with 2 would be skipped, and that with 1 would count again."""
+    node.store.present_stage = stage
+
+    async def body(_):
+        for amount in [2, 1] if zc.current_job().retry else first:
+            await tills["b"].pay(amount)
+        assert zc.current_job().retry
+
+    with pytest.raises(zc.JobFailed, match="with other arguments than before"):
+        await run(body)
+    assert await tills["b"].read() == first
+
+
+@pytest.mark.parametrize("stage", [Stage.SHARED, Stage.UPGRADED])
+@pytest.mark.parametrize("key", ["own", "b"])
+async def test_a_change_before_a_refusal_counts_once(node, stage, key):
+    node.store.present_stage = stage
+
+    async def body(till):
+        await (till if key == "own" else tills[key]).pay_and_refuse(1)
+
+    with pytest.raises(zc.JobFailed, match="too late"):
+        await run(body)
+    assert await tills[key].read() == [1]
 
 
 async def test_messages_that_are_gathered_directly_count_once(node):
