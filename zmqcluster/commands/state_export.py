@@ -20,6 +20,8 @@ from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import is_internal, readable_state, shown
+from zmqcluster.otp.durable.jobs.layout import COUNT as JOBS_COUNT
+from zmqcluster.otp.durable.jobs.listing import saved_jobs
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations
@@ -149,21 +151,30 @@ class StateExport:
         line, entries = self._state_line(name, saved), _entries(saved)
         readable, life = ReadableRows(saved.state), _life_with_rows(entries)
         omitted = ["rows"] * bool(readable.attributes) + ["mail"] * bool(letters_count)
+        jobs = await self._jobs(name, saved) if JOBS_COUNT in entries else {}
         if readable.attributes and self._rows is not None and "state" in line:
             line["state"] |= await readable.overviews(self._rows, Key(self._kind, name), life)
         elif life and not omitted:
-            replies = None if sys.stdout.isatty() else await self._with_replies(name)
-            if replies is not None:
-                return replies
-            omitted.append("replies of once")
+            whole = None if sys.stdout.isatty() else await self._with_rows(name)
+            if whole is not None:
+                return whole | jobs
+            omitted.append("rows of jobs" if JOBS_COUNT in entries else "replies of once")
         if omitted:
             line.pop("encoded", None)
             line |= {"messages": letters_count} if letters_count else {}
             line["omitted"] = " and ".join(omitted)
-        return line
+        return line | jobs
 
-    async def _with_replies(self, name: str) -> Line | None:
-        """Return the line of a server whose only rows are replies, as release 0.1.0 had them in its one line."""
+    async def _jobs(self, name: str, saved: Saved) -> Line:
+        jobs = [] if self._rows is None else await saved_jobs(self._rows, Key(self._kind, name), saved.state)
+        described = [
+            {"id": job.id, "name": job.name, "status": job.status, "steps": [step.name for step in job.steps]}
+            for job in jobs
+        ]
+        return {"jobs": described} if described else {}
+
+    async def _with_rows(self, name: str) -> Line | None:
+        """Return the one line of a server without a Log or a Table: release 0.1.0 had its replies there."""
         for _ in range(ATTEMPTS_MAX):
             saved = await self._load(name)
             if self._rows is None or saved.state is None:
@@ -242,7 +253,7 @@ def _life_with_rows(entries: dict[str, Any]) -> int:
     """Return the life of a state, or 0 if it has no rows but copies of replies that the state has too."""
     replies_count = len(entries.get(REPLIES, ()))
     has_replies = GENERATIONS in entries and not REPLIES_MAX > replies_count >= Generations.of(entries).kept_count
-    return int(entries.get(LIFE, 0)) if has_replies or entries.get(ROWS) else 0
+    return int(entries.get(LIFE, 0)) if has_replies or entries.get(ROWS) or JOBS_COUNT in entries else 0
 
 
 def _encoded(value: object) -> str:

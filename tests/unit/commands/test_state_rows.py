@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import AsyncIterator, Callable
 from decimal import Decimal
@@ -34,6 +35,26 @@ class Counter(zc.GenServer, durable="state_rows.counters"):
         return self.total
 
 
+class Reminder(zc.GenServer, durable="state_rows.reminders"):
+    @zc.call
+    def begin(self, text: str) -> str:
+        return self.remind.start(text)
+
+    @zc.job
+    async def remind(reminder: Reminder, text: str) -> tuple[str, str]:
+        node = await zc.step("first", node_name)
+        await zc.sleep("wait", 600)
+        return text, node
+
+
+reminders = zc.Workers(Reminder)
+NODE_NAMES: list[str] = []
+
+
+async def node_name() -> str:
+    return NODE_NAMES.pop()
+
+
 def contents(lines: Lines) -> Lines:
     """Return an export without the exact states, which have the number of a life."""
     return [{name: value for name, value in line.items() if name != "encoded"} for line in lines]
@@ -64,6 +85,28 @@ def test_imported_workers_have_their_rows_replies_mail_and_refunds(terminal: Ter
     assert terminal.load(terminal.export("new"), "newer") == 0
     run_accounts(terminal.stores["newer"], work)
     assert run_accounts(terminal.stores["newer"], balances, 2 * LATER_S) == {"ada": 95, "bob": 0, "cy": 0, "ice": 0}
+
+
+@pytest.mark.parametrize("flags", [[], ["--all"]])
+def test_a_worker_whose_only_rows_are_jobs_is_exported_whole(terminal: Terminal, flags: list[str]) -> None:
+    async def begin() -> str:
+        await zc.Supervisor.start([reminders])
+        job_id = await reminders["ada"].begin("call bob")
+        await asyncio.sleep(1)
+        return job_id
+
+    async def result() -> tuple[str, str]:
+        await zc.Supervisor.start([reminders])
+        return await reminders["ada"].remind.result(job_id, timeout_s=1_000)
+
+    NODE_NAMES[:] = ["new", "old"]
+    job_id = run(begin, store=terminal.stores["old"])
+    lines = terminal.lines("states", "state_rows.reminders", *flags)
+    if not flags:
+        steps = {"id": job_id, "name": "remind", "status": "sleeping", "steps": ["first", "wait"]}
+        assert lines[0]["jobs"] == [steps]
+    assert terminal.load(lines) == 0
+    assert run(result, store=terminal.stores["new"]) == ("call bob", "old")
 
 
 def test_a_move_to_sqlite_to_postgresql_and_back_keeps_everything(terminal: Terminal) -> None:
