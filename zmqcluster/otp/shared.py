@@ -13,6 +13,7 @@ import asyncio
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextvars import ContextVar
 from functools import update_wrapper
 from typing import Any, Generic, TypeVar, overload
 
@@ -29,6 +30,8 @@ __all__ = ["Shared", "shared"]
 T = TypeVar("T")
 
 VALUES: NodeKey[dict[Shared[Any], asyncio.Future[Any]]] = NodeKey("shared.values")
+NEEDS: NodeKey[dict[Shared[Any], set[Shared[Any]]]] = NodeKey("shared.needs")  # what each one in creation has awaited
+CREATING: ContextVar[Shared[Any] | None] = ContextVar("zmqcluster.shared", default=None)
 
 
 class Shared(Generic[T]):
@@ -54,7 +57,15 @@ class Shared(Generic[T]):
         if made is None:
             made = values[self] = scheduler.loop.create_future()
             scheduler.context.copy().run(scheduler.spawn, self._keep(made))
+        needs = scheduler.node_local.setdefault(NEEDS, {})
+        if (creating := CREATING.get()) is not None and creating in needs and not made.done():
+            if self._waits_for(creating, needs):
+                raise UsageError(f"{creating!r} awaits {self!r}, which cannot be created before it: that is a cycle")
+            needs[creating].add(self)
         return await asyncio.shield(made)
+
+    def _waits_for(self, other: Shared[Any], needs: dict[Shared[Any], set[Shared[Any]]]) -> bool:
+        return self is other or any(each._waits_for(other, needs) for each in needs.get(self, ()))
 
     def __repr__(self) -> str:
         return f"<shared {self._name}>"
@@ -78,6 +89,15 @@ class Shared(Generic[T]):
                     made.set_exception(UsageError(f"{self!r} was not created, because its process was stopped"))
 
     async def _open(self, stack: AsyncExitStack) -> Any:
+        needs = current_scheduler().node_local.setdefault(NEEDS, {})
+        needs[self] = set()
+        CREATING.set(self)
+        try:
+            return await self._call_function(stack)
+        finally:
+            del needs[self]
+
+    async def _call_function(self, stack: AsyncExitStack) -> Any:
         result: Any = self._function()
         if inspect.isasyncgen(result):
             return await stack.enter_async_context(asynccontextmanager(lambda: result)())

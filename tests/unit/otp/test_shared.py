@@ -108,3 +108,19 @@ async def test_replacement_serves_all_nodes(cluster: Simulation, replace_shared:
 def test_function_with_arguments_is_refused() -> None:
     with pytest.raises(zc.ConfigError, match="without arguments"):
         zc.shared(lambda url: url)  # type: ignore[arg-type, misc]
+
+
+@pytest.mark.parametrize("first_count", [1, 2])
+async def test_a_cycle_is_an_error_and_no_hang(node: zc.Node, first_count: int) -> None:
+    @zc.shared
+    async def hen() -> object:
+        await asyncio.sleep(0.01)
+        return await egg()
+
+    @zc.shared
+    async def egg() -> object:
+        await asyncio.sleep(0.01)
+        return await hen()
+
+    errors = await asyncio.gather(*(each() for each in (hen, egg)[:first_count]), return_exceptions=True)
+    assert all(isinstance(error, zc.UsageError) and "cycle" in str(error) for error in errors)
