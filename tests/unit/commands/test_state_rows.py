@@ -7,6 +7,7 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from decimal import Decimal
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -23,6 +24,7 @@ from zmqcluster.stores.store import Change, Key
 
 Lines = list[dict[str, Any]]
 ADA = Key(KIND, "ada")
+FROZEN_JOBS = Path(__file__).parents[2] / "conformance" / "saved_formats" / "format_2_jobs.jsonl"
 
 
 class Counter(zc.GenServer, durable="state_rows.counters"):
@@ -107,6 +109,19 @@ def test_a_worker_whose_only_rows_are_jobs_is_exported_whole(terminal: Terminal,
         assert lines[0]["jobs"] == [steps]
     assert terminal.load(lines) == 0
     assert run(result, store=terminal.stores["new"]) == ("call bob", "old")
+
+
+def test_frozen_jobs_of_format_2_resume(terminal: Terminal) -> None:
+    """The file has an ended job and a sleeping one. Never change it: every later release must open it."""
+
+    async def results() -> list[tuple[str, str]]:
+        await zc.Supervisor.start([reminders])
+        ids = "fc986d8f091a2b69", "7be702c7041b0fc9"
+        return [await reminders["ada"].remind.result(job_id, timeout_s=2_000) for job_id in ids]
+
+    NODE_NAMES[:] = ["new"]
+    assert terminal.run("states", "--import", str(FROZEN_JOBS), store="new") == 0
+    assert run(results, store=terminal.stores["new"]) == [("pay the rent", "old"), ("call bob", "old")]
 
 
 def test_a_move_to_sqlite_to_postgresql_and_back_keeps_everything(terminal: Terminal) -> None:
