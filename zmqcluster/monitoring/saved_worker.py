@@ -1,4 +1,4 @@
-"""What the store holds of one worker, for its page in the dashboard. Reading it does not start the worker.
+"""Stored data of one worker, for its page in the dashboard. Reading it does not start the worker.
 
 The result has only the types of JSON, so that a later release can add to it. Its size is bounded by the counts below
 and the limits of shown_values.py. The queries go through the state writer, between two commits.
