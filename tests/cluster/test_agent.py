@@ -28,6 +28,8 @@ pytestmark = pytest.mark.cluster
 AGENT = ROOT / "examples/agent"
 MARKUP = "<img src=x onerror=alert(1)> ☕"
 WITHIN_MS = 30_000  # on a busy machine
+# A background job, such as a run of CI, inherits an ignored SIGINT, which a shell script cannot trap.
+AS_IN_A_TERMINAL = "import os, sys, signal as s; s.signal(s.SIGINT, s.SIG_DFL); os.execv(sys.argv[1], sys.argv[1:])"
 
 # Appended to a copy of the example: the model waits in mid-sentence while the file "hold" exists.
 HELD_MODEL = """
@@ -53,7 +55,7 @@ def running(folder: Path, port: int) -> Iterator[subprocess.Popen[bytes]]:
     with tempfile.TemporaryDirectory(prefix="zc-") as run_dir, (folder / "log").open("wb") as log:
         path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
         environment = {**os.environ, "PATH": path, "ZMQCLUSTER_RUN_DIR": run_dir, "SECONDS_PER_WORD": "0"}
-        command = [str(folder / "run"), "--port", str(port)]
+        command = [sys.executable, "-c", AS_IN_A_TERMINAL, str(folder / "run"), "--port", str(port)]
         with subprocess.Popen(command, env=environment, stdout=log, stderr=log, start_new_session=True) as script:
             try:
                 yield script
