@@ -17,7 +17,7 @@ __all__ = ["INDEX", "collect_pages", "read_tables"]
 INDEX = "index.md"  # what README.md of the repository is called on the site
 LINK = re.compile(r"(?<=\]\()([^)#:\s]+)(?=[)#])")
 IMAGES = {".svg", ".png"}
-LANGUAGES = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini", ".html": "html"}
+LANGUAGES = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini", ".html": "html", ".toml": "toml"}
 
 
 def collect_pages(root: Path) -> dict[str, str]:
@@ -69,5 +69,5 @@ def _show_code(source: Path, root: Path) -> str:
     for path in files:
         if path != source:
             parts.append(f"## {path.relative_to(source)}\n")
-        parts.append(f"````{LANGUAGES[path.suffix]}\n{path.read_text(encoding='utf-8')}````\n")
+        parts.append(f"````{LANGUAGES.get(path.suffix, 'text')}\n{path.read_text(encoding='utf-8')}````\n")
     return "\n".join(parts)

@@ -7,8 +7,9 @@ import zmqcluster
 __all__ = ["TOPICS"]
 
 TOPICS = {
-    "Workers and durable state": "Workers Log Position Table own_key saved states forget set_alarm cancel_alarm get_alarm Alarm now "
-    "Undelivered",
+    "Workers and durable state": (
+        "Workers Log Position Table own_key saved states forget set_alarm cancel_alarm get_alarm Alarm now Undelivered"
+    ),
     "Jobs": "job step sleep current_job step_key JobInfo",
     "Processes": (
         "spawn send receive self exit link unlink monitor demonitor spawn_link spawn_monitor trap_exits is_alive "
