@@ -141,4 +141,5 @@ def _escaped(character: str) -> str:
 
 def print_text(text: str, *, is_repeated: bool = False) -> None:
     """Print ``text``; on a terminal a repeated text replaces the last one."""
-    print(f"{CLEAR_SCREEN if is_repeated and sys.stdout.isatty() else ''}{text}", flush=True)
+    clear = CLEAR_SCREEN if is_repeated and sys.stdout.isatty() else ""
+    print(f"{clear}{text}\n", end="", flush=True)  # one write, also when unbuffered: several nodes may share the output
