@@ -11,40 +11,29 @@ Source: the virtual actors of Orleans.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from functools import partial
+from collections.abc import Iterable
 from inspect import signature
 from typing import Any, Generic, NoReturn, TypeVar, Unpack
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
-from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.workers.alarm_clock import AlarmClock
-from zmqcluster.cluster.workers.call import WorkerCall
 from zmqcluster.cluster.workers.follow.publisher import publisher_specs
-from zmqcluster.cluster.workers.follow.reader import log_properties
+from zmqcluster.cluster.workers.handle import handle_class
 from zmqcluster.cluster.workers.mail.bell import Host
 from zmqcluster.cluster.workers.mail.bell_server import BellServer
 from zmqcluster.cluster.workers.mail.relay import PREFIX
-from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
-from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
-from zmqcluster.core import CallMethod, CastMethod, new_pair
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.durable.jobs.bound_job import BoundJob
-from zmqcluster.otp.durable.jobs.method import JobMethod
 from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.otp.streams.method import BoundStream, StreamMethod
-from zmqcluster.stores.store import Key
 
 __all__ = ["Workers"]
 
 S = TypeVar("S", bound=GenServer)
 
 WOKEN_MAX = 1_000  # maximum number of workers that the alarm clock starts in one batch
-TYPED_METHODS = (CallMethod, CastMethod, StreamMethod, JobMethod)
 CLASS_SETTINGS = ("sleep_after_s", "once_window_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
 
 
@@ -78,7 +67,7 @@ class Workers(Generic[S]):
         self.names = ClusterRegistry(server._durable.kind)
         self.supervisor = supervisor or ClusterSupervisor(server._durable.kind)
         self._starter = WorkerStarter(server, self.names, self.supervisor, options)
-        self._handle_class = _handle_class(server)
+        self._handle_class = handle_class(server)
 
     def child_spec(self) -> ChildSpec:
         host = Host(self.names, self.supervisor, self._starter)
@@ -96,7 +85,7 @@ class Workers(Generic[S]):
 
     def __getitem__(self, key: str) -> S:
         """Return a handle to the worker ``key``. Calls and casts start the worker if it is not running."""
-        return self._handle_class(self, key)  # type: ignore[return-value]
+        return self._handle_class(self._starter, key)  # type: ignore[return-value]
 
     def __iter__(self) -> NoReturn:
         raise self._not_a_collection()
@@ -139,76 +128,3 @@ def _starts_without_arguments(server: type[GenServer]) -> bool:
     except TypeError:
         return False
     return True
-
-
-class WorkerHandle:
-    """A client handle to one worker, with the typed methods of the server class."""
-
-    __slots__ = ("_key", "_workers")
-
-    def __init__(self, workers: Workers[Any], key: str) -> None:
-        if not isinstance(key, str) or not key:
-            advice = "" if key is None or key == "" else ": write workers[str(key)]"
-            raise ConfigError(f"a worker is named by a non-empty string, not {key!r}{advice}")
-        self._workers = workers
-        self._key = key
-
-    def __getattr__(self, name: str) -> Any:
-        method = getattr(self._workers.server, name, None)
-        if not isinstance(method, TYPED_METHODS):
-            raise AttributeError(f"{self._workers.server.__name__} has no call or cast {name!r}")
-        return _binder(method)(self)
-
-    def _cast(self, method: CastMethod[...], /, *arguments: Any, **keywords: Any) -> None:
-        workers = self._workers
-        via = RegistryVia(workers.names.scope, self._key)
-        current_outbox().cast(via, workers._starter.start, method.name, arguments, keywords)
-
-    def __repr__(self) -> str:
-        return f"{self._workers!r}[{self._key!r}]"
-
-
-class WorkerCast(partial[None]):
-    """A cast method of one worker. It is a ``partial``, which is faster to make and to call than an object of ours."""
-
-    __slots__ = ()
-
-    @property
-    def on_commit(self) -> OnCommit:
-        """The same message, sent exactly once if the running handler's change is committed."""
-        return OnCommit(*self._address())
-
-    @property
-    def enqueue(self) -> Enqueue:
-        """The same message, committed to the worker's inbox from outside a durable server."""
-        return Enqueue(*self._address())
-
-    def _address(self) -> tuple[Key, CastMethod[...]]:
-        handle, method = self.args
-        return new_pair(Key, handle._workers.names.scope, handle._key), method
-
-
-def _handle_class(server: type[GenServer]) -> type[WorkerHandle]:
-    """Return a class with a property for each typed method: ``__getattr__`` costs an AttributeError for each call."""
-    members = {name: getattr(server, name, None) for name in dir(server) if not hasattr(WorkerHandle, name)}
-    methods = {name: property(_binder(each)) for name, each in members.items() if isinstance(each, TYPED_METHODS)}
-    methods |= log_properties(server)
-    return type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **methods})
-
-
-def _binder(
-    method: CallMethod[..., Any] | CastMethod[...] | StreamMethod[..., Any] | JobMethod[..., Any],
-) -> Callable[[WorkerHandle], Any]:
-    """Return a function that binds ``method`` to the worker of a handle."""
-    if isinstance(method, CastMethod):
-        return lambda handle: WorkerCast(WorkerHandle._cast, handle, method)
-    if isinstance(method, StreamMethod):
-        return lambda handle: BoundStream(method.name, _binder(method.opening)(handle))
-    if isinstance(method, JobMethod):
-        return lambda handle: BoundJob(method, None, partial(getattr, handle))
-
-    def bind(handle: WorkerHandle) -> WorkerCall:
-        workers = handle._workers
-        return WorkerCall(workers._starter, method.bind(RegistryVia(workers.names.scope, handle._key)))
-
-    return bind
