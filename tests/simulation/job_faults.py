@@ -30,6 +30,7 @@ TAKES_S = (0.0, 0.05, 0.5, 3.0)
 AWAKE_S_MAX = 2.0  # instead of a minute, so that the longest sleeps here are alarms
 FATES = {"returns": 0.8, "raises": 0.1, "void": 0.1}
 JOBS_MAX = 10  # in a run
+INLINE_BYTES = (1_000, 0, 300)  # by seed: all rows of a job are inline, none, or its first ones
 
 
 class JobCampaign(BankCampaign):
@@ -150,7 +151,8 @@ def run_seed(seed: int, *, prints: bool = False) -> Witness:
     """Run one seed, and return its store. Raises AssertionError if a promise does not hold."""
     store = Witness(random.Random(f"store {seed}"))
     short_sleeps = patch("zmqcluster.otp.durable.jobs.steps.AWAKE_S_MAX", AWAKE_S_MAX)
-    with short_sleeps, Simulation(seed, 3, store=store, timing=TIMING) as simulation:
+    room = patch("zmqcluster.otp.durable.jobs.server_jobs.INLINE_BYTES_MAX", INLINE_BYTES[seed % len(INLINE_BYTES)])
+    with short_sleeps, room, Simulation(seed, 3, store=store, timing=TIMING) as simulation:
         store.note = simulation.trace.add
         try:
             JobCampaign(simulation, store).run()

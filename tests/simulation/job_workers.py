@@ -93,6 +93,11 @@ class Witness(BankStore):
         is_accepted = super()._save(change)
         if not is_accepted and change.key.kind == KIND:
             self._count("refused", f": {change.key.name} of {change.writer}")
+        for found in RESULT.finditer(change.state or b"") if is_accepted else ():
+            step, result = (int(found[2]), int(found[3])), found[0].decode()
+            if self.results.get(step) != result:  # each commit repeats the inline ones
+                self._count("inline", f": {result}")
+                self._on_result(step, result)
         return is_accepted
 
     def _save_rows(self, change: RowChange) -> bool:
@@ -102,6 +107,7 @@ class Witness(BankStore):
             if collection == "notes" and (found := NOTE.search(value or b"")):
                 self._on_note(Note(found[1].decode(), *map(int, found.groups()[1:])))
             elif found := RESULT.search(value or b""):
+                self._count("in a row", f": {found[0].decode()}")
                 self._on_result((int(found[2]), int(found[3])), found[0].decode())
         return True
 

@@ -28,6 +28,7 @@ def test_faults_with_more_seeds(soak_seeds: Sequence[int]) -> None:
 
 def test_seeds_have_repeated_steps_cancels_and_stale_instances() -> None:
     wanted = {"resumed", "repeated", "woken", "cancelled", "refused", "commit arrives late", "commit loses its answer"}
+    wanted |= {"inline", "in a row"}
     counts: Counter[str] = Counter()
     for seed in range(SEEDS_PER_BUG):
         counts += run_seed(seed).counts

@@ -20,8 +20,8 @@ from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.native.codec import split_parts
 from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
-from zmqcluster.otp.durable.jobs.layout import StepRecord
-from zmqcluster.otp.durable.jobs.listing import JobInfo, jobs_in, rows_of_job
+from zmqcluster.otp.durable.jobs.layout import JobRecord, StepRecord
+from zmqcluster.otp.durable.jobs.listing import JobInfo, jobs_in, records_in, rows_of_job
 from zmqcluster.otp.durable.mail.body import body_of
 from zmqcluster.otp.durable.mail.descriptions import describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE
@@ -80,8 +80,8 @@ async def saved_worker(key: Key, values: ShownValues) -> Fields:
     if isinstance(store := writer.store, RowStore) and writer.stage is not Stage.NO_ROWS:
         for name, head in heads_of(own).items():
             found["collections"].append(await _collection(store, key, own.get(LIFE), name, head, values))
-        jobs = jobs_in(saved.state)
-        found["jobs"] = [await _job(store, key, own.get(LIFE), job, values) for job in jobs[:JOBS_SHOWN]]
+        jobs, records, life = jobs_in(saved.state), records_in(saved.state), own.get(LIFE)
+        found["jobs"] = [await _job(store, key, life, job, records[job.id], values) for job in jobs[:JOBS_SHOWN]]
         found["jobs_count"] = len(jobs)
         letters = await _query(lambda: _first_letters(store, key))
         found["mail"] = [await _letter(letter, values) for letter in letters[:LISTED_MAX]]
@@ -135,11 +135,12 @@ async def _collection(store: RowStore, key: Key, life: Any, name: str, head: Hea
     return {"name": name, "type": "Log" if is_log else "Table", "count": count, "start": head.start, "rows": rows}
 
 
-async def _job(store: RowStore, key: Key, life: Any, job: JobInfo, values: ShownValues) -> Fields:
+async def _job(store: RowStore, key: Key, life: Any, job: JobInfo, record: JobRecord, values: ShownValues) -> Fields:
     """Return a job with its last steps. Their rows are ordered by name, so all are read."""
     arguments, steps_count = None, 0
     last: list[tuple[int, str, StepRecord]] = []
-    async for name, row in rows_of_job(partial(current_writer().queries.ask, store.read_rows), key, life, job.id):
+    read = partial(current_writer().queries.ask, store.read_rows)
+    async for name, row in rows_of_job(read, key, life, job.id, record):
         if not name:
             arguments = values.arguments(job.name, row)
             continue

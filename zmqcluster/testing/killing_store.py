@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import decode
 from zmqcluster.otp.durable.jobs.layout import ENDED, JOBS, Outcome
-from zmqcluster.otp.durable.jobs.listing import jobs_in
+from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import RowChange
@@ -49,10 +49,11 @@ class KillingStore(MemoryStore):
         self.names: dict[str, str] = {}
         self._kill_at, self._kill = kill_at, kill
         self._counts: dict[str, int] = {}  # of the jobs of each method of each worker
+        self._saved_rows: set[tuple[str, bytes]] = set()  # job and step
 
     async def save(self, changes: list[Change]) -> list[bool]:
         rows = [change for change in changes if isinstance(change, RowChange)]
-        steps = [step for change in rows for step in self._steps(change)]
+        steps = [step for change in changes for step in self._steps(change)]
         ends = [(change.key, job_id, outcome) for change in rows for job_id, outcome in _ends(change)]
         ended = [self.names[job_id] for _, job_id, _ in ends if job_id in self.names]
         if steps:
@@ -60,9 +61,10 @@ class KillingStore(MemoryStore):
         elif ended:
             await self._reach(Boundary(f"after {ended[0]} has ended, and before its outcome is saved"))
         accepted = await super().save(changes)
-        for change in rows:
-            for job in jobs_in(change.state):
-                self._name(change.key, job.id, job.name)
+        for change, is_accepted in zip(changes, accepted, strict=True):
+            self._saved_rows.update(_rows_of_jobs(change) if is_accepted else ())
+            for job_id, record in records_in(change.state).items():
+                self._name(change.key, job_id, record.name)
         for worker, job_id, (method, status, value) in ends:
             details = [decode(value)] if status == "done" else value or []
             self.outcomes[self._name(worker, job_id, method)] = (status, *details)
@@ -76,14 +78,14 @@ class KillingStore(MemoryStore):
             self._kill()
             await asyncio.get_running_loop().create_future()
 
-    def _steps(self, change: RowChange) -> Iterator[str]:
-        for collection, key, _ in change.rows.written:
-            if collection == JOBS:
-                job_id, _, step = key.decode(errors="surrogatepass").partition("/")
-                if step and job_id in self.names:
-                    name = f"the step {step!r} of {self.names[job_id]}"
-                    self.names[RunningStep(change.key, job_id, step, 0).key] = name
-                    yield name
+    def _steps(self, change: Change) -> Iterator[str]:
+        """Name the steps that this change saves."""
+        for job_id, encoded in _rows_of_jobs(change):
+            step = encoded.decode(errors="surrogatepass")
+            if step and job_id in self.names and (job_id, encoded) not in self._saved_rows:
+                name = f"the step {step!r} of {self.names[job_id]}"
+                self.names[RunningStep(change.key, job_id, step, 0).key] = name
+                yield name
 
     def _name(self, worker: Key, job_id: str, method: str) -> str:
         if job_id not in self.names:
@@ -91,6 +93,17 @@ class KillingStore(MemoryStore):
             count = self._counts[name] = self._counts.get(name, 0) + 1
             self.names[job_id] = name if count == 1 else f"{name} (job {count})"
         return self.names[job_id]
+
+
+def _rows_of_jobs(change: Change) -> Iterator[tuple[str, bytes]]:
+    """Yield the job and the step of each row that a change writes. Each change repeats the inline ones."""
+    for job_id, record in records_in(change.state).items():
+        for step in record.inline or ():
+            yield job_id, step
+    for collection, key, _ in change.rows.written if isinstance(change, RowChange) else ():
+        if collection == JOBS:
+            encoded_id, _, step = key.partition(b"/")
+            yield encoded_id.decode(), step
 
 
 def _ends(change: RowChange) -> Iterator[tuple[str, Outcome]]:

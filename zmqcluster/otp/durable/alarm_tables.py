@@ -21,8 +21,12 @@ RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
 
 def next_wake_ms(state: dict[str, Any]) -> int | None:
     """Return when a server with this state must be started, if it sleeps: for its first alarm or timeout."""
-    due_ms = [due_ms for due_ms, _ in state.get(TIMEOUTS, {}).values()]
-    return min([*state.get(ALARMS, {}).values(), *due_ms], default=None)
+    first_ms: int | None = min(alarms.values()) if (alarms := state.get(ALARMS)) else None
+    if TIMEOUTS in state:
+        for due_ms, _ in state[TIMEOUTS].values():
+            if first_ms is None or due_ms < first_ms:
+                first_ms = due_ms
+    return first_ms
 
 
 def attempts_of(state: dict[str, Any], table: str, name: str, due_ms: int) -> tuple[int, int]:

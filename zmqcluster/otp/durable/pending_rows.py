@@ -82,6 +82,8 @@ class PendingRows:
             self.sent_bytes = 0
             return change
         self._settled, self.sent_bytes = None, sent.size_bytes
+        if not (sent.size_bytes or sent.consumed):  # it has only callbacks
+            return change
         self._number += 1
         return RowChange.of(change, sent.for_store(self._number, self.life))
 

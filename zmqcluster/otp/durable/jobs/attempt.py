@@ -13,8 +13,8 @@ from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_key
 from zmqcluster.errors import MailboxFull, NoProcessError, NotSaved, Overloaded, ProcessExit, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.jobs.layout import Outcome, Status
-from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.otp.durable.jobs.layout import JobRecord, Outcome, Status
+from zmqcluster.otp.durable.jobs.node_jobs import NodeJobs
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import exit, process_info, send, spawn
 from zmqcluster.stores.store import Key
@@ -50,20 +50,24 @@ class Attempt(UndroppableMessage):
     """The attempt ``number`` of a job. As a message to its server it says that its process has exited.
 
     Attributes:
-        arguments: encoded; None if they must be read from the store, with the finished steps.
+        origin: the encoded arguments of a first attempt, or the record of a job that resumes. Its process takes it.
         server: None while the server restarts.
         ending: None after its exit: the attempt was lost.
         is_over: it was stopped, or has set its ending. It runs no further step, and sends nothing.
     """
 
-    def __init__(self, state: Any, function: JobFunction, job_id: str, number: int, arguments: bytes | None) -> None:
+    def __init__(
+        self, state: Any, places: NodeJobs, function: JobFunction, job_id: str, number: int, origin: bytes | JobRecord
+    ) -> None:
+        self._places = places
         self.function = function
         self.id = job_id
         self.number = number
-        self.arguments = arguments
+        self.origin = origin
         self.cls: type[Any] = state.fields.cls
         self.key: Key = state.store_key
-        self.life: int = state.pending_rows().life
+        self.kind = self.key.kind
+        self.life: int = state.rows.life
         self.writer = state.writer
         self.server: Pid | None = state.pid
         self.ending: Outcome | Pause | None = None
@@ -71,17 +75,14 @@ class Attempt(UndroppableMessage):
         self._pid: Pid | None = None
         self._held_casts: list[tuple[tuple[Any, ...], dict[str, Any] | None]] = []
 
-    @property
-    def kind(self) -> str:
-        return self.key.kind
-
     # --- called by its server
 
     def launch(self) -> None:
         """Its number is committed."""
+        self._places.count(self.kind, "started" if self.number == 1 else "resumed")
         if not self.is_over:
             self.is_launched = True
-            node_jobs().launch(self)
+            self._places.launch(self)
 
     def spawn(self) -> None:
         self._pid = spawn(self.function.run, self)
@@ -90,7 +91,7 @@ class Attempt(UndroppableMessage):
     def stop(self) -> None:
         """End the attempt without a word to its server."""
         self.is_over, self.server = True, None
-        node_jobs().queued.pop(self, None)
+        self._places.queued.pop(self, None)
         if self._pid is not None and not self.has_exited:
             exit(self._pid, Kill() if (process_info(self._pid) or {}).get("trap_exits") else OVER)
 
@@ -109,7 +110,7 @@ class Attempt(UndroppableMessage):
         self.is_over = self.has_exited = True
         if self.server is not None:
             send(self.server, self)
-        node_jobs().on_exit(self)
+        self._places.on_exit(self)
 
     # --- called by the job
 

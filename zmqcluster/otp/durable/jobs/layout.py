@@ -8,6 +8,9 @@
                       id "/" name of a step  -> StepRecord
     "zc.jobs.ended"   generation (8 bytes) id -> Outcome
 
+The first rows of a job are stored inline, in its record, while they fit INLINE_BYTES_MAX. So a small job writes,
+reads and deletes no rows but its outcome.
+
 The entry in "zc.timeouts" has a server with jobs started when it sleeps. Release 0.1.0 keeps it and computes the same
 time from it, and only a state machine fires it.
 """
@@ -18,11 +21,13 @@ from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError, EncodeError
-from zmqcluster.otp.durable.rows.layout import encode_value
+from zmqcluster.native.codec import encode_noted
 
 __all__ = [
     "COUNT",
     "ENDED",
+    "INLINE_BYTES_MAX",
+    "INLINE_JOBS_MAX",
     "JOBS",
     "VALUE_BYTES_MAX",
     "JobRecord",
@@ -30,12 +35,16 @@ __all__ = [
     "Status",
     "StepRecord",
     "encode_bounded",
+    "encode_name",
     "row_key",
     "row_range",
 ]
 
 JOBS, COUNT, ENDED = "zc.jobs", "zc.jobs.count", "zc.jobs.ended"
 VALUE_BYTES_MAX = 1024 * 1024  # of the arguments of a job, and of each result
+# Each commit of a server writes its inline rows again, so they are few.
+INLINE_BYTES_MAX = 384  # of one job
+INLINE_JOBS_MAX = 4  # a server with more unfinished jobs adds none
 
 Status = Literal["running", "sleeping", "interrupted", "waiting"]
 
@@ -50,6 +59,8 @@ class JobRecord(NamedTuple):
     wake_ms: int  # when it is due; for a running job that is in the past
     losses: int = 0  # attempts that were lost since it has last finished a step
     problem: str = ""  # why it waits
+    inline: dict[bytes, bytes] | None = None  # its first rows, by the encoded name of their step
+    room_bytes: int = -1  # left for these; negative: the later ones are in the store's table
 
     @classmethod
     def of(cls, entry: list[Any]) -> JobRecord:
@@ -85,8 +96,12 @@ class Outcome(NamedTuple):
     value: Any = None
 
 
-def row_key(job_id: str, step: str = "") -> bytes:
-    return f"{job_id}/{step}".encode(errors="surrogatepass")
+def encode_name(step: str) -> bytes:
+    return step.encode("utf-8", "surrogatepass")
+
+
+def row_key(job_id: str, step: bytes = b"") -> bytes:
+    return f"{job_id}/".encode() + step
 
 
 def row_range(job_id: str) -> tuple[bytes, bytes]:
@@ -97,7 +112,7 @@ def row_range(job_id: str) -> tuple[bytes, bytes]:
 def encode_bounded(what: str, value: object) -> bytes:
     """Raises EncodeError, which names ``what``, for a value that cannot be stored or is too large."""
     try:
-        encoded = encode_value(value)
+        encoded = encode_noted(value)[0]
     except EncodeError as error:
         raise EncodeError(error.path.replace("message", what, 1), error.problem) from None
     if len(encoded) > VALUE_BYTES_MAX:

@@ -13,7 +13,7 @@ from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.row_store import Page, RowRange, RowStore
 from zmqcluster.stores.store import Key
 
-__all__ = ["JobInfo", "StepInfo", "infos_of", "jobs_in", "rows_of_job", "saved_jobs"]
+__all__ = ["JobInfo", "StepInfo", "infos_of", "jobs_in", "records_in", "rows_of_job", "saved_jobs"]
 
 PAGE_ROWS = 1_000
 
@@ -56,7 +56,7 @@ def infos_of(table: dict[str, list[Any]]) -> list[JobInfo]:
     """Return the jobs in the entry JOBS of a state."""
     infos = []
     for job_id, entry in table.items():
-        name, status, attempt, started_ms, wake_ms, _, problem = JobRecord.of(entry)
+        name, status, attempt, started_ms, wake_ms, _, problem, *_ = JobRecord.of(entry)
         infos.append(
             JobInfo(job_id, name, status, attempt, started_ms, None if status == "running" else wake_ms, problem)
         )
@@ -68,16 +68,21 @@ def jobs_in(state: bytes | None) -> list[JobInfo]:
     return infos_of(entry_of(state, JOBS) or {})
 
 
+def records_in(state: bytes | None) -> dict[str, JobRecord]:
+    """Return the records of the unfinished jobs of a stored state, by id. Raises DecodeError."""
+    return {job_id: JobRecord.of(entry) for job_id, entry in (entry_of(state, JOBS) or {}).items()}
+
+
 async def saved_jobs(store: RowStore, key: Key, state: bytes | None) -> list[JobInfo]:
     """Return the unfinished jobs of a stored state, with the steps that they have now. Raises DecodeError, OSError."""
 
     async def read(wanted: RowRange) -> Page[tuple[bytes, bytes]]:
         return (await store.read_rows([wanted]))[0]
 
-    jobs, life = [], entry_of(state, LIFE) or 0
+    jobs, life, records = [], entry_of(state, LIFE) or 0, records_in(state)
     for job in jobs_in(state):
         steps: dict[tuple[int, str], StepInfo] = {}
-        async for name, row in rows_of_job(read, key, life, job.id):
+        async for name, row in rows_of_job(read, key, life, job.id, records[job.id]):
             if name:
                 step = StepRecord.of(row)
                 steps[step.number, name] = StepInfo(name, step.status, step.at_ms, len(step.value))
@@ -86,9 +91,17 @@ async def saved_jobs(store: RowStore, key: Key, state: bytes | None) -> list[Job
 
 
 async def rows_of_job(
-    read: Callable[[RowRange], Awaitable[Page[tuple[bytes, bytes]]]], key: Key, life: int, job_id: str
+    read: Callable[[RowRange], Awaitable[Page[tuple[bytes, bytes]]]],
+    key: Key,
+    life: int,
+    job_id: str,
+    record: JobRecord,
 ) -> AsyncIterator[tuple[str, bytes]]:
     """Iterate over the names and rows of a job's steps. The row of its arguments has the empty name."""
+    for name, row in (record.inline or {}).items():
+        yield name.decode(errors="surrogatepass"), row
+    if record.room_bytes >= 0:
+        return
     prefix, end = row_range(job_id)
     start = prefix
     while start < end:

@@ -19,7 +19,7 @@ from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, Attempt, JobFunction
 from zmqcluster.otp.durable.jobs.bound_job import CANCEL, LIST, WAIT, BoundJob
 from zmqcluster.otp.durable.jobs.handle import JobHandle
-from zmqcluster.otp.durable.jobs.layout import JOBS, Outcome, StepRecord, encode_bounded
+from zmqcluster.otp.durable.jobs.layout import JOBS, JobRecord, Outcome, StepRecord, encode_bounded
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of, rows_of_job
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
@@ -93,8 +93,11 @@ class JobMethod(JobFunction, Generic[P, R_co]):
     async def run(self, attempt: Attempt) -> None:
         set_label(f"the job {attempt.cls.__qualname__}.{self.name}")
         dictionary()[OWN_KEY] = attempt.key.name
+        origin, attempt.origin = attempt.origin, b""
         try:
-            arguments, keywords, saved = await _load(attempt)
+            encoded, saved = (origin, {}) if isinstance(origin, bytes) else await _load(attempt, origin)
+            decoded: Any = decode(encoded)
+            arguments, keywords = decoded[0], decoded[1]
             problem = self._misfit(arguments, keywords)
         except DecodeError as error:
             problem = str(error)
@@ -102,9 +105,11 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         if problem:
             attempt.end(waiting(attempt.writer.unix_ms(), f"its saved arguments do not fit: {problem}"))
             return
+        origin = encoded = b""  # the job may run for long
         steps = Steps(attempt, saved)
         STEPS.set(steps)
-        STEP.set(None)
+        if STEP.get() is not None:
+            STEP.set(None)
         try:
             attempt.end(await self._outcome(attempt, arguments, keywords))
         finally:
@@ -134,21 +139,18 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         return Outcome(self.name, "failed", (error_type, text))
 
 
-async def _load(attempt: Attempt) -> tuple[tuple[Any, ...], dict[str, Any], dict[str, StepRecord]]:
-    """Return the arguments, the keywords and the finished steps. Raises DecodeError."""
-    encoded, attempt.arguments = attempt.arguments, None
-    saved: dict[str, StepRecord] = {}
-    if encoded is None:
-        read = partial(attempt.writer.queries.ask, attempt.writer.store.read_rows)
-        async for name, row in rows_of_job(read, attempt.key, attempt.life, attempt.id):
-            if name:
-                saved[name] = StepRecord.of(row)
-            else:
-                encoded = row
-    if encoded is None:
+async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, StepRecord]]:
+    """Return the encoded arguments and the finished steps. Raises DecodeError."""
+    arguments, saved = None, {}
+    read = partial(attempt.writer.queries.ask, attempt.writer.store.read_rows)
+    async for name, row in rows_of_job(read, attempt.key, attempt.life, attempt.id, record):
+        if name:
+            saved[name] = StepRecord.of(row)
+        else:
+            arguments = row
+    if arguments is None:
         raise DecodeError(0, "the store has no rows of the job")
-    decoded: Any = decode(encoded)
-    return decoded[0], decoded[1], saved
+    return arguments, saved
 
 
 def _check(function: Any) -> None:
@@ -197,7 +199,7 @@ def _cast(server: Any, job_id: str, number: int, name: str, /, *arguments: Any, 
     return None
 
 
-def _save(server: Any, job_id: str, number: int, name: str, row: bytes) -> None:
+def _save(server: Any, job_id: str, number: int, name: bytes, row: bytes) -> None:
     jobs_of(server._saved).save_step(job_id, number, name, row)
 
 

@@ -13,6 +13,7 @@ from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, en
 from zmqcluster.errors import NotSaved, Refusal
 from zmqcluster.otp.durable.jobs.layout import ENDED, JOBS, Outcome
 from zmqcluster.otp.durable.rows.garbage import delete_later
+from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import RowRange
 
@@ -28,12 +29,14 @@ NO_REPLY = NoReply()
 class Outcomes:
     """``state`` is the SavedState of the server."""
 
+    __slots__ = ("_state", "_timer", "_waiting")
+
     def __init__(self, state: Any) -> None:
         self._state = state
         self._waiting: dict[str, list[Call]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    def write(self, job_id: str, outcome: Outcome) -> None:
+    def write(self, writes: WriteSet, job_id: str, outcome: Outcome) -> None:
         """Add an outcome to the running handler's change."""
         state, now_ms = self._state, self._state.writer.unix_ms()
         generation, began_ms = state.extra_fields.setdefault(ENDED, [0, now_ms])
@@ -42,7 +45,7 @@ class Outcomes:
                 delete_later(state, ENDED, _key(generation - 1), _key(generation))
             generation += 1
             state.extra_fields[ENDED] = [generation, now_ms]
-        state.pending_rows().writes().put(ENDED, _key(generation, job_id), encode(tuple(outcome)))
+        writes.put(ENDED, _key(generation, job_id), encode(tuple(outcome)))
 
     def on_committed(self, job_id: str, outcome: Outcome) -> None:
         for call in self._waiting.pop(job_id, ()):

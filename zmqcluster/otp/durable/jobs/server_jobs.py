@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
+from operator import itemgetter
 from typing import Any
 
 from zmqcluster.core import Scheduler, UndroppableMessage, current_scheduler, hash64
@@ -18,7 +19,16 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.alarm_retries import PAUSE_MS_MAX, pause_ms
 from zmqcluster.otp.durable.alarm_tables import TIMEOUTS
 from zmqcluster.otp.durable.jobs.attempt import Attempt, JobFunction, Pause
-from zmqcluster.otp.durable.jobs.layout import COUNT, JOBS, JobRecord, Outcome, row_key, row_range
+from zmqcluster.otp.durable.jobs.layout import (
+    COUNT,
+    INLINE_BYTES_MAX,
+    INLINE_JOBS_MAX,
+    JOBS,
+    JobRecord,
+    Outcome,
+    row_key,
+    row_range,
+)
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -43,6 +53,10 @@ class JobsDue(UndroppableMessage):
 
 
 JOBS_DUE = JobsDue()
+# Positions in the saved list of a JobRecord, which is changed in place.
+NAME, STATUS, ATTEMPT, _, WAKE_MS, LOSSES, PROBLEM, INLINE, ROOM_BYTES = range(len(JobRecord._fields))
+Entry = list[Any]
+_wake_ms_of = itemgetter(WAKE_MS)
 
 
 def check_store(state: Any) -> None:
@@ -70,8 +84,11 @@ def waiting(now_ms: int, problem: str) -> Pause:
 class ServerJobs:
     """``state`` is the SavedState of the server."""
 
+    __slots__ = ("_attempts", "_is_new", "_node_jobs", "_state", "_timer", "outcomes")
+
     def __init__(self, state: Any) -> None:
         self._state = state
+        self._node_jobs = node_jobs()
         self._attempts: dict[str, Attempt] = {}
         self._timer: Ref | None = None
         self._is_new = True  # it has not looked at the loaded jobs yet
@@ -91,24 +108,27 @@ class ServerJobs:
 
     def start(self, function: JobFunction, arguments: bytes) -> str:
         """Add a job to the running handler's change; return its id."""
-        state, now_ms = self._state, self._state.writer.unix_ms()
-        if len(self.table) >= JOBS_MAX or node_jobs().is_full:
+        state = self._state
+        fields, now_ms = state.extra_fields, state.writer.unix_ms()
+        if (has_too_many := len(fields.get(JOBS, ())) >= JOBS_MAX) or self._node_jobs.is_full:
             report_overload(current_scheduler(), "job_refused", state.store_key.kind)
-            if len(self.table) >= JOBS_MAX:
+            if has_too_many:
                 raise TooManyJobs(f"{state.store_key.kind} {state.key!r}", JOBS_MAX)
             raise TooManyJobs(f"the node {current_scheduler().node}", QUEUED_MAX)
         rows = state.pending_rows()
-        count = state.extra_fields[COUNT] = state.extra_fields.get(COUNT, 0) + 1
+        count = fields[COUNT] = fields.get(COUNT, 0) + 1
         job_id = f"{hash64(f'{rows.life} {count} {now_ms}'.encode()):016x}"  # a restored backup repeats the count
-        rows.writes().put(JOBS, row_key(job_id), arguments)
-        self._begin_attempt(function, job_id, JobRecord(function.name, "running", 1, now_ms, now_ms), arguments)
+        table = fields.setdefault(JOBS, {})
+        table[job_id] = [function.name, "running", 1, now_ms, now_ms, 0, "", {}, INLINE_BYTES_MAX]
+        self._put_row(table, job_id, b"", arguments)
+        self._begin_attempt(function, job_id, 1, arguments)
         self._note_wake()
         return job_id
 
     def cancel(self, name: str, job_id: str | None) -> None:
         """End an unfinished job of the method ``name``, or all of them, with the running handler's change."""
         for each in list(self.table) if job_id is None else [job_id]:
-            if each in self.table and self.table[each][0] == name:
+            if each in self.table and self.table[each][NAME] == name:
                 self._end(each, Outcome(name, "cancelled"))
         self._note_wake()
 
@@ -119,12 +139,13 @@ class ServerJobs:
 
     def is_current(self, job_id: str, number: int) -> bool:
         entry = self.table.get(job_id)
-        return entry is not None and entry[1] == "running" and entry[2] == number
+        return entry is not None and entry[STATUS] == "running" and entry[ATTEMPT] == number
 
-    def save_step(self, job_id: str, number: int, name: str, row: bytes) -> None:
+    def save_step(self, job_id: str, number: int, name: bytes, row: bytes) -> None:
         self.check_current(job_id, number)
-        self._state.pending_rows().writes().put(JOBS, row_key(job_id, name), row)
-        self.table[job_id][5] = 0  # its losses
+        table = self._state.extra_fields[JOBS]
+        table[job_id][LOSSES] = 0
+        self._put_row(table, job_id, name, row)
 
     # --- messages
 
@@ -137,96 +158,106 @@ class ServerJobs:
             self._resume_due()
         elif self._attempts.get(message.id) is message and self.is_current(message.id, message.number):
             del self._attempts[message.id]
-            record = JobRecord.of(self.table[message.id])
-            record, ending = self._lost(message.id, record) if message.ending is None else (record, message.ending)
-            if isinstance(ending, Outcome):
-                self._end(message.id, ending)
+            if isinstance(message.ending, Outcome):
+                self._end(message.id, message.ending)
             else:
-                self._pause(message.id, record, ending)
+                entry = self.table[message.id]
+                self._pause(message.id, entry, message.ending or self._lost(message.id, entry))
                 self._set_timer()
         self._note_wake()
 
     def _resume_due(self) -> None:
-        state, now_ms = self._state, self._state.writer.unix_ms()
+        state = self._state
         if state.drain_reason is not None or is_stopping():
             return
         is_new, self._is_new = self._is_new, False
         if is_new:
             self._adopt_orphans()
-        for job_id, entry in list(self.table.items()):
-            record = JobRecord.of(entry)
+        for job_id, entry in self.table.items():
             if job_id in self._attempts:
                 continue
-            if record.status == "running":
-                record = self._pause(job_id, *self._lost(job_id, record))
-            if record.wake_ms <= now_ms or (is_new and record.status == "waiting"):
-                self._resume(job_id, record, now_ms)
+            if len(entry) <= ROOM_BYTES:  # of an earlier format
+                entry[:] = JobRecord.of(entry)
+            if entry[STATUS] == "running":
+                self._pause(job_id, entry, self._lost(job_id, entry))
+            now_ms = state.writer.unix_ms()  # not before that of a loss, which may resume at once
+            if entry[WAKE_MS] <= now_ms or (is_new and entry[STATUS] == "waiting"):
+                self._resume(job_id, entry, now_ms)
         self._set_timer()
 
-    def _resume(self, job_id: str, record: JobRecord, now_ms: int) -> None:
+    def _resume(self, job_id: str, entry: Entry, now_ms: int) -> None:
         cls = self._state.fields.cls
-        function = getattr(cls, record.name, None)
+        function = getattr(cls, entry[NAME], None)
         if not isinstance(function, JobFunction):
-            self._pause(job_id, record, waiting(now_ms, f"{cls.__qualname__} has no job {record.name!r}"))
+            self._pause(job_id, entry, waiting(now_ms, f"{cls.__qualname__} has no job {entry[NAME]!r}"))
             return
-        record = record._replace(status="running", attempt=record.attempt + 1, wake_ms=now_ms, problem="")
-        self._begin_attempt(function, job_id, record, None)
+        entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = "running", now_ms, ""
+        entry[ATTEMPT] += 1
+        self._begin_attempt(function, job_id, entry[ATTEMPT], JobRecord.of(entry))
 
     # --- changes of a job
 
-    def _begin_attempt(self, function: JobFunction, job_id: str, record: JobRecord, arguments: bytes | None) -> None:
-        self._put(job_id, record)
-        attempt = self._attempts[job_id] = Attempt(self._state, function, job_id, record.attempt, arguments)
-        counted = partial(node_jobs().count, attempt.kind, "resumed" if arguments is None else "started")
-        self._state.pending_rows().writes().callbacks.extend((counted, attempt.launch))
+    def _put_row(self, table: dict[str, Entry], job_id: str, name: bytes, row: bytes) -> None:
+        entry = table[job_id]
+        if name in (entry[INLINE] or ()):
+            return  # the attempt has repeated its call after a crash
+        room_bytes = entry[ROOM_BYTES] - len(name) - len(row)
+        if room_bytes >= 0 and len(table) <= INLINE_JOBS_MAX:
+            entry[INLINE][name], entry[ROOM_BYTES] = row, room_bytes
+        else:
+            entry[ROOM_BYTES] = -1
+            self._state.pending_rows().writes().put(JOBS, row_key(job_id, name), row)
 
-    def _lost(self, job_id: str, record: JobRecord) -> tuple[JobRecord, Pause]:
+    def _begin_attempt(self, function: JobFunction, job_id: str, number: int, origin: bytes | JobRecord) -> None:
+        state = self._state
+        writes = state.pending_rows().writes()
+        attempt = self._attempts[job_id] = Attempt(state, self._node_jobs, function, job_id, number, origin)
+        writes.callbacks.append(attempt.launch)
+
+    def _lost(self, job_id: str, entry: Entry) -> Pause:
         """The pauses are spread, so that a job that kills its node does not take the same others along each time."""
-        state, losses = self._state, record.losses + 1
-        node_jobs().count(state.store_key.kind, "lost")
+        state = self._state
+        losses = entry[LOSSES] = entry[LOSSES] + 1
+        self._node_jobs.count(state.store_key.kind, "lost")
         if delay_ms := pause_ms(losses):
             delay_ms -= hash64(f"{job_id} {losses}".encode()) % (delay_ms // 2)
-            if state.writer.may_log((state.store_key.kind, record.name, LOST)):
-                log.warning(LOST, *state.store_key, record.name, job_id, losses, round(delay_ms / 1000))
-        return record._replace(losses=losses), Pause("interrupted", state.writer.unix_ms() + delay_ms)
+            if state.writer.may_log((state.store_key.kind, entry[NAME], LOST)):
+                log.warning(LOST, *state.store_key, entry[NAME], job_id, losses, round(delay_ms / 1000))
+        return Pause("interrupted", state.writer.unix_ms() + delay_ms)
 
-    def _pause(self, job_id: str, record: JobRecord, pause: Pause) -> JobRecord:
+    def _pause(self, job_id: str, entry: Entry, pause: Pause) -> None:
         state = self._state
         if pause.problem:
-            node_jobs().count(state.store_key.kind, "waiting")
-            if state.writer.may_log((state.store_key.kind, record.name, WAITS)):
-                log.warning(WAITS, *state.store_key, record.name, job_id, pause.problem)
-        record = record._replace(status=pause.status, wake_ms=pause.wake_ms, problem=pause.problem)
-        self._put(job_id, record)
-        return record
+            self._node_jobs.count(state.store_key.kind, "waiting")
+            if state.writer.may_log((state.store_key.kind, entry[NAME], WAITS)):
+                log.warning(WAITS, *state.store_key, entry[NAME], job_id, pause.problem)
+        entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = pause
 
     def _end(self, job_id: str, outcome: Outcome) -> None:
-        self._state.put(JOBS, job_id, None)
-        self.outcomes.write(job_id, outcome)
-        writes = self._state.pending_rows().writes()
-        writes.delete_range(JOBS, *row_range(job_id))
+        state = self._state
+        entry, writes = state.extra_fields[JOBS][job_id], state.pending_rows().writes()
+        state.put(JOBS, job_id, None)
+        self.outcomes.write(writes, job_id, outcome)
+        if len(entry) <= ROOM_BYTES or entry[ROOM_BYTES] < 0:
+            writes.delete_range(JOBS, *row_range(job_id))
         writes.callbacks.append(partial(self._on_ended, job_id, outcome))
 
     def _on_ended(self, job_id: str, outcome: Outcome) -> None:
         if (attempt := self._attempts.pop(job_id, None)) is not None:
             attempt.stop()
-        node_jobs().count(self._state.store_key.kind, outcome.status)
+        self._node_jobs.count(self._state.store_key.kind, outcome.status)
         self.outcomes.on_committed(job_id, outcome)
-
-    def _put(self, job_id: str, record: JobRecord) -> None:
-        table = self._state.extra_fields.setdefault(JOBS, {})
-        table[job_id] = [*record, *table.get(job_id, ())[len(record) :]]
 
     def _note_wake(self) -> None:
         """Have the server started for its first job, if it sleeps or is lost."""
-        wake_ms = min([entry[4] for entry in self.table.values()], default=None)
-        self._state.put(TIMEOUTS, JOBS, None if wake_ms is None else (wake_ms, None))
+        table = self._state.extra_fields.get(JOBS)
+        self._state.put(TIMEOUTS, JOBS, (min(map(_wake_ms_of, table.values())), None) if table else None)
 
     def _set_timer(self) -> None:
         if self._timer is not None:
             cancel_timer(self._timer)
             self._timer = None
-        if times := [entry[4] for job_id, entry in self.table.items() if job_id not in self._attempts]:
+        if times := [entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts]:
             after_ms = max(1, min(times) - self._state.writer.unix_ms())
             self._timer = send_after(after_ms / 1000, self._state.pid, JOBS_DUE)
 
@@ -238,7 +269,7 @@ class ServerJobs:
             if attempt.has_exited and attempt.ending is not None:
                 self.on_message(attempt)
             elif self.is_current(job_id, attempt.number):
-                self.table[job_id][1] = "interrupted"
+                self.table[job_id][STATUS] = "interrupted"
             attempt.stop()
 
     def on_exit(self, may_continue: bool) -> None:

@@ -11,7 +11,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from functools import partial
-from types import FunctionType
+from types import CoroutineType, FunctionType
 from typing import Any, Literal, NamedTuple, TypeVar, TypeVarTuple, overload
 
 from zmqcluster.core import BoundCall, decode, encode
@@ -19,7 +19,7 @@ from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process
 from zmqcluster.otp.durable.alarm_retries import pause_ms
 from zmqcluster.otp.durable.jobs.attempt import SAVE, Attempt, Pause
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
-from zmqcluster.otp.durable.jobs.layout import StepRecord, encode_bounded
+from zmqcluster.otp.durable.jobs.layout import StepRecord, encode_bounded, encode_name
 from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
 from zmqcluster.otp.durable.jobs.server_jobs import waiting
@@ -52,11 +52,13 @@ class CurrentJob(NamedTuple):
 class Steps:
     """The steps of one attempt. It is made in the attempt's process; ``saved`` are the finished ones."""
 
+    __slots__ = ("_count", "_names", "_process", "_saved", "_size_bytes", "_tasks", "attempt")
+
     def __init__(self, attempt: Attempt, saved: dict[str, StepRecord]) -> None:
         self.attempt = attempt
         self._saved = saved  # each is removed when it is asked for
         self._count = len(saved)
-        self._size_bytes = sum(len(each.value) for each in saved.values())
+        self._size_bytes = sum(len(each.value) for each in saved.values()) if saved else 0
         self._names: set[str] = set()
         self._process = asyncio.current_task()
         self._tasks: dict[str, asyncio.Task[Any] | None] = {}  # of the steps that have not ended
@@ -69,7 +71,7 @@ class Steps:
         self._process = None  # its context refers to this object
 
     async def step(self, name: str, function: Any, arguments: tuple[Any, ...], retries: int) -> Any:
-        asked, cause = fingerprint(arguments), None
+        attempt, asked, cause = self.attempt, fingerprint(arguments), None
         record = self._begin(name, asked)
         try:
             if record is None:
@@ -79,9 +81,10 @@ class Steps:
                 except Exception as error:
                     if find_process_exit(error) is not None:
                         raise
-                    self.attempt.check_failure()
+                    attempt.check_failure()
                     cause, value = error, encode_error(error)
-                record = await self._save(name, "done" if cause is None else "failed", asked, value)
+                record = self._new_record("done" if cause is None else "failed", asked, value)
+                await attempt.call(SAVE, (encode_name(name), record.encoded()))
         finally:
             del self._tasks[name]
         if record.status == "failed":
@@ -92,7 +95,8 @@ class Steps:
         attempt, record = self.attempt, self._begin(name, -1)
         try:
             if record is None:
-                record = await self._save(name, "sleep", -1, encode(attempt.writer.unix_ms_after(delay_s)))
+                record = self._new_record("sleep", -1, encode(attempt.writer.unix_ms_after(delay_s)))
+                await attempt.call(SAVE, (encode_name(name), record.encoded()))
             wake_ms = self._decoded(name, record)
             while (left_s := (wake_ms - attempt.writer.unix_ms()) / 1000) > 0:
                 # Other tasks of the job may be at work outside of steps, unless this is its own process.
@@ -133,6 +137,8 @@ class Steps:
             running = RunningStep(attempt.key, attempt.id, name, retry)
             token = STEP.set(running)
             try:
+                if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:  # as most are
+                    return await function(*arguments)
                 return await _call(function, arguments)
             except Exception as error:
                 if retry >= retries or find_process_exit(error) is not None:
@@ -144,15 +150,10 @@ class Steps:
             retry += 1
             await asyncio.sleep(pause_ms(retry) / 1000)
 
-    async def _save(
-        self, name: str, status: Literal["done", "failed", "sleep"], asked: int, value: bytes
-    ) -> StepRecord:
-        attempt = self.attempt
+    def _new_record(self, status: Literal["done", "failed", "sleep"], asked: int, value: bytes) -> StepRecord:
         self._count += 1
         self._size_bytes += len(value)
-        record = StepRecord(status, self._count, asked, attempt.writer.unix_ms(), value)
-        await attempt.call(SAVE, (name, record.encoded()))
-        return record
+        return tuple.__new__(StepRecord, (status, self._count, asked, self.attempt.writer.unix_ms(), value))
 
     def _decoded(self, name: str, record: StepRecord) -> Any:
         try:
@@ -164,8 +165,6 @@ class Steps:
 
 
 async def _call(function: Any, arguments: tuple[Any, ...]) -> Any:
-    if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:  # as most are
-        return await function(*arguments)
     if isinstance(function, partial) and hasattr(function, "enqueue"):  # the cast of a worker, which may be lost
         function = getattr(function, "enqueue")  # noqa: B009
     if _is_async(function):
@@ -203,7 +202,7 @@ async def step(name: str, function: Callable[[*Ts], Any], /, *arguments: *Ts, re
         UsageError: this is no job; it has used the name already; or the step has finished with other arguments.
         EncodeError: the function has run, and its result cannot be stored.
     """
-    if inspect.iscoroutine(function):
+    if type(function) is CoroutineType:
         function.close()
         raise UsageError(f"pass the function and its arguments, not its call: zc.step({name!r}, function, *arguments)")
     steps = _own_steps("zc.step()")

@@ -137,6 +137,38 @@ async def test_a_job_resumes_without_its_finished_steps_and_leaves_only_its_outc
     assert [sample.labels[1] for sample in events.read(node)] == ["done", "lost", "resumed", "started"]
 
 
+@pytest.mark.parametrize(
+    ("argument", "sizes", "others_count", "rows_count"),
+    [("", [1, 1], 0, 0), ("", [1, 500, 1], 0, 2), ("x" * 500, [1], 0, 2), ("", [1], 4, 2)],
+    ids=["small", "large step", "large argument", "many jobs"],
+)
+async def test_only_the_first_small_rows_of_few_jobs_are_inline(desk, node, argument, sizes, others_count, rows_count):
+    names = [f"step \ud800 {number}" for number in range(len(sizes))]
+
+    async def make(size):
+        RAN.append(size)
+        return bytes(size)
+
+    async def body(_):
+        if zc.current_job().id in others:
+            await zc.forever()
+        results = [await zc.step(name, make, size) for name, size in zip(names, sizes, strict=True)]
+        await hang_in_first_attempt()
+        return [len(each) for each in results]
+
+    others = [await begin(lambda _: zc.forever()) for _ in range(others_count)]
+    await asyncio.sleep(1)
+    BODIES.append(body)
+    job_id = await desk.begin(argument)
+    await asyncio.sleep(1)
+    state, rows = await stored(node)
+    assert rows == ["zc.jobs"] * rows_count
+    assert [step.name for step in (await saved_jobs(node.store, KEY, state))[-1].steps] == names
+    await kill()
+    assert await desk.work.result(job_id) == RAN == sizes
+    assert (await stored(node))[1] == ["zc.jobs.ended"]
+
+
 @pytest.mark.parametrize("then", ["crash", "cancel"])
 async def test_a_job_begins_only_with_its_handlers_commit(desk, then):
     BODIES.append(lambda _: mark("ran"))
