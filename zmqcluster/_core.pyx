@@ -42,6 +42,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         run_coroutine.pxi       runs a coroutine until it waits
         run_server.pxi          calls the handlers of a server
         change_queue.pxi        the durable servers that wait for the next transaction
+        use_order.pxi           the durable servers of a kind, the longest idle first
         commit_tracker.pxi      the numbered changes of one durable server, and its held replies
         durable_server.pxi      holds a reply until the state that it shows is committed
         durable_backlog.pxi     bounds what waits for the store, and sends committed replies in turns
@@ -212,6 +213,7 @@ include "native/process/receive.pxi"
 include "native/process/run_coroutine.pxi"
 include "native/process/run_server.pxi"
 include "native/process/change_queue.pxi"
+include "native/process/use_order.pxi"
 include "native/process/commit_tracker.pxi"
 include "native/process/durable_server.pxi"
 include "native/process/durable_backlog.pxi"

@@ -5,6 +5,7 @@ cdef class ChangeQueue:
     """Durable servers with a change that is in no transaction yet, in the order of their first such change."""
     cdef list queue
     cdef public double asked_s          # start of the open request to the store
+    cdef double clock_s                 # the last result of read_clock
     cdef public double trusted_from_s   # a server that the store has not confirmed since may be stale
     cdef public double awake_until_s    # if the clock is past it, the node was paused: ``on_pause`` is called
     cdef public bint is_late            # the open request to the store has taken long, or is being retried
@@ -18,6 +19,7 @@ cdef class ChangeQueue:
 
     cdef double read_clock(self) except? -1:
         cdef double now_s = self.now_s()
+        self.clock_s = now_s
         if now_s > self.awake_until_s:
             self.on_pause()
         return now_s

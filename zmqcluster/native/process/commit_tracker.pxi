@@ -7,8 +7,11 @@
 cdef Py_ssize_t LARGE_STATE_BYTES = constants.LARGE_STATE_BYTES
 cdef uint64_t NEVER_SENT = <uint64_t>1 << 63
 
+cdef extern from *:
+    ctypedef bint Flag "_Bool"          # one byte
 
-cdef class CommitTracker:
+
+cdef class CommitTracker(UseEntry):
     """The state of a durable server after its last message, and the replies that wait for its commit.
 
     The subclass in otp/durable/saved_state.py loads the state, and handles the answers of the store.
@@ -16,7 +19,6 @@ cdef class CommitTracker:
     cdef readonly object fields         # the DurableFields of the server class
     cdef readonly object store_key
     cdef readonly Pid pid
-    cdef str instance_name              # identifies this instance in the store; None until its first request
     cdef readonly object loaded_revision
     cdef readonly ChangeQueue writer
     cdef public dict extra_fields       # saved with the fields: alarms, stored replies, unknown attributes
@@ -28,14 +30,18 @@ cdef class CommitTracker:
     cdef uint64_t saved_number
     cdef readonly double used_s         # time of the last message
     cdef double confirmed_s             # start of the last request that found this instance up to date
-    cdef public bint has_begun          # its ``init`` has returned
-    cdef public bint has_crashed        # its attributes may be half changed: the last settled state stays
-    cdef public bint is_in_once         # a ``once`` call is running: nothing is settled until it has its reply
-    cdef readonly bint only_checks      # it is queued for a revision check, not for a change
-    cdef bint is_refused                # the store has refused a change: nothing is saved any more
-    cdef bint has_served                # it has taken a call or a cast
-    cdef public bint ends_by_itself     # by an exception or a Stop, other than in an alarm
-    cdef bint is_hurried                # see draining.pxi, also for the next two
+    cdef UseOrder order                 # None until its ``init`` has returned
+    cdef readonly Flag is_awake         # it is in that order
+    cdef Flag is_sealed                 # see select_unsealed
+    cdef public Flag has_begun          # its ``init`` has returned
+    cdef public Flag has_crashed        # its attributes may be half changed: the last settled state stays
+    cdef public Flag is_in_once         # a ``once`` call is running: nothing is settled until it has its reply
+    cdef readonly Flag only_checks      # it is queued for a revision check, not for a change
+    cdef Flag may_skip_check            # it waits for nothing but the check of ``check_if_due``
+    cdef Flag is_refused                # the store has refused a change: nothing is saved any more
+    cdef readonly Flag has_served       # it has taken a call or a cast
+    cdef public Flag ends_by_itself     # by an exception or a Stop, other than in an alarm
+    cdef Flag is_hurried                # see draining.pxi, also for the next two
     cdef int drain_count                # messages left to handle
     cdef readonly object drain_reason   # None unless it drains
     cdef Call receipt                   # of the cast that it handles, see durable_messages.pxi
@@ -81,13 +87,20 @@ cdef class CommitTracker:
         Raises:
             EncodeError, StateTooLarge, UsageError: the state cannot be saved; the last one remains.
         """
-        self.used_s = self.writer.read_clock()
+        self.mark_used()
         self.fields = server._durable              # of another class after ``sys.change_code``
         if not (self.has_crashed or self.is_in_once):
             self.take_state(server)
             if self.withheld is not None:
                 self.release_withheld()
         return call is not None and self.hold(call, reply)
+
+    cdef inline int mark_used(self) except -1:
+        self.used_s = self.writer.read_clock()
+        self.is_sealed = 0
+        if self.is_awake:
+            move_after(<PyObject*>self, self.order.older)
+        return 0
 
     cpdef take_state(self, server):
         """Queue the current state for the next commit, if it differs from the last one or has rows or mail."""
@@ -105,7 +118,7 @@ cdef class CommitTracker:
             self.set_grown(max(0, self.grown_bytes + size_bytes))
         self.encoded = encoded
         self.wake_ms = self.next_wake_ms() if self.extra_fields else None
-        self.only_checks = 0
+        self.only_checks = self.may_skip_check = 0
         self.change_number += 1
         if self.change_number == self.sent_number + 1:         # else it waits for the next transaction already
             self.writer.save(self)
@@ -125,7 +138,7 @@ cdef class CommitTracker:
         """Whether the state differs from the last one that was settled."""
         return self.has_writes() or self.encode_fields(server.__dict__) != self.encoded
 
-    def has_unsaved(self):
+    cpdef bint has_unsaved(self) except -1:
         """Whether a change or a revision check waits for the store."""
         return self.change_number != self.saved_number and not self.is_refused
 
@@ -136,7 +149,23 @@ cdef class CommitTracker:
 
     cpdef bint may_be_stale(self) except -1:
         self.writer.read_clock()
-        return self.confirmed_s < self.writer.trusted_from_s
+        return self.confirmed_s < self.writer.trusted_from_s or self.is_check_due()
+
+    cdef inline bint is_check_due(self) noexcept:
+        """Whether it is checked on use, and its last commit or check is too old. Not while the store is late."""
+        return (self.is_awake and self.confirmed_s + self.order.check_after_s < self.writer.clock_s
+                and not self.writer.is_late)
+
+    cdef inline int check_if_due(self) except -1:
+        if self.change_number == self.saved_number and self.is_check_due():
+            self.check_revision()
+            self.may_skip_check = 1
+        return 0
+
+    cdef int skip_check(self) except -1:
+        """The store is late: reply without the check, as a server does whose periodic check is late."""
+        self.saved_number = self.change_number
+        return self.send_held()
 
     cdef int check_revision(self) except -1:
         """Hold later replies until the store has confirmed that no other instance has saved a later state."""
@@ -144,6 +173,9 @@ cdef class CommitTracker:
             self.only_checks = 1
             self.change_number += 1
             self.writer.save(self)
+        elif self.change_number == self.saved_number:   # a check that was skipped is still queued
+            self.change_number += 1
+        self.may_skip_check = 0
         return 0
 
     def confirm(self, Call promise not None):
@@ -158,8 +190,11 @@ cdef class CommitTracker:
     cdef bint hold(self, Call call, object reply) except -1:
         """Hold a reply until all changes that are settled now are saved; return whether there are any."""
         cdef Py_ssize_t size_bytes
-        if self.confirmed_s < self.writer.trusted_from_s and not is_system_call(call):
-            self.check_revision()
+        if self.confirmed_s < self.writer.trusted_from_s:
+            if not is_system_call(call):
+                self.check_revision()
+        elif self.is_check_due() and not is_system_call(call):
+            self.check_if_due()
         if self.change_number == self.saved_number:
             return False
         size_bytes = held_bytes_of(call, reply)
@@ -206,23 +241,27 @@ cdef class CommitTracker:
 
     cpdef last_change(self, type change_type):
         """Return the present state as a ``change_type``, which is a named tuple."""
-        if self.instance_name is None:              # nodes without a name have the same pids, and may share a file
-            self.instance_name = f"{self.pid!r} {self.pid.incarnation}"
-        cdef tuple values = (self.store_key, self.instance_name, self.loaded_revision, self.fields.version,
+        cdef Pid pid = self.pid                     # nodes without a name have the same pids, and may share a file
+        instance_name = f"<{pid.node} {pid.id & 0xFFFFFFFF}.{pid.id >> 32}> {pid.incarnation}"
+        cdef tuple values = (self.store_key, instance_name, self.loaded_revision, self.fields.version,
                              self.encoded, self.wake_ms)
         require_named_tuple(change_type)
         return new_named_tuple(change_type, PySequence_Fast_ITEMS(values), len(values))
 
     cpdef on_saved(self):
         """Send the replies that waited for the change ``sent_number``."""
-        cdef Call call
-        cdef Py_ssize_t size_bytes, count = 0
-        cdef list held = self.held
         self.saved_number = self.sent_number
         self.confirmed_s = max(self.confirmed_s, self.writer.asked_s)
         self.set_grown(0)
         if self.rows is not None:
             self.rows.on_saved()
+        self.send_held()
+
+    cdef int send_held(self) except -1:
+        cdef Call call
+        cdef Py_ssize_t size_bytes, count = 0
+        cdef list held = self.held
+        self.may_skip_check = 0
         if self.paused is not None:
             end_store_pause(self)
         if held is not None:
@@ -237,6 +276,7 @@ cdef class CommitTracker:
                 self.held = None                # an empty list for each server would take time to collect
         if self.waiter is not None:
             self.end_wait()
+        return 0
 
     cdef int end_wait(self) except -1:
         """Complete the future of ``notify_when_saved`` if nothing is left to save."""
@@ -250,6 +290,7 @@ cdef class CommitTracker:
     def on_refused(self, error, partly_saved_error):
         """The store has refused a change. Fail the held calls as ``fail_held`` does, and hold all later replies."""
         self.is_refused = 1
+        self.may_skip_check = 0
         self.fail_held(error, partly_saved_error)
         self.saved_number = self.change_number
         self.end_wait()

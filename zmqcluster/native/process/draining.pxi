@@ -44,7 +44,7 @@ def hurry_drain(Pid pid not None):
         state_of(process.server).is_hurried = 1
         wake_draining(process)
     elif is_durable(process) and process.traps_exits:
-        move_exit(process, process.extras.parent, count_until_last_cast(process))
+        move_exit(process, process.parent, count_until_last_cast(process))
 
 
 def end_drain(Pid pid not None):
@@ -131,7 +131,7 @@ cdef bint has_task(Process process) except -1:
         return False
     for pid in process.extras.links:
         other = process.scheduler.find_pid(pid) if process.scheduler.is_local(pid) else None
-        if other is not None and other.behaviour is None and pid != process.extras.parent:
+        if other is not None and other.behaviour is None and pid != process.parent:
             return True
     return False
 
@@ -161,9 +161,9 @@ def put_first(list messages not None):
     replace_mailbox(process, messages + ring_list(&process.mailbox))
 
 
-def count_unhandled(Pid pid not None):
+cpdef Py_ssize_t count_unhandled(Pid pid) except -1:
     """The messages that a live server of this node handles or is about to; none if it is suspended."""
-    cdef Process process = require_scheduler("count_unhandled()").find_pid(pid)
+    cdef Process process = None if pid is None else require_scheduler("count_unhandled()").find_pid(pid)
     if process is None or process.flags & SUSPENDED:
         return 0
     return process.mailbox.used + (process.coroutine is not None)

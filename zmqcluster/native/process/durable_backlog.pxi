@@ -49,6 +49,8 @@ def on_store_late(states):
     """Drop the held replies whose callers have gone, and let paused servers continue: they refuse calls now."""
     cdef CommitTracker state
     for state in states:
+        if state.may_skip_check:
+            state.skip_check()
         if state.paused is not None:
             end_store_pause(state)
         if state.held is None:

@@ -50,6 +50,8 @@ cdef bint settle_result(Process process, object message, object value) except -1
             is_held = state.settle(process.server, call, value)
             if state.receipt is not None:
                 send_receipt(state)
+            elif message is not None and type(message) is not Call and not isinstance(message, LocalMessage):
+                state.check_if_due()            # it has no reply to hold, but a stale server must not keep running
         if has_reply and (<Call>message).is_held and value is not None:
             raise AlreadyReplied(repr(message))
     except Exception as error:
@@ -68,7 +70,7 @@ cdef bint settle_read(Process process, Call call, object value) except -1:
     if (process.scheduler.virtual or process.scheduler.copy_messages) and state.has_changed(process.server):
         raise UsageError(f"{process.behaviour.name}.{call.method} is declared read-only, and has changed the state: "
                          "remove read_only=True, or the change")
-    state.used_s = state.writer.read_clock()
+    state.mark_used()
     return state.hold(call, value)
 
 
@@ -99,6 +101,17 @@ cdef bint waits_for_store(Process process) except -1:
     process.phase = SLOW_PATH
     enqueue(process)
     return True
+
+
+cdef int end_state(Process process) except -1:
+    """Tell the state of a durable server that its process has exited. An end callback would take 270 bytes."""
+    cdef CommitTracker state = getattr(process.server, "_saved", None)
+    if state is not None and state.order is not None:
+        try:
+            state.on_exit()
+        except Exception as error:
+            process.scheduler.report_error(f"zmqcluster: the state of {process!r} failed at its exit", error)
+    return 0
 
 
 cdef int begin_last_save(Process process) except -1:

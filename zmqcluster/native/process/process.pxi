@@ -59,7 +59,6 @@ cdef class ProcessExtras:
     cdef list names
     cdef EndCallback end_callbacks  # a linked list
     cdef list callbacks             # those of a Task: (callback, context)
-    cdef Pid parent                 # a server ends when its parent does
     cdef object ended_by            # the sender of its last exit signal
     cdef list aliases
     cdef dict dictionary
@@ -90,6 +89,7 @@ cdef class Process(Runnable):
     cdef Behaviour behaviour
     cdef object current_message     # its handler has not finished
     cdef Call open_calls            # taken from the mailbox and not replied to: a linked list
+    cdef Pid parent                 # a server ends when its parent does
     cdef ProcessExtras extras
     cdef Receive receive_awaitable  # reused by each receive() without arguments
     cdef object outcome             # result, exception or exit reason: see the flags
@@ -163,9 +163,9 @@ cdef class Process(Runnable):
     def informed_pids(self):
         """The processes that are notified of its exit, its parent, and the sender of its exit signal."""
         cdef ProcessExtras extras = self.extras
-        if extras is None:
-            return []
-        pids = [*(extras.links or ()), *(extras.watchers or {}).values(), extras.parent, extras.ended_by]
+        pids = [self.parent]
+        if extras is not None:
+            pids = [*(extras.links or ()), *(extras.watchers or {}).values(), self.parent, extras.ended_by]
         return [pid for pid in pids if type(pid) is Pid]
 
     # --- the interface of asyncio.Task

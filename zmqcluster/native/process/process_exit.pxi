@@ -180,6 +180,8 @@ cdef int end_process(Process process, object reason) except -1:
         if extras.end_callbacks is not None:
             run_end_callbacks(process, False)       # nobody who is notified of its exit finds it in a registry
             extras.end_callbacks = None
+    if is_durable(process):
+        end_state(process)
     if process.mailbox.used and is_durable(process):
         hand_over_casts(process, reason)
     fail_callers(process, reason)

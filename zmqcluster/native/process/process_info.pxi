@@ -14,7 +14,7 @@ cdef dict description(Process process):
         "status": status_of(process),
         "current": frame_of(process.coroutine),
         "memory": memory_of(process),
-        "parent": extras.parent,
+        "parent": process.parent,
         "label": extras.label if extras.label is not None else code_of(process),
     }
 
@@ -48,7 +48,7 @@ cdef object frame_of(object coroutine):
 
 cdef bint is_child(Process process, Pid parent) except -1:
     """Whether a live server was started by ``parent``."""
-    return not process.exiting and process.extras is not None and process.extras.parent == parent
+    return not process.exiting and process.parent == parent
 
 
 cdef object memory_of(Process process):

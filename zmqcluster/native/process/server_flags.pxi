@@ -13,7 +13,7 @@ cdef inline bint is_system_call(Call call) except -1:
 
 
 cdef inline bint is_parent_exit(Process process, object message) except -1:
-    return type(message) is Exit and process.extras is not None and process.extras.parent == (<Exit>message).pid
+    return type(message) is Exit and process.parent == (<Exit>message).pid
 
 
 cdef int64_t find_system_message(Process process) except -2:

@@ -112,7 +112,7 @@ cdef bint is_stopper(Process process, object sender) except -1:
     """Whether ``sender`` is the parent of the process, or its node. Both kill it if it has not ended in time."""
     if type(sender) is not Pid:
         return False
-    return (<Pid>sender).id == 0 or (process.extras is not None and process.extras.parent == sender)
+    return (<Pid>sender).id == 0 or process.parent == sender
 
 
 cdef Ref monitor_local(Process watcher, Process watched, object what):

@@ -371,11 +371,11 @@ def become(Behaviour behaviour not None):
 def parent():
     """The parent of the running server, or None."""
     cdef Process process = require_running("parent()")
-    return None if process.extras is None else process.extras.parent
+    return process.parent
 
 
 def set_parent(Pid pid not None):
-    require_running("set_parent()").ensure_extras().parent = pid
+    require_running("set_parent()").parent = pid
 
 
 # --- flow control of connections, see flow_control.pxi

@@ -448,7 +448,7 @@ cdef class Scheduler(FrameReceiver):
     def parent_of(self, Pid pid not None):
         """The process that started a live process of this node, or None."""
         cdef Process process = self.find_pid(pid) if self.is_local(pid) else None
-        return None if process is None or process.extras is None else process.extras.parent
+        return None if process is None else process.parent
 
     def describe(self, Pid pid not None):
         """The state of a live process of this node, or None: see monitoring.inspect.ProcessInfo."""

@@ -87,8 +87,7 @@ cdef object start_server(Scheduler scheduler, Behaviour behaviour, object server
     process.current_message = promise
     process.coroutine = init_coroutine
     table_add(&scheduler.table, process)
-    if parent is not None:
-        process.ensure_extras().parent = parent
+    process.parent = parent
     return finish_start(process, link, monitor, None, label)
 
 
@@ -103,7 +102,7 @@ cdef tuple start_child(Scheduler scheduler, Behaviour behaviour, object server, 
     cdef Pid pid
     table_add(&scheduler.table, process)
     pid = process.pid()
-    process.ensure_extras().parent = parent.pid()
+    process.parent = parent.pid()
     if scheduler.start_observer is not None:
         scheduler.start_observer(pid)
     link_local(parent, process)

@@ -153,10 +153,13 @@ class DurableFields:
     def set_defaults(self, server: Any) -> None:
         """Give a server the defaults of fields that it does not have. A mutable one is copied."""
         defaults = copy.deepcopy(self.defaults) if self.has_mutable_defaults else self.defaults
-        vars(server).update({**defaults, **vars(server)})
+        attributes = vars(server)
+        for name, default in defaults.items():
+            if name not in attributes:
+                attributes[name] = default  # ``update`` would give each server a table of keys of its own
         for name, factory in self.factories.items():
-            if name not in vars(server):
-                vars(server)[name] = factory()
+            if name not in attributes:
+                attributes[name] = factory()
 
     def load(self, server: Any, state: bytes, key: str = "") -> dict[str, Any]:
         """Set the fields to what was saved, new ones to their defaults; return the other entries.
@@ -167,10 +170,12 @@ class DurableFields:
         saved = decode_entries(state)
         if Undecoded in map(type, saved.values()):
             self._check_decoded(saved, key)
+        attributes = vars(server)
+        for name in self.names:
+            if name in saved:
+                attributes[name] = saved[name]  # see ``set_defaults``
         if saved.keys() == self.names_set:  # as nearly always
-            vars(server).update(saved)
             return {}
-        vars(server).update((name, value) for name, value in saved.items() if name in self.names)
         self.set_defaults(server)
         return {name: value for name, value in saved.items() if name not in self.names}
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import math
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
 from types import CellType
@@ -13,69 +15,110 @@ from typing import Any, cast
 from zmqcluster.core import (
     STATE_WRITER,
     LocalMessage,
+    UseEntry,
     current_scheduler,
     encode,
     end_callback_keys,
+    is_server_private,
     pending_timers,
     runs_task,
+    select_unsealed,
 )
 from zmqcluster.errors import ClusterError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.awake_servers import AwakeServers
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.garbage import collect_garbage
 from zmqcluster.otp.durable.rows.layout import GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.otp.durable.tracked_state import TrackedState
-from zmqcluster.runtime.process import exit
 from zmqcluster.stores.row_store import Stage
 
 __all__ = ["ASLEEP", "IdleRound"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-ASLEEP = Shutdown("asleep")  # the exit reason of a server that was idle for ``sleep_after_s``
-OWN_ENTRIES = (STATE_WRITER, "otp.via", "zmqcluster.registry:")  # keys of ``at_end``: of its state and of its name
+ASLEEP = Shutdown(
+    "asleep"
+)  # the exit reason after ``sleep_after_s``, or above ``max_awake``
+OWN_ENTRIES = (STATE_WRITER, "otp.via", "zmqcluster.registry:")  # keys of ``at_end``: of its inbox and of its name
 CHANGED_OUTSIDE = (
     "%s.%s was changed outside of a handler, for example by a task. Such a change is saved seconds later, and lost if "
     "the node is killed before: let the task send the server a message, and change the attribute in its handler"
 )
 FALLS_ASLEEP = (
-    "%s %r falls asleep, which ends its %s. Use zc.set_alarm to wake it later, and do not set sleep_after_s on a "
-    "server that subscribes to messages"
+    "%s %r falls asleep, which ends its %s. Use zc.set_alarm to wake it later, and use neither sleep_after_s nor "
+    "max_awake for a server that subscribes to messages"
 )
 
 
 class IdleRound:
-    """One sweep over all durable servers of a node.
+    """One sweep over the durable servers of a kind, at the time ``now_s``. It visits only those that are due."""
 
-    Args:
-        now_s, last_s: the time of this round, and of the one before.
-        warned: the problems that were logged, each with the kind of its server. Shared by all rounds.
-    """
-
-    def __init__(self, now_s: float, last_s: float, warned: set[tuple[str, str]]) -> None:
+    def __init__(self, servers: AwakeServers, now_s: float, *, warns_of_sleep: bool = True) -> None:
         self._scheduler = current_scheduler()
+        self._servers = servers
         self._now_s = now_s
-        self._last_s = last_s
-        self._warned = warned
+        self._warns_of_sleep = warns_of_sleep
 
-    def visit(self, state: TrackedState) -> None:
-        used_s, sleep_after_s = state.used_s, state.fields.sleep_after_s
-        # The state is compared each time that the idle time has doubled, so an idle server costs very little.
-        has_doubled = used_s >= self._last_s or _order(self._now_s - used_s) > _order(self._last_s - used_s)
-        if has_doubled or (self._warned and (state.store_key.kind, CHANGED_OUTSIDE) in self._warned):
+    def steps(self, count_max: int) -> Iterator[None]:
+        """Run the sweep, and yield after each ``count_max`` servers."""
+        servers = self._servers
+        if CHANGED_OUTSIDE in servers.warned:
+            servers.rewind(servers.recent)
+        # A state is compared after its last message, and then each time that the idle time has doubled.
+        due = [(servers.recent, math.inf), *((cursor, self._now_s - idle_s) for idle_s, cursor in servers.idle)]
+        for cursor, until_s in due:
+            yield from self._pass(cursor, until_s, count_max, self._compare)
+        if servers.with_garbage:
+            self._retry_garbage()
+        if (sleep_after_s := servers.sleep_after_s) < math.inf:
+            yield from self._pass(servers.new_cursor(), self._now_s - sleep_after_s, count_max, self._sleep_if_due)
+
+    def sleep_if_idle(self, state: TrackedState) -> bool:
+        """Stop a server unless it has something to do; return whether it stops."""
+        pid, scheduler = state.pid, self._scheduler
+        if state.has_unsaved() or not scheduler.is_idle(pid) or runs_task(pid) or _has_garbage(state):
+            return False
+        if not is_server_private(pid) and id(scheduler.server_of(pid)) in self._used_by_tasks:
+            return False
+        if not scheduler.server_of(pid)._may_sleep():
+            return False
+        if self._warns_of_sleep and FALLS_ASLEEP not in self._servers.warned and (ended := self._ended_by_sleep(pid)):
+            self._servers.warned.add(FALLS_ASLEEP)
+            log.warning(FALLS_ASLEEP, *state.store_key, " and its ".join(ended))
+        self._servers.falling_asleep[pid] = None
+        scheduler.exit(state.writer.pid, pid, ASLEEP)
+        return True
+
+    def _pass(
+        self, cursor: UseEntry, until_s: float, count_max: int, visit: Callable[[list[TrackedState]], None]
+    ) -> Iterator[None]:
+        for _ in range(self._servers.count // count_max + 1):  # busy servers keep moving behind the cursor
+            if states := self._servers.advance(cursor, until_s, count_max):
+                visit(states)
+            if len(states) < count_max:
+                return
+            yield
+
+    def _compare(self, states: list[TrackedState]) -> None:
+        for state in select_unsealed(states):
             self._save_outside_change(state)
-        if GARBAGE in state.extra_fields and state.writer.stage is not Stage.NO_ROWS:
-            collect_garbage(cast("RowState", state))
-        elif sleep_after_s is not None and self._now_s - used_s >= sleep_after_s and not state.has_unsaved():
-            self._end_if_idle(state)
+            if _has_garbage(state):
+                self._servers.with_garbage[state] = None
 
-    def _is_first(self, state: TrackedState, problem: str) -> bool:
-        is_first = (state.store_key.kind, problem) not in self._warned
-        self._warned.add((state.store_key.kind, problem))
-        return is_first
+    def _retry_garbage(self) -> None:
+        self._servers.with_garbage = dict.fromkeys(filter(_has_garbage, self._servers.with_garbage))
+        for state in self._servers.with_garbage:
+            collect_garbage(cast("RowState", state))
+
+    def _sleep_if_due(self, states: list[TrackedState]) -> None:
+        for state in states:
+            sleep_after_s = state.fields.sleep_after_s
+            if sleep_after_s is not None and state.used_s <= self._now_s - sleep_after_s:
+                self.sleep_if_idle(state)
 
     def _save_outside_change(self, state: TrackedState) -> None:
         server, before = self._scheduler.server_of(state.pid), state.encoded
@@ -84,24 +127,13 @@ class IdleRound:
         written = set() if state.rows is None or state.rows.unsettled is None else state.rows.unsettled.collections()
         with suppress(ClusterError):  # it cannot be saved: the next message crashes the server with this error
             state.take_state(server)
-        if state.encoded is not before and self._is_first(state, CHANGED_OUTSIDE):
+        if state.encoded is not before and CHANGED_OUTSIDE not in self._servers.warned:
+            self._servers.warned.add(CHANGED_OUTSIDE)
             old, new = decode_entries(before), decode_entries(state.encoded)
             changed = [name for name in new if name not in old or encode(old[name]) != encode(new[name])]
             changed += [name for name, head in heads_of(new).items() if head.collection in written]
             names = [name for name in changed if name not in (ROWS, LIFE)] or changed
             log.warning(CHANGED_OUTSIDE, type(server).__qualname__, ", ".join(names))
-
-    def _end_if_idle(self, state: TrackedState) -> None:
-        pid = state.pid
-        server = self._scheduler.server_of(pid)
-        if not self._scheduler.is_idle(pid) or not server._may_sleep():
-            return
-        if runs_task(pid) or id(server) in self._used_by_tasks:
-            return
-        if (state.store_key.kind, FALLS_ASLEEP) not in self._warned and (ended := self._ended_by_sleep(pid)):
-            self._is_first(state, FALLS_ASLEEP)
-            log.warning(FALLS_ASLEEP, *state.store_key, " and its ".join(ended))
-        exit(pid, ASLEEP)
 
     def _ended_by_sleep(self, pid: Pid) -> list[str]:
         entries = [key for key in end_callback_keys(pid) if not str(key).startswith(OWN_ENTRIES)]
@@ -121,5 +153,5 @@ class IdleRound:
         return {dest for dest, message in timers if type(dest) is Pid and not isinstance(message, LocalMessage)}
 
 
-def _order(seconds: float) -> int:
-    return int(seconds).bit_length()
+def _has_garbage(state: TrackedState) -> bool:
+    return GARBAGE in state.extra_fields and state.writer.stage is not Stage.NO_ROWS

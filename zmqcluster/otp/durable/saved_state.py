@@ -15,10 +15,8 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.core import (
-    STATE_WRITER,
     CommitTracker,
     UndroppableMessage,
-    at_end,
     current_scheduler,
     exit_first,
     new_pair,
@@ -29,6 +27,7 @@ from zmqcluster.exits import BadReturn, Crashed, ExitReason, Shutdown, Supersede
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.alarm_tables import ALARMS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
+from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.jobs.layout import JOBS
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store, jobs_of
@@ -138,6 +137,7 @@ class SavedState(CommitTracker):
     def restore_unknown(self, server: Any) -> None:
         """Give a server whose class has changed the saved values of fields that its old class did not know."""
         restore_unknown(server, self.extra_fields)
+        awake_servers(self.store_key.kind).classes[server._durable] = None
 
     def begin(self, server: Any) -> None:
         """Save what ``init`` has changed, and all changes from now on."""
@@ -148,7 +148,6 @@ class SavedState(CommitTracker):
         if self.extra_fields:
             warn_of_unknown(server, self.extra_fields, self.store_key.name)
         self.writer.add(self)
-        at_end(self.pid, STATE_WRITER, self)
         self.hide(server)
         begin_alarms(self)
         if JOBS in self.extra_fields:
@@ -163,8 +162,8 @@ class SavedState(CommitTracker):
             self.fields.check_kept(self._before_init, server)
             self._before_init = None
 
-    def __call__(self, _: Pid) -> None:
-        """Clean up after the process has exited. Not a named method: 100,000 bound methods slow the collector down."""
+    def on_exit(self) -> None:
+        """Clean up after the process has exited. The core calls it if ``begin`` was called."""
         self.show()
         self.writer.remove(self)
         if self._end_error is not None:

@@ -8,7 +8,7 @@ time out, or are refused if the backlog is too large (native/process/durable_bac
 
 If the store refuses a change because another instance of the server has committed one, this instance is stale and
 stops. A revision check has the same effect. It runs before each reply while the instance may be stale (staleness.py),
-and every CHECK_S.
+and every CHECK_S. Workers in shards are not checked while they are idle, but at their first message after that time.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable, Container, Hashable, Sequence
+from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 from contextlib import suppress
 from typing import Protocol
 
@@ -26,7 +26,6 @@ from zmqcluster.core import (
     Call,
     ChangeQueue,
     LocalMessage,
-    count_unhandled,
     current_scheduler,
     on_saved_all,
     on_store_late,
@@ -35,6 +34,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_log import RateLimit
+from zmqcluster.otp.durable.awake_servers import AWAKE, AwakeServers, awake_servers
 from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
@@ -128,14 +128,14 @@ class StateWriter(ChangeQueue):
         self._epoch_s = self.epoch_s()
         self.pid: Pid | None = None
         self._is_woken = False  # whether a Wake is in the mailbox
-        self._awake: dict[TrackedState, None] = {}
+        self._kinds = scheduler.node_local.setdefault(AWAKE, {})
+        self._checking: list[TrackedState] = []  # those of the open request that have no change
         self._loads: list[tuple[Key, StateReceiver]] = []
         self.queries = StoreQueries(self._requests, self.wake, ROWS_MAX)
         self.stages = StoreStage(store, self.queries, node(), self.now_s)
         self._unanswered: tuple[list[TrackedState], list[Change]] = ([], [])  # see ``_save_last_changes``
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
         self._other_stores = OtherStores(store)
-        self._latest: dict[Key, TrackedState] = {}  # of the instances that are awake; rarely two have one key
         self.followed: dict[Key, Callable[[TrackedState, WriteSet], None]] = {}  # told of their committed rows
         self.orphaned_casts = OrphanedCasts()
         self.commits = RecentCommits()
@@ -144,8 +144,7 @@ class StateWriter(ChangeQueue):
         self._staleness = None if node().links is None else Staleness(self, node())
         self._is_duplicate_told = False
         self._check_timer: Ref | None = None
-        self._checked_s = self._used_s = self.now_s()  # last check; last message seen by a check
-        self._warned: set[tuple[str, str]] = set()  # see IdleRound
+        self._used_s = self.now_s()  # of the last message that a check has seen
         self._logged = RateLimit()
         finish_before_stop(lambda: not (self.count_work() or self.backlogs))
 
@@ -189,16 +188,20 @@ class StateWriter(ChangeQueue):
 
     def count_work(self, kinds: Container[str] | None = None) -> int:
         """Return how many messages the servers of these kinds, or of all, have to handle or to save."""
-        states = (state for state in self._awake if kinds is None or state.store_key.kind in kinds)
-        return sum(count_unhandled(state.pid) + state.has_unsaved() for state in states)
+        return sum(servers.count_work() for kind, servers in self._kinds.items() if kinds is None or kind in kinds)
+
+    def awake(self) -> list[TrackedState]:
+        """Return all servers of this node."""
+        return [state for servers in self._kinds.values() for state in servers.states()]
 
     def instance_of(self, key: Key) -> TrackedState | None:
         """Return the server with this key, if it runs on this node."""
-        return self._latest.get(key)
+        servers = self._kinds.get(key.kind)
+        return None if servers is None else servers.find(key.name)
 
     async def end_if_stale(self, key: Key) -> None:
         """Check the revision of a server of this node now. If it is stale, wait until it has stopped."""
-        state, scheduler = self._latest.get(key), current_scheduler()
+        state, scheduler = self.instance_of(key), current_scheduler()
         if state is not None and not await state.is_current():
             await wait_until(lambda: not scheduler.is_alive(state.pid), END_S_MAX)
 
@@ -211,14 +214,13 @@ class StateWriter(ChangeQueue):
             self.wake()
 
     def add(self, state: TrackedState) -> None:
-        """Include the server in the periodic revision check."""
-        self._awake[state] = None
-        self._latest[state.store_key] = state
+        """Include the server in the revision checks and the idle rounds."""
+        kind = state.store_key.kind
+        (self._kinds.get(kind) or awake_servers(kind)).add(state)
 
     def remove(self, state: TrackedState) -> None:
-        self._awake.pop(state, None)
-        if self._latest.get(state.store_key) is state:
-            del self._latest[state.store_key]
+        if state.is_awake:
+            self._kinds[state.store_key.kind].remove(state)
 
     def on_pause(self) -> None:
         """The clock is past ``awake_until_s``: the node was paused, or its checks were."""
@@ -243,7 +245,7 @@ class StateWriter(ChangeQueue):
         """While the store does not answer, drop the replies and loads that nobody waits for any more."""
         self.is_late = is_late
         if is_late:
-            on_store_late(list(self._awake))
+            on_store_late([*self._unanswered[0], *self._checking, *self.queued()])
             self._loads = [(key, loaded) for key, loaded in self._loads if not loaded.done()]
 
     def wake(self) -> None:
@@ -281,11 +283,11 @@ class StateWriter(ChangeQueue):
 
     async def _save_last_changes(self) -> None:
         """Repeat an interrupted request unchanged, because the store may have committed it; then save the rest."""
-        self.discard({state for state in self.queued() if state.only_checks and state not in self._awake})
+        self.discard({state for state in self.queued() if state.only_checks and not state.is_awake})
         try:
             if self._unanswered[0]:
                 await self._save_and_check(*self._unanswered, [], [])
-            while self._awake or self.queued_count or self.backlogs:
+            while any(servers.count for servers in self._kinds.values()) or self.queued_count or self.backlogs:
                 self.queries.take()
                 await self._save_changes()
                 await self.queries.answer()
@@ -371,7 +373,7 @@ class StateWriter(ChangeQueue):
         self, states: list[TrackedState], changes: list[Change], unchanged: list[TrackedState], checks: list[Change]
     ) -> bool:
         """Return False if the store has gone back in time, so that all servers stop."""
-        self.asked_s, self._unanswered = self.now_s(), (states, changes)
+        self.asked_s, self._unanswered, self._checking = self.now_s(), (states, changes), unchanged
         try:
             if states:
                 await self._save(states, changes)
@@ -386,6 +388,8 @@ class StateWriter(ChangeQueue):
         except BaseException:  # the node stops
             self.put_back(unchanged)
             raise
+        finally:
+            self._checking = []
         return True
 
     async def _ask_for_check(self, checks: list[Change]) -> list[bool | Exception | None]:
@@ -408,8 +412,9 @@ class StateWriter(ChangeQueue):
 
     def _end_all(self, error: RevisionsWentBack, asked: list[TrackedState]) -> None:
         """Stop every server, because its next change would overwrite the restored backup."""
-        log.error(WENT_BACK, self.store, error, len(self._awake))
-        states = dict.fromkeys([*asked, *self.queued(), *self._awake])
+        awake = self.awake()
+        log.error(WENT_BACK, self.store, error, len(awake))
+        states = dict.fromkeys([*asked, *self.queued(), *awake])
         self.discard(states)
         for state in states:
             state.on_answer(False)
@@ -452,11 +457,11 @@ class StateWriter(ChangeQueue):
         """
         now_s, delay_s = self.now_s(), CHECK_S
         if self._is_virtual and self._staleness is None:
-            self._used_s = max([self._used_s, *(state.used_s for state in self._awake)])
+            self._used_s = max([self._used_s, *(state.used_s for state in self.awake())])
             is_quiet = now_s - self._used_s > QUIET_S
             self.awake_until_s = -math.inf if is_quiet else math.inf
             if is_quiet:
-                sleepers = [each for each in self._awake if each.fields.sleep_after_s is not None]
+                sleepers = [each for each in self.awake() if each.fields.sleep_after_s is not None]
                 awake_s = [each.used_s + each.fields.sleep_after_s - now_s for each in sleepers]
                 delay_s = max(CHECK_S, min([now_s - self._used_s, *awake_s]))
         if self._check_timer is not None:
@@ -467,27 +472,41 @@ class StateWriter(ChangeQueue):
     async def _check(self) -> None:
         """Stop idle servers, and stale ones, which would otherwise reply from an outdated state."""
         now_s, epoch_s = self.now_s(), self.epoch_s()
-        idle_round, self._checked_s = IdleRound(now_s, self._checked_s, self._warned), now_s
         has_jumped, self._epoch_s = abs(epoch_s - self._epoch_s) > JUMP_S_MIN, epoch_s
         self.row_sweep.start_if_due(now_s)
-        awake = list(self._awake)
-        for first in range(0, len(awake), ROWS_MAX):
-            states = [state for state in awake[first : first + ROWS_MAX] if state in self._awake]
-            for state in states:
-                if has_jumped:
-                    state.restart_timers()
-                idle_round.visit(state)
+        for servers in list(self._kinds.values()):
+            if has_jumped:
+                await self._restart_timers(servers)
+            for _ in IdleRound(servers, now_s).steps(ROWS_MAX) if servers.count else ():
+                await self._let_callers_pass()
+        checked = [state for each in self._kinds.values() if each.is_checked_periodically for state in each.states()]
+        for states in _batches(checked):
             await asyncio.sleep(0)  # the next await may not wait: copies in memory answer at once
             changes = [state.last_change(Change) for state in states]
             try:
-                answers = await self._requests.ask(self.store.check, changes) if changes else []
+                answers = await self._requests.ask(self.store.check, changes)
             except RevisionsWentBack as error:
                 self._end_all(error, [])
                 return
-            refused = [
-                state for state, answer in zip(states, answers, strict=True) if not answer and state in self._awake
-            ]
+            refused = [state for state, answer in zip(states, answers, strict=True) if not answer and state.is_awake]
             for state in refused:
                 state.on_answer(False)
             self.discard(set(refused))
             await self._save_and_load()  # callers do not wait for the check of all servers
+
+    async def _restart_timers(self, servers: AwakeServers) -> None:
+        for states in _batches(servers.states()):
+            for state in states:
+                state.restart_timers()
+            await self._let_callers_pass()
+
+    async def _let_callers_pass(self) -> None:
+        await asyncio.sleep(0)
+        await self._save_and_load()
+
+
+def _batches(states: list[TrackedState]) -> Iterator[list[TrackedState]]:
+    """Yield those that are still awake, at most ROWS_MAX at a time."""
+    for first in range(0, len(states), ROWS_MAX):
+        if batch := [state for state in states[first : first + ROWS_MAX] if state.is_awake]:
+            yield batch

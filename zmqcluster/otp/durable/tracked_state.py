@@ -22,6 +22,8 @@ class TrackedState(Protocol):
     encoded: bytes
     used_s: float
     alarms: Any
+    is_awake: bool
+    has_served: bool
     has_begun: bool
     has_crashed: bool
     only_checks: bool

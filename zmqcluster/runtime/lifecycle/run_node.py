@@ -29,6 +29,8 @@ from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["LoopFactory", "fastest_loop", "run_in_new_loop", "run_node", "stop_node"]
 
+DEFAULT_THRESHOLDS = (700, 2_000)  # of the garbage collector, before and since Python 3.13
+YOUNG_OBJECTS_MAX = 10_000  # more than a batch of calls and its commit hold at once: collecting those frees nothing
 STDERR = 2
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
@@ -79,13 +81,18 @@ def run_in_new_loop(
 def _frozen_objects() -> Iterator[None]:
     """Hide all objects that exist from the garbage collector, which blocks the event loop while it scans them.
 
-    If the program has hidden some itself, they all stay hidden afterwards.
+    If the program has hidden some itself, they all stay hidden afterwards. Young collections become rarer, unless the
+    program has set their threshold.
     """
-    has_frozen = gc.get_freeze_count() > 0
+    has_frozen, threshold = gc.get_freeze_count() > 0, gc.get_threshold()[0]
     gc.freeze()
+    if threshold in DEFAULT_THRESHOLDS:
+        gc.set_threshold(YOUNG_OBJECTS_MAX)
     try:
         yield
     finally:
+        if gc.get_threshold()[0] == YOUNG_OBJECTS_MAX:
+            gc.set_threshold(threshold)
         if not has_frozen:
             gc.unfreeze()
 

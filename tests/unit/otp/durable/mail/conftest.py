@@ -19,5 +19,5 @@ async def office(store: SlowStore) -> AsyncIterator[PostOffice]:
     office = PostOffice(store)
     yield office
     office.close()
-    for state in list(current_writer()._awake):
+    for state in current_writer().awake():
         zc.exit(state.pid, zc.Kill())

@@ -64,7 +64,7 @@ async def crash_soon() -> None:
 def kill_node(_: Account) -> None:
     """End all servers, and lose what they have not committed."""
     writer = current_writer()
-    states = list(writer._awake)
+    states = writer.awake()
     writer.discard(set(states))
     for state in sorted(states, key=lambda state: state.pid == zc.self()):
         zc.exit(state.pid, zc.Kill())

@@ -261,7 +261,7 @@ async def test_effects_count_once_with_lost_answers_kills_and_twins(
         store.lost_answers_count = draw.randrange(2)
         if draw.random() < 0.5 and zc.whereis("b") is not None:
             zc.unregister("b")  # it keeps running beside the next instance, as in a partition
-        instances = [state for state in writer._awake if state.store_key.name == "b"]
+        instances = [state for state in writer.awake() if state.store_key.name == "b"]
         for state in instances:
             ring(state.pid)
         await asyncio.sleep(draw.random() / 10)

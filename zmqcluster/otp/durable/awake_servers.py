@@ -1,0 +1,84 @@
+"""The running durable servers of one kind on a node: by key, and in the order of their last messages.
+
+An idle server costs no processor time here, and the garbage collector sees none of these entries.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+from zmqcluster.core import UseEntry, UseOrder, current_scheduler, hide_from_collector
+from zmqcluster.ids import Pid
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.tracked_state import TrackedState
+
+__all__ = ["AWAKE", "AwakeServers", "awake_servers"]
+
+AWAKE: NodeKey[dict[str, AwakeServers]] = NodeKey("durable.awake")  # by kind
+COMPARED_AFTER_S = tuple(2.0**power for power in range(3, 26))  # idle times, up to a year: see idle_round.py
+
+
+def awake_servers(kind: str) -> AwakeServers:
+    """Return the servers of ``kind`` on this node."""
+    kinds = current_scheduler().node_local.setdefault(AWAKE, {})
+    if kind not in kinds:
+        kinds[kind] = AwakeServers()
+    return kinds[kind]
+
+
+class AwakeServers(UseOrder):
+    """A server is here from the end of its ``init`` until it exits, or the store refuses it."""
+
+    def __init__(self) -> None:
+        self.check_after_s = math.inf  # the state writer checks them all periodically, unless this is finite
+        self.classes: dict[Any, None] = {}  # their DurableFields: several after ``sys.change_code``
+        self.on_added: Callable[[], None] | None = None
+        self.falling_asleep: dict[Pid, None] = {}
+        self.with_garbage: dict[TrackedState, None] = {}
+        self.warned: set[str] = set()  # the problems that were logged
+        self.recent = self.new_cursor()  # those behind it have had a message since the last idle round
+        self.idle = [(idle_s, self.new_cursor()) for idle_s in COMPARED_AFTER_S]
+        self._scheduler = current_scheduler()
+        self._pids: dict[str, Pid] = {}  # of the latest instances; rarely two have one key
+        hide_from_collector(self._pids)
+
+    @property
+    def is_checked_periodically(self) -> bool:
+        return self.check_after_s == math.inf
+
+    @property
+    def sleep_after_s(self) -> float:
+        """The shortest idle time after which one of them sleeps."""
+        return min((each.sleep_after_s for each in self.classes if each.sleep_after_s is not None), default=math.inf)
+
+    def add(self, state: TrackedState) -> None:
+        self.append(state)
+        self._pids[state.store_key.name] = state.pid
+        self.classes[state.fields] = None
+        if self.on_added is not None:
+            self.on_added()
+
+    def remove(self, state: TrackedState) -> None:
+        self.unlink(state)
+        self.falling_asleep.pop(state.pid, None)
+        self.with_garbage.pop(state, None)
+        if self._pids.get(state.store_key.name) is state.pid:
+            del self._pids[state.store_key.name]
+
+    def find(self, name: str) -> TrackedState | None:
+        """Return the latest instance with this key."""
+        pid = self._pids.get(name)
+        server = None if pid is None else self._scheduler.server_of(pid)
+        return None if server is None else server._saved
+
+    def new_cursor(self) -> UseEntry:
+        """Return a cursor before the server that has been idle longest."""
+        cursor = UseEntry()
+        self.rewind(cursor)
+        return cursor
+
+    def states(self) -> list[TrackedState]:
+        """Return them all, the longest idle first."""
+        return self.advance(self.new_cursor(), math.inf, self.count)
