@@ -26,6 +26,10 @@ def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(method, "rows_of_job", only_arguments)
 
 
+def inline_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(method, "inline_rows", lambda record: {"": record.inline.get(b"")})
+
+
 def calls_of_steps_have_no_key(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RunningStep, "key_by_order", lambda *_: None)
 

@@ -48,6 +48,7 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
     ("plant", "problem"),
     [
         (job_bugs.finished_steps_are_not_loaded, "runs again after its commit"),
+        (job_bugs.inline_steps_are_not_loaded, "runs again after its commit"),
         (job_bugs.calls_of_steps_have_no_key, "counts twice"),
         (job_bugs.job_begins_before_the_commit, "its handler has not committed"),
         (job_bugs.stale_attempt_reaches_the_live_worker, "has written"),

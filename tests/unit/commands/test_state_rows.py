@@ -24,7 +24,7 @@ from zmqcluster.stores.store import Change, Key
 
 Lines = list[dict[str, Any]]
 ADA = Key(KIND, "ada")
-FROZEN_JOBS = Path(__file__).parents[2] / "conformance" / "saved_formats" / "format_2_jobs.jsonl"
+FROZEN = Path(__file__).parents[2] / "conformance" / "saved_formats"
 
 
 class Counter(zc.GenServer, durable="state_rows.counters"):
@@ -111,17 +111,26 @@ def test_a_worker_whose_only_rows_are_jobs_is_exported_whole(terminal: Terminal,
     assert run(result, store=terminal.stores["new"]) == ("call bob", "old")
 
 
-def test_frozen_jobs_of_format_2_resume(terminal: Terminal) -> None:
-    """The file has an ended job and a sleeping one. Never change it: every later release must open it."""
+@pytest.mark.parametrize(
+    ("file", "ids", "texts"),
+    [
+        ("format_2_jobs.jsonl", ("fc986d8f091a2b69", "7be702c7041b0fc9"), ("pay the rent", "call bob")),
+        ("format_2_inline_jobs.jsonl", ("2033e8f1a486da60", "4a142f4448cc78ba"), ("call bob", "x" * 330)),
+    ],
+)
+def test_frozen_jobs_of_format_2_resume(terminal: Terminal, file: str, ids: tuple[str], texts: tuple[str]) -> None:
+    """Never change the files: every later release must open them.
+
+    The first has an ended job and a sleeping one. In the second, all rows of one job are inline, and some of another.
+    """
 
     async def results() -> list[tuple[str, str]]:
         await zc.Supervisor.start([reminders])
-        ids = "fc986d8f091a2b69", "7be702c7041b0fc9"
         return [await reminders["ada"].remind.result(job_id, timeout_s=2_000) for job_id in ids]
 
     NODE_NAMES[:] = ["new"]
-    assert terminal.run("states", "--import", str(FROZEN_JOBS), store="new") == 0
-    assert run(results, store=terminal.stores["new"]) == [("pay the rent", "old"), ("call bob", "old")]
+    assert terminal.run("states", "--import", str(FROZEN / file), store="new") == 0
+    assert run(results, store=terminal.stores["new"]) == [(text, "old") for text in texts]
 
 
 def test_a_move_to_sqlite_to_postgresql_and_back_keeps_everything(terminal: Terminal) -> None:

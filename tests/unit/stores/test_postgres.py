@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import random
 from contextlib import closing
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import psycopg
@@ -57,6 +59,28 @@ def test_a_wrong_password_ends_the_start_and_a_server_that_starts_is_waited_for(
         async with await asyncio.start_unix_server(refuse, tmp_path / ".s.PGSQL.5432"):
             with pytest.raises(error, match=r"password authentication|starting up"):
                 await identity(f"postgresql://app:secret@/shop?host={tmp_path}&gssencmode=disable")
+
+    asyncio.run(main())
+
+
+def test_batches_are_larger_for_a_distant_server_whose_latency_is_probed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def counts_at(store: PostgresStore, latency_s: float, commits_count: int) -> list[int]:
+        clock = SimpleNamespace(monotonic=count(0.0, latency_s).__next__)
+        monkeypatch.setattr("zmqcluster.stores.postgres.store.time", clock)
+        counts = []
+        for _ in range(commits_count):
+            assert await store.save([Change(KEY, "writer", 0, 1, b"state")]) == [True]
+            counts.append(store.batch_count)
+        return counts
+
+    async def main() -> None:
+        store = PostgresStore(new_database())
+        assert await counts_at(store, 1 / 16, 5) == [1_000, 1_000, 1_000, 10, 1_000]
+        assert await counts_at(store, 1 / 256, 1) == [390]
+        assert await counts_at(store, 1 / 1024, 2) == await counts_at(store, 1 / 16, 2) == [250, 250]
+        await store.close()  # as after a failure
+        assert await counts_at(store, 1 / 16, 1) == [1_000]
+        await store.close()
 
     asyncio.run(main())
 

@@ -361,10 +361,14 @@ class StateWriter(ChangeQueue):
         self._other_stores.check()
 
     async def _save_changes(self) -> None:
-        """Save all that has changed until now, in one transaction unless it would be too large."""
+        """Save all that has changed until now, in one transaction unless it would be too large.
+
+        A store with a ``batch_count`` gets smaller ones, so that it commits one while the servers of the last continue.
+        """
         left_count = self.queued_count
-        while left_count > 0:
-            states, changes, unchanged, checks = self.take_changes(min(left_count, ROWS_MAX), SAVED_BYTES_MAX, Change)
+        while left_count > 0 and self.queued_count:
+            count_max = min(ROWS_MAX, getattr(self.store, "batch_count", ROWS_MAX))
+            states, changes, unchanged, checks = self.take_changes(count_max, SAVED_BYTES_MAX, Change)
             left_count -= len(states) + len(unchanged)
             if not await self._save_and_check(states, changes, unchanged, checks):
                 return

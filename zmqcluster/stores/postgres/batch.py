@@ -31,7 +31,7 @@ from zmqcluster.stores.postgres.statement_parts import (
     insert_rows,
     row_of_letter,
 )
-from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Row, Value, columns_of
+from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, Value, columns_of
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.sql_rows import FORGET_STEP, rows_of
 from zmqcluster.stores.store import Change
@@ -108,12 +108,11 @@ ALL_CONSUMED = f"1 / ((SELECT count(*) FROM consumed) = (SELECT count(*) FROM fo
 def statements_for(changes: Sequence[Change], request: int, last_commit: tuple[str, str, int]) -> list[Statement]:
     """Return the transaction for changes with distinct keys. Its last statement returns the rows of ANSWER."""
     prefix = f"#{request:012x}#"
-    states = [
-        (kind, name, writer + prefix + _number_of(change), loaded, version, state, wake_ms)
-        for change, (kind, name, writer, loaded, version, state, wake_ms) in zip(changes, rows_of(changes), strict=True)
-    ]
+    columns, plain = columns_of(list(rows_of(changes)), STATE_TYPES), prefix + NO_NUMBER
+    writers = [each.writer + (prefix + _number_of(each) if isinstance(each, RowChange) else plain) for each in changes]
+    columns[2] = Array(TEXT, writers)
     parts = _parts_of(changes)
-    values: list[Value] = [*columns_of(states, STATE_TYPES), *last_commit]
+    values: list[Value] = [*columns, *last_commit]
     for rows, types in zip(parts, PART_TYPES, strict=True):
         values += columns_of(rows, types) if rows else ()
     statement = Statement(_text(tuple(map(bool, parts))), values)
@@ -130,8 +129,8 @@ def is_committed(change: RowChange, column: str) -> bool:
     return writer_in(column) == change.writer and column[-12:] >= _number_of(change)
 
 
-def _number_of(change: Change) -> str:
-    return f"{change.rows.number:012x}" if isinstance(change, RowChange) else NO_NUMBER
+def _number_of(change: RowChange) -> str:
+    return f"{change.rows.number:012x}"
 
 
 def _parts_of(changes: Sequence[Change]) -> tuple[list[Row], ...]:

@@ -8,6 +8,7 @@ server.
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 from contextlib import suppress
 
@@ -31,6 +32,7 @@ class PostgresClient:
     """Connects at the first transaction, and at the next one after a failure."""
 
     def __init__(self, url: PostgresUrl) -> None:
+        self.quickest_commit_s = math.inf  # on this connection; the store measures it
         self._url = url
         self._connection: Connection | None = None
         self._turn = asyncio.Lock()
@@ -60,6 +62,7 @@ class PostgresClient:
 
     def close(self) -> None:
         connection, self._connection = self._connection, None
+        self.quickest_commit_s = math.inf  # the next primary may be farther away
         if connection is not None:
             connection.close()
 

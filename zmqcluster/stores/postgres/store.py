@@ -11,6 +11,7 @@ Needs the extra ``zmqcluster[postgres]``. See docs/guides/postgresql.md.
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from typing import TypeVar
@@ -35,6 +36,9 @@ __all__ = ["PostgresStore"]
 R = TypeVar("R", RowRange, InboxRange)
 
 PAGE_ROWS = 500  # rows per page of a listing
+BATCH_COUNT_MIN, BATCH_COUNT_MAX = 250, 1_000
+BATCH_COUNT_PER_S = 100_000  # of the quickest commit: so many changes take the server two or three times as long
+PROBE_COUNT = 10  # changes in a commit that measures the latency
 KEY_TYPES = (TEXT, TEXT)
 INBOX_TYPES = (*KEY_TYPES, BIGINT, BIGINT, BYTEA)
 LIMIT_EXCEEDED = "54000"
@@ -81,6 +85,14 @@ class PostgresStore:
     def __repr__(self) -> str:
         return f"PostgresStore({str(self._url)!r})"
 
+    @property
+    def batch_count(self) -> int:
+        """How many changes are worth a transaction of their own: more if the server is distant, or its disk slow."""
+        count = self._client.quickest_commit_s * BATCH_COUNT_PER_S
+        if count > BATCH_COUNT_MIN and self._saves_count > 2 and self._saves_count.bit_count() == 1:
+            return PROBE_COUNT  # ever more rarely; under constant load no other commit is small
+        return int(min(max(count, BATCH_COUNT_MIN), BATCH_COUNT_MAX))
+
     async def identity(self) -> str:
         rows = await self._read(IDENTITY) or await self._fetch(*NEW_IDENTITY, IDENTITY)  # a schema-only dump has no row
         return str(rows[0][0])
@@ -107,6 +119,8 @@ class PostgresStore:
         for tombstones in expired_tombstones(changes):
             with suppress(ConfigError):  # the user may have no right to delete rows
                 await self._fetch(Statement(REMOVE, tombstones))
+        if not refused and len(first) == len(changes):
+            return [True] * len(changes)
         # A statement writes a row once. Two servers of one node may have the same key; the second one comes after it.
         others = [change for change in changes if first[change.key] is not change]
         accepted = iter(await self.save(others) if others else ())
@@ -117,7 +131,9 @@ class PostgresStore:
         self._saves_count += 1
         last_key = self._last_commit.key_for(changes)
         last = ("", "", 0) if last_key is None else (last_key.kind, last_key.name, self._last_commit.revision)
-        answer = await self._fetch(*statements_for(changes, self._saves_count, last))
+        statements, began_s = statements_for(changes, self._saves_count, last), time.monotonic()
+        answer = await self._fetch(*statements)
+        self._client.quickest_commit_s = min(self._client.quickest_commit_s, time.monotonic() - began_s)
         revisions = {(kind, name): revision for position, kind, name, revision in answer if position is None}
         last_revision = revisions.pop((None, None))
         if last_key is not None:

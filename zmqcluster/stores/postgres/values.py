@@ -13,7 +13,7 @@ __all__ = ["BIGINT", "BYTEA", "TEXT", "Array", "Row", "Value", "columns_of", "en
 
 BOOLEAN, BYTEA, BIGINT, SMALLINT, INTEGER, TEXT, TIMESTAMPTZ = 16, 17, 20, 21, 23, 25, 1184  # object ids of types
 ARRAY_OF = {BYTEA: 1001, TEXT: 1009, BIGINT: 1016}
-ARRAY_HEAD = struct.Struct("!iiIii")  # dimensions, has NULL, type of the items, their count, the first index
+ARRAY_HEAD = struct.Struct("!iiIii")  # dimensions, may have NULL, type of the items, their count, the first index
 LENGTH = struct.Struct("!i").pack
 BIGINT_ITEM = struct.Struct("!iq").pack  # with its length
 NULL = LENGTH(-1)
@@ -47,13 +47,21 @@ def encode(value: Value) -> tuple[int, bytes]:
     if not isinstance(value, Array):
         return (BIGINT, value.to_bytes(8, signed=True)) if isinstance(value, int) else (BYTEA, value)
     item_type, items = value
-    head = ARRAY_HEAD.pack(1, None in items, item_type, len(items), 1)
+    head = ARRAY_HEAD.pack(1, True, item_type, len(items), 1)  # the server looks for NULL itself
+    if len(items) > 1 and items[0] == items[-1] and items.count(items[0]) == len(items):  # such as the kind
+        return ARRAY_OF[item_type], head + _encode_items(item_type, items[:1]) * len(items)
+    return ARRAY_OF[item_type], head + _encode_items(item_type, items)
+
+
+def _encode_items(item_type: int, items: Sequence[Any]) -> bytes:
     if item_type == BIGINT:
-        parts = [NULL if item is None else BIGINT_ITEM(8, item) for item in items]
-    else:
-        fields = [item.encode() for item in items] if item_type == TEXT else items
-        parts = [NULL if field is None else LENGTH(len(field)) + field for field in fields]
-    return ARRAY_OF[item_type], head + b"".join(parts)
+        return b"".join([NULL if item is None else BIGINT_ITEM(8, item) for item in items])
+    fields = list(map(str.encode, items)) if item_type == TEXT else items
+    if not all(fields):
+        return b"".join([NULL if field is None else LENGTH(len(field)) + field for field in fields])
+    parts = [b""] * (2 * len(fields))
+    parts[::2], parts[1::2] = map(LENGTH, map(len, fields)), fields
+    return b"".join(parts)
 
 
 def columns_of(rows: Sequence[Row], types: Sequence[int]) -> list[Array]:

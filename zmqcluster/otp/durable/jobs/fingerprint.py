@@ -7,6 +7,7 @@ so a release may add one to a class. What cannot be encoded, such as a client or
 from __future__ import annotations
 
 import dataclasses
+from functools import lru_cache
 from typing import Any
 
 from zmqcluster.core import encode, hash64
@@ -16,6 +17,7 @@ __all__ = ["fingerprint"]
 
 PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 DEPTH_MAX = 16  # what is nested more deeply is not compared
+CLASSES_MAX = 256  # whose defaults are cached
 EMPTY: dict[object, object] = {list: [], dict: {}, set: set(), tuple: ()}  # the defaults that common factories make
 NO_DEFAULT = object()
 
@@ -51,6 +53,7 @@ def _canonical(value: Any, depth: int) -> bytes:
     return encode(sorted(fields.items()))
 
 
+@lru_cache(CLASSES_MAX)
 def _defaults(cls: Any) -> dict[str, Any] | None:
     """Return the default of each field of a dataclass, a NamedTuple or a pydantic model; None for another class."""
     if dataclasses.is_dataclass(cls):

@@ -85,7 +85,7 @@ class StepRecord(NamedTuple):
         fields: Any = decode(row)
         if type(fields) is not tuple or tuple(map(type, fields[:5])) != (str, int, int, int, bytes):
             raise DecodeError(0, "a step of a job is malformed")
-        return cls(*fields[:5])
+        return tuple.__new__(cls, fields[:5])
 
 
 class Outcome(NamedTuple):

@@ -13,7 +13,7 @@ from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.row_store import Page, RowRange, RowStore
 from zmqcluster.stores.store import Key
 
-__all__ = ["JobInfo", "StepInfo", "infos_of", "jobs_in", "records_in", "rows_of_job", "saved_jobs"]
+__all__ = ["JobInfo", "StepInfo", "infos_of", "inline_rows", "jobs_in", "records_in", "rows_of_job", "saved_jobs"]
 
 PAGE_ROWS = 1_000
 
@@ -90,6 +90,11 @@ async def saved_jobs(store: RowStore, key: Key, state: bytes | None) -> list[Job
     return jobs
 
 
+def inline_rows(record: JobRecord) -> dict[str, bytes]:
+    """Return the rows in a job's record, by the names that ``rows_of_job`` gives them."""
+    return {name.decode("utf-8", "surrogatepass"): row for name, row in (record.inline or {}).items()}
+
+
 async def rows_of_job(
     read: Callable[[RowRange], Awaitable[Page[tuple[bytes, bytes]]]],
     key: Key,
@@ -98,8 +103,8 @@ async def rows_of_job(
     record: JobRecord,
 ) -> AsyncIterator[tuple[str, bytes]]:
     """Iterate over the names and rows of a job's steps. The row of its arguments has the empty name."""
-    for name, row in (record.inline or {}).items():
-        yield name.decode(errors="surrogatepass"), row
+    for name, row in inline_rows(record).items():
+        yield name, row
     if record.room_bytes >= 0:
         return
     prefix, end = row_range(job_id)

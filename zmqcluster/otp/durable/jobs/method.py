@@ -20,7 +20,7 @@ from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, Attempt, JobFu
 from zmqcluster.otp.durable.jobs.bound_job import CANCEL, LIST, WAIT, BoundJob
 from zmqcluster.otp.durable.jobs.handle import JobHandle
 from zmqcluster.otp.durable.jobs.layout import JOBS, JobRecord, Outcome, StepRecord, encode_bounded
-from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of, rows_of_job
+from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of, inline_rows, rows_of_job
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
 from zmqcluster.otp.durable.jobs.server_jobs import jobs_of, waiting
@@ -141,16 +141,13 @@ class JobMethod(JobFunction, Generic[P, R_co]):
 
 async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, StepRecord]]:
     """Return the encoded arguments and the finished steps. Raises DecodeError."""
-    arguments, saved = None, {}
-    read = partial(attempt.writer.queries.ask, attempt.writer.store.read_rows)
-    async for name, row in rows_of_job(read, attempt.key, attempt.life, attempt.id, record):
-        if name:
-            saved[name] = StepRecord.of(row)
-        else:
-            arguments = row
-    if arguments is None:
+    rows = inline_rows(record)
+    if record.room_bytes < 0:
+        read = partial(attempt.writer.queries.ask, attempt.writer.store.read_rows)
+        rows = {name: row async for name, row in rows_of_job(read, attempt.key, attempt.life, attempt.id, record)}
+    if (arguments := rows.pop("", None)) is None:
         raise DecodeError(0, "the store has no rows of the job")
-    return arguments, saved
+    return arguments, {name: StepRecord.of(row) for name, row in rows.items()}
 
 
 def _check(function: Any) -> None:

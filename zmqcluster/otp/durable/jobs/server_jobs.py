@@ -138,7 +138,7 @@ class ServerJobs:
             raise Refusal(UsageError(f"attempt {number} of the job {job_id} is over: its call did not run"))
 
     def is_current(self, job_id: str, number: int) -> bool:
-        entry = self.table.get(job_id)
+        entry = self._state.extra_fields.get(JOBS, {}).get(job_id)
         return entry is not None and entry[STATUS] == "running" and entry[ATTEMPT] == number
 
     def save_step(self, job_id: str, number: int, name: bytes, row: bytes) -> None:
@@ -176,8 +176,6 @@ class ServerJobs:
         for job_id, entry in self.table.items():
             if job_id in self._attempts:
                 continue
-            if len(entry) <= ROOM_BYTES:  # of an earlier format
-                entry[:] = JobRecord.of(entry)
             if entry[STATUS] == "running":
                 self._pause(job_id, entry, self._lost(job_id, entry))
             now_ms = state.writer.unix_ms()  # not before that of a loss, which may resume at once
@@ -191,6 +189,8 @@ class ServerJobs:
         if not isinstance(function, JobFunction):
             self._pause(job_id, entry, waiting(now_ms, f"{cls.__qualname__} has no job {entry[NAME]!r}"))
             return
+        if len(entry) <= ROOM_BYTES:  # it was saved without inline rows
+            entry[:] = JobRecord.of(entry)
         entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = "running", now_ms, ""
         entry[ATTEMPT] += 1
         self._begin_attempt(function, job_id, entry[ATTEMPT], JobRecord.of(entry))

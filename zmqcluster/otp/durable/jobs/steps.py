@@ -14,7 +14,7 @@ from functools import partial
 from types import CoroutineType, FunctionType
 from typing import Any, Literal, NamedTuple, TypeVar, TypeVarTuple, overload
 
-from zmqcluster.core import BoundCall, decode, encode
+from zmqcluster.core import BoundCall, current_scheduler, decode, encode
 from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process_exit
 from zmqcluster.otp.durable.alarm_retries import pause_ms
 from zmqcluster.otp.durable.jobs.attempt import SAVE, Attempt, Pause
@@ -52,7 +52,7 @@ class CurrentJob(NamedTuple):
 class Steps:
     """The steps of one attempt. It is made in the attempt's process; ``saved`` are the finished ones."""
 
-    __slots__ = ("_count", "_names", "_process", "_saved", "_size_bytes", "_tasks", "attempt")
+    __slots__ = ("_count", "_loop", "_names", "_process", "_saved", "_size_bytes", "_tasks", "attempt")
 
     def __init__(self, attempt: Attempt, saved: dict[str, StepRecord]) -> None:
         self.attempt = attempt
@@ -60,7 +60,8 @@ class Steps:
         self._count = len(saved)
         self._size_bytes = sum(len(each.value) for each in saved.values()) if saved else 0
         self._names: set[str] = set()
-        self._process = asyncio.current_task()
+        self._loop = current_scheduler().loop  # asyncio asks the kernel for the process id to find it
+        self._process = asyncio.current_task(self._loop)
         self._tasks: dict[str, asyncio.Task[Any] | None] = {}  # of the steps that have not ended
 
     def close(self) -> None:
@@ -127,7 +128,7 @@ class Steps:
         if record is None and self._size_bytes >= STEPS_BYTES_MAX:
             raise UsageError(f"the steps of a job store at most {STEPS_BYTES_MAX} bytes, and {name!r} did not run")
         self._names.add(name)
-        self._tasks[name] = asyncio.current_task()
+        self._tasks[name] = asyncio.current_task(self._loop)
         return record
 
     async def _run(self, name: str, function: Any, arguments: tuple[Any, ...], retries: int) -> Any:

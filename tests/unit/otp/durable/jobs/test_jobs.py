@@ -496,6 +496,21 @@ async def test_concurrent_steps_pass_a_full_mailbox_and_survive_a_kill(desk, mon
     assert await desk.work.result(job_id) == RAN == list("abcdef")
 
 
+async def test_jobs_run_through_a_store_that_takes_few_changes_at_once(desk, node, monkeypatch):
+    async def save(changes, save=node.store.save):
+        RAN.append(len(changes))
+        return await save(changes)
+
+    async def result(key):
+        return await desks[key].work.result(await desks[key].begin())
+
+    monkeypatch.setattr(node.store, "batch_count", 3, raising=False)
+    monkeypatch.setattr(node.store, "save", save)
+    BODIES.append(lambda _: zc.step("a", asyncio.sleep, 1, zc.own_key()))
+    assert await asyncio.gather(*map(result, "abcdefgh")) == list("abcdefgh")
+    assert max(RAN) == 3
+
+
 async def test_forget_ends_a_job(desk):
     job_id = await begin(lambda _: zc.forever())
     await zc.forget(*KEY)
