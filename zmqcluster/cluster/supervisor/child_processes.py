@@ -37,7 +37,7 @@ from zmqcluster.otp.supervision.start_child import start_child_nowait
 from zmqcluster.runtime.process import cancel_timer, exit, send, send_after
 from zmqcluster.runtime.scheduler_hooks import reason_of
 
-__all__ = ["PROCESSES", "ChildProcesses", "ShutdownTimeout", "SpawnFailed"]
+__all__ = ["DRAIN_SHARES", "PROCESSES", "ChildProcesses", "ShutdownTimeout", "SpawnFailed"]
 
 PROCESSES: ScopedKeys[ChildProcesses] = ScopedKeys("zmqcluster.processes:")  # by the scope of their supervisor
 

@@ -180,6 +180,11 @@ class ClusterSupervisor:
         profile = HostProfile(tuple(sorted(set(names))), weight)
         self._host = HostOptions(hosts, profile, redistribute, max_children, backoff)
 
+    @property
+    def backoff(self) -> Backoff | None:
+        """The delays between the restarts of a child that crashes on this node."""
+        return self._host.backoff
+
     def child_spec(self, *, revives: bool = False) -> ChildSpec:
         """Return how a supervisor starts the replica of this node.
 

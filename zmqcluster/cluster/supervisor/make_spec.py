@@ -14,7 +14,7 @@ from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.process import Via, is_duration
 
-__all__ = ["checked_id", "make_spec"]
+__all__ = ["ChildSettings", "checked_id", "make_spec"]
 
 NUMBER_MAX = 1 << 53  # larger numbers in a spec are clamped to this, which is effectively unlimited
 

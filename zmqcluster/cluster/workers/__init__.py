@@ -15,7 +15,6 @@ from collections.abc import Iterable
 from inspect import signature
 from typing import Any, Generic, NoReturn, TypeVar, Unpack
 
-from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.workers.alarm_clock import AlarmClock
 from zmqcluster.cluster.workers.follow.publisher import publisher_specs
@@ -23,8 +22,10 @@ from zmqcluster.cluster.workers.handle import handle_class
 from zmqcluster.cluster.workers.mail.bell import Host
 from zmqcluster.cluster.workers.mail.bell_server import BellServer
 from zmqcluster.cluster.workers.mail.relay import PREFIX
+from zmqcluster.cluster.workers.shards.options import check_shards
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
+from zmqcluster.cluster.workers.via import WorkerNames
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
@@ -42,12 +43,19 @@ class Workers(Generic[S]):
 
     Args:
         server: the class. It is started without arguments, because a worker may start at any time, on any node.
+        shards: for very many workers, the number of groups in which they are placed, such as 1024. A node then knows
+            only its own workers. ``names`` and ``supervisor`` list the shards.
         supervisor: their supervisor, if it needs options: ``ClusterSupervisor("donors", redistribute=True)``.
         options: passed to ``ClusterSupervisor.ensure``, such as ``shutdown_s``. Set ``sleep_after_s`` on the class.
     """
 
     def __init__(
-        self, server: type[S], *, supervisor: ClusterSupervisor | None = None, **options: Unpack[ManyOptions]
+        self,
+        server: type[S],
+        *,
+        shards: int | None = None,
+        supervisor: ClusterSupervisor | None = None,
+        **options: Unpack[ManyOptions],
     ) -> None:
         if not (isinstance(server, type) and issubclass(server, GenServer)):
             raise ConfigError(f"Workers takes a durable GenServer class, not {server!r}")
@@ -64,9 +72,12 @@ class Workers(Generic[S]):
         if unknown := options.keys() - ManyOptions.__annotations__.keys():
             raise ConfigError(_unknown_option(server, server._durable.kind, min(unknown)))
         self.server = server
-        self.names = ClusterRegistry(server._durable.kind)
+        self.names = WorkerNames(server._durable.kind)
         self.supervisor = supervisor or ClusterSupervisor(server._durable.kind)
-        self._starter = WorkerStarter(server, self.names, self.supervisor, options)
+        self.shards = shards
+        if shards is not None:
+            check_shards(shards, server, self.supervisor, options)
+        self._starter = WorkerStarter(server, self.supervisor, options)
         self._handle_class = handle_class(server)
 
     def child_spec(self) -> ChildSpec:
@@ -80,7 +91,7 @@ class Workers(Generic[S]):
         return self._spec([self.names])
 
     def _spec(self, children: list[Any]) -> ChildSpec:
-        arguments = (children, self.names.scope, self.supervisor.scope, self._starter.shutdown_s)
+        arguments = (children, self._starter, self.shards or 0)
         return ChildSpec(f"workers:{self.names.scope}", WorkersSupervisor, arguments)
 
     def __getitem__(self, key: str) -> S:
@@ -118,7 +129,7 @@ def _unknown_option(server: type[GenServer], kind: str, option: str) -> str:
     elif option in signature(ClusterSupervisor).parameters:
         advice = f"Write Workers({server.__name__}, supervisor=zc.ClusterSupervisor({kind!r}, {option}=...))"
     else:
-        advice = f"Its options are supervisor, {', '.join(ManyOptions.__annotations__)}"
+        advice = f"Its options are shards, supervisor, {', '.join(ManyOptions.__annotations__)}"
     return f"Workers has no option {option}. {advice}"
 
 

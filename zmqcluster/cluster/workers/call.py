@@ -16,12 +16,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.outbox import current_outbox, gives_receipts
 from zmqcluster.cluster.workers.outbox_budget import CALL_BYTES, bytes_of
 from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S, Outgoing
 from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
 from zmqcluster.core import BoundCall, current_scheduler, with_this_sender
 from zmqcluster.errors import (
     CallTimeout,
@@ -33,7 +33,6 @@ from zmqcluster.errors import (
     ServerExited,
 )
 from zmqcluster.exits import Crashed
-from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.once import TOO_LATE, TRY
 from zmqcluster.runtime.fairness import let_others_run
@@ -85,7 +84,7 @@ class WorkerCall:
         via, number, began_s = method.dest, next(outbox.numbers), scheduler.loop.time()
         is_called, pid, tries_count = False, None, 0
         stamp = 0 if method.once_key is None else outbox.next_stamp()
-        ended: Pid | None = None
+        ended: Place | None = None
         unsure: ClusterError | None = None  # the error of the first attempt that may have run
         while True:
             try:
@@ -136,7 +135,7 @@ class WorkerCall:
         return isinstance(error, NOT_DONE) or (is_harmless and isinstance(error, MAYBE_DONE))
 
     def _send(
-        self, arguments: tuple[Any, ...], keywords: dict[str, Any], stamp: int, is_retry: bool, pid: Pid | None
+        self, arguments: tuple[Any, ...], keywords: dict[str, Any], stamp: int, is_retry: bool, pid: Place | None
     ) -> Any:
         """Send the call, with its stamp if it has an idempotency key: see otp/durable/once.py."""
         if stamp and pid is not None and gives_receipts(pid):
@@ -144,13 +143,13 @@ class WorkerCall:
         return self._method(*arguments, **keywords)
 
     async def _send_in_turn(
-        self, number: int, send: Callable[[Pid], Any], began_s: float, ended: Pid | None
-    ) -> tuple[Pid, Any]:
+        self, number: int, send: Callable[[Place], Any], began_s: float, ended: Place | None
+    ) -> tuple[Place, Any]:
         """Have the route send the call behind the earlier messages. Return the instance that got it, and the call."""
         via, scheduler = self._method.dest, current_scheduler()
         limit_s = self._starter.limit_of_wait(self._method.timeout_s)
         turn = scheduler.promise(via, None if limit_s is None else max(0.0, began_s + limit_s - scheduler.loop.time()))
-        sent: list[tuple[Pid, Any]] = []
+        sent: list[tuple[Place, Any]] = []
         as_caller = with_this_sender(lambda pid: sent.append((pid, send(pid))))
         route = current_outbox().route(via, self._starter.start)
         try:
@@ -164,13 +163,13 @@ class WorkerCall:
         return sent[0]
 
 
-def _is_about(error: ClusterError, via: RegistryVia, pid: Pid | None) -> bool:
+def _is_about(error: ClusterError, via: WorkerVia, pid: Place | None) -> bool:
     """Whether ``error`` is about the worker that was called. If not, its method has run, and raised it as a Refusal."""
     match error:
         case NoProcessError(dest=server) | ServerExited(server=server) | CallTimeout(server=server):
             return server in (via, pid)
         case NoConnectionError():
-            return pid is not None and error.node == pid.node
+            return pid is not None and error.node == node_at(pid)
         case NotSaved():
             return (error.kind, error.name) == (via.scope, via.key)
     return False

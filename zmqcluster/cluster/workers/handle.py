@@ -6,12 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.workers.call import WorkerCall
 from zmqcluster.cluster.workers.follow.reader import log_properties
 from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import CallMethod, CastMethod, new_pair
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
@@ -45,7 +45,7 @@ class WorkerHandle:
 
     def _cast(self, method: CastMethod[...], /, *arguments: Any, **keywords: Any) -> None:
         starter = self._starter
-        via = RegistryVia(starter.server._durable.kind, self._key)
+        via = WorkerVia(starter.kind, self._key)
         current_outbox().cast(via, starter.start, method.name, arguments, keywords)
 
     def __repr__(self) -> str:
@@ -93,6 +93,6 @@ def _binder(
 
     def bind(handle: WorkerHandle) -> WorkerCall:
         starter = handle._starter
-        return WorkerCall(starter, method.bind(RegistryVia(starter.server._durable.kind, handle._key)))
+        return WorkerCall(starter, method.bind(WorkerVia(starter.kind, handle._key)))
 
     return bind

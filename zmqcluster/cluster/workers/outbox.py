@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.workers.outbox_budget import CAST_BYTES, OutboxBudget, bytes_of
 from zmqcluster.cluster.workers.route import Outgoing, WorkerRoute
 from zmqcluster.cluster.workers.start_slots import StartSlots
+from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
 from zmqcluster.core import (
     cast_with_receipt,
     copy_arguments,
@@ -33,7 +33,7 @@ from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 
 __all__ = ["Outbox", "current_outbox", "gives_receipts"]
 
-Start = Callable[[str], Awaitable[None]]
+Start = Callable[[str], Awaitable[Pid | None]]
 
 
 def current_outbox() -> Outbox:
@@ -44,10 +44,10 @@ def current_outbox() -> Outbox:
     return outbox
 
 
-def gives_receipts(pid: Pid) -> bool:
+def gives_receipts(pid: Place) -> bool:
     """Whether the node of ``pid`` confirms casts, and takes the stamps of calls; the previous release does not."""
     links = node().links
-    peer = None if links is None else links.up.get(pid.node)
+    peer = None if links is None else links.up.get(node_at(pid))
     return peer is None or RECEIPTS in peer.capabilities
 
 
@@ -60,7 +60,7 @@ class Outbox:
     """
 
     def __init__(self) -> None:
-        self.routes: dict[RegistryVia, WorkerRoute] = {}
+        self.routes: dict[WorkerVia, WorkerRoute] = {}
         self.numbers = itertools.count()
         self.casts_counts: Counter[str] = Counter()  # by kind
         self.closed: set[str] = set()
@@ -75,7 +75,7 @@ class Outbox:
         self._stamp = max(self._stamp + 1, int((scheduler.loop.time() if scheduler.virtual else time.time()) * 1e6))
         return self._stamp
 
-    def route(self, via: RegistryVia, start: Start) -> WorkerRoute:
+    def route(self, via: WorkerVia, start: Start) -> WorkerRoute:
         """Return the route to a worker; the caller must give it a message at once."""
         route = self.routes.get(via)
         if route is None:
@@ -83,7 +83,7 @@ class Outbox:
         return route
 
     def cast(
-        self, via: RegistryVia, start: Start, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
+        self, via: WorkerVia, start: Start, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
     ) -> None:
         """Cast to a worker. The arguments are copied, because the cast may be sent later, or again.
 
@@ -102,11 +102,11 @@ class Outbox:
         route = self.route(via, start)
         route.cast(outgoing, pid)
         if budget.casts_bytes > budget.free_bytes:
-            budget.throttle(route, pid)
+            budget.throttle(route, pid if isinstance(pid, Pid) else None)
 
     async def wait_for_casts(self, kind: str, name: str) -> None:
         """Wait until a worker has confirmed the casts of this node, for at most END_S_MAX."""
-        route = self.routes.get(RegistryVia(kind, name))
+        route = self.routes.get(WorkerVia(kind, name))
         await wait_until(lambda: route is None or not route.casts_count, END_S_MAX)
 
     def abandon(self, kind: str) -> None:
@@ -120,7 +120,7 @@ class Outbox:
             del self.routes[route.via]
 
 
-def _send_cast(method: str, arguments: tuple[Any, ...], keywords: dict[str, Any] | None, pid: Pid) -> Any:
+def _send_cast(method: str, arguments: tuple[Any, ...], keywords: dict[str, Any] | None, pid: Place) -> Any:
     if gives_receipts(pid):
         return cast_with_receipt(pid, method, arguments, keywords)
     return current_scheduler().cast(pid, arguments, method, keywords)

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol
 
-from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import STATE_WRITER, count_unhandled, current_scheduler, message_bytes, pause_self
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import MailboxFull, Overloaded
@@ -52,7 +52,7 @@ def bytes_of(arguments: tuple[Any, ...], keywords: dict[str, Any] | None) -> int
 class Route(Protocol):
     """The part of ``WorkerRoute`` that the budget needs."""
 
-    via: RegistryVia
+    via: WorkerVia
     casts_count: int
     casts_bytes: int
 
@@ -76,7 +76,7 @@ class OutboxBudget:
 
     # --- casts
 
-    def admit_cast(self, via: RegistryVia, route: Route | None) -> None:
+    def admit_cast(self, via: WorkerVia, route: Route | None) -> None:
         """Raise MailboxFull if there is no room for another cast to this worker."""
         is_behind = route is not None and route.casts_bytes > ROUTE_BYTES_MAX
         bytes_max = SHARED_BYTES_MAX if is_behind else BYTES_MAX
@@ -144,7 +144,7 @@ class OutboxBudget:
     # --- calls
 
     @contextmanager
-    def waiting_call(self, via: RegistryVia, size_bytes: int, *, is_in_route: bool) -> Iterator[None]:
+    def waiting_call(self, via: WorkerVia, size_bytes: int, *, is_in_route: bool) -> Iterator[None]:
         """Count a call while it waits in its route, or for the first try to start its worker. Raises Overloaded."""
         now_s = self._scheduler.loop.time()
         if self.calls_bytes <= CALLS_BYTES_MAX:
@@ -161,6 +161,6 @@ class OutboxBudget:
             self.calls_bytes -= size_bytes
             self._calls_count -= 1
 
-    def _refuse(self, via: RegistryVia, reason: str, cause: str) -> None:
+    def _refuse(self, via: WorkerVia, reason: str, cause: str) -> None:
         report_overload(self._scheduler, reason, via.scope)
         raise Overloaded(via, None, self._calls_count, cause)

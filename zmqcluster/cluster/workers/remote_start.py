@@ -24,14 +24,17 @@ __all__ = ["START_FOR_CLIENT", "start_remotely"]
 START_FOR_CLIENT = "zmqcluster.workers:start_for_client"  # see supervisor.py
 
 
-async def start_remotely(name: RegistryVia, timeout_s: float) -> None:
-    """Have a peer start the worker. Raises as ``ClusterSupervisor.ensure``, and NoMember at once if no peer can."""
+async def start_remotely(name: RegistryVia, key: str, timeout_s: float) -> None:
+    """Have a peer start a worker, and wait for ``name``, which is that of the worker or of its shard.
+
+    Raises as ``ClusterSupervisor.ensure``, and NoMember at once if no peer can.
+    """
     here, before = node(), name.whereis()
     peers = here.nodes_without_clients()
     for peer in sorted(filter(reads_mail, peers), key=lambda peer: hash64(f"{peer} {name.key}".encode())):
         with suppress(NotExported, RemoteBusy, RemoteExit):  # it has no workers, is too busy, or stops
             try:
-                is_host, pid = await erpc.call(peer, START_FOR_CLIENT, name.scope, name.key, timeout_s=timeout_s)
+                is_host, pid = await erpc.call(peer, START_FOR_CLIENT, name.scope, key, timeout_s=timeout_s)
             except RemoteError as error:
                 raise error.error or error from None
             if is_host:

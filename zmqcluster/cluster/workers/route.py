@@ -7,6 +7,9 @@
 Invariant: nothing is sent to an instance while another one has an unconfirmed cast, or while an earlier message waits.
 Casts therefore keep their order through crashes, sleep and moves, and a call does not overtake them. A cast that may
 have run is never retried: it is counted and logged.
+
+With shards, a message to the address of a worker may start a new instance, so it is sent only while no cast is
+unconfirmed, and nothing follows a cast that was sent so. If several casts wait, the route asks for the pid.
 """
 
 from __future__ import annotations
@@ -18,9 +21,9 @@ from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.workers.outbox_budget import CAST_BYTES, OutboxBudget
 from zmqcluster.cluster.workers.start_slots import StartSlots
+from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
 from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import Call, current_scheduler, is_exiting
 from zmqcluster.errors import (
@@ -65,7 +68,7 @@ class Outgoing(NamedTuple):
     """
 
     number: int
-    send: Callable[[Pid], Any]
+    send: Callable[[Place], Any]
     context: contextvars.Context
     turn: Call | None = None
     size_bytes: int = 0
@@ -81,8 +84,8 @@ class WorkerRoute:
 
     def __init__(
         self,
-        via: RegistryVia,
-        start: Callable[[str], Awaitable[None]],
+        via: WorkerVia,
+        start: Callable[[str], Awaitable[Pid | None]],
         on_change: Callable[[WorkerRoute, int], None],
         budget: OutboxBudget,
         slots: StartSlots,
@@ -99,8 +102,9 @@ class WorkerRoute:
         self._is_sorted = True
         self._sent: dict[Call, Outgoing] = {}  # by receipt
         self._sent_bytes = 0  # of the large ones
-        self._pid: Pid | None = None  # to which they were sent
-        self._ended: Pid | None = None  # a stopped instance that the registry may still return
+        self._pid: Place | None = None  # to which they were sent
+        self._ended: Place | None = None  # a stopped instance that the registry may still return
+        self._found: Pid | None = None  # the instance that the last start has returned
         self._is_pumping = False
         self._answered: asyncio.Future[None] | None = None  # done when at most ``_awaited_count`` are unconfirmed
         self._awaited_count = 0
@@ -112,15 +116,25 @@ class WorkerRoute:
     def is_empty(self) -> bool:
         return not (self._is_pumping or self._sent)
 
-    def is_open(self, pid: Pid | None) -> bool:
+    def is_open(self, pid: Place | None) -> bool:
         """Whether a message may go to ``pid`` at once."""
-        return not self._is_pumping and pid is not None and (not self._sent or pid == self._pid)
+        return not self._is_pumping and pid is not None and not self._must_wait(pid)
+
+    def _must_wait(self, pid: Place | None) -> bool:
+        """Whether a message to ``pid`` could reach another instance than the unconfirmed casts."""
+        return bool(self._sent) and (pid != self._pid or type(pid) is tuple)
+
+    def _instance_at(self, pid: Place | None) -> Place | None:
+        """Return the pid in place of an address, if it is known."""
+        found = self._found
+        return found if found is not None and type(pid) is tuple and found.node == pid[1] else pid
 
     # --- for senders
 
-    def cast(self, outgoing: Outgoing, pid: Pid | None) -> None:
+    def cast(self, outgoing: Outgoing, pid: Place | None) -> None:
         """Send a cast to ``pid``, which has the name, or keep it. Raises if it cannot be sent at all."""
         self._count(outgoing, 1)
+        pid = self._instance_at(pid)
         if pid is not None and self.is_open(pid) and self._sent_bytes < SENT_BYTES_MAX:
             try:
                 return self._track(outgoing, pid, outgoing.send(pid))
@@ -133,7 +147,7 @@ class WorkerRoute:
                 raise
         return self._keep(outgoing)
 
-    async def wait_for_turn(self, outgoing: Outgoing, ended: Pid | None) -> None:
+    async def wait_for_turn(self, outgoing: Outgoing, ended: Place | None) -> None:
         """Wait until the call has been sent. ``ended`` is an instance that did not handle it.
 
         Raises:
@@ -171,7 +185,7 @@ class WorkerRoute:
         self._budget.count_cast(self, size_bytes)
         self._on_change(self, change)
 
-    def _track(self, outgoing: Outgoing, pid: Pid, receipt: Call | None) -> None:
+    def _track(self, outgoing: Outgoing, pid: Place, receipt: Call | None) -> None:
         if receipt is None:
             self._count(outgoing, -1)
             return
@@ -232,8 +246,8 @@ class WorkerRoute:
         scheduler = current_scheduler()
         try:
             while self._waiting:
-                pid = self.via.whereis()
-                if self._sent and (pid != self._pid or pid == self._ended):
+                pid = self._next_place()
+                if self._must_wait(pid) or (self._sent and pid == self._ended):
                     await self._wait_for_receipts(0)
                 elif len(self._sent) >= SENT_MAX:
                     await self._wait_for_receipts(SENT_MAX // 2)
@@ -255,6 +269,19 @@ class WorkerRoute:
             self._is_pumping = False
             self._report_lost()
             self._on_change(self, 0)
+
+    def _first(self) -> Outgoing:
+        if not self._is_sorted:
+            self._waiting, self._is_sorted = OrderedDict(sorted(self._waiting.items())), True
+        return next(iter(self._waiting.values()))
+
+    def _next_place(self) -> Place | None:
+        """Return where the first message that waits can go; None: the worker has to be started, or asked for."""
+        pid = self.via.whereis()
+        if type(pid) is not tuple or self._first().turn is not None:
+            return pid
+        pid = self._instance_at(pid)
+        return None if type(pid) is tuple and len(self._waiting) > 1 else pid
 
     async def _wait_for_receipts(self, left_count: int) -> None:
         self._answered, self._awaited_count = asyncio.get_running_loop().create_future(), left_count
@@ -281,7 +308,9 @@ class WorkerRoute:
             self._is_start_late = False
             try:
                 if self._waiting:
-                    await self._start(self.via.key)
+                    self._found = await self._start(self.via.key)
+                    if type(self._ended) is tuple:  # its shard takes messages again
+                        self._ended = None
             except Overloaded as error:
                 self._is_start_late = True
                 self._fail_waiting(error.with_traceback(None), keeps_casts=True)
@@ -290,20 +319,18 @@ class WorkerRoute:
             except CallTimeout:
                 self._is_start_late = True  # it may still start, for example when its store is back
 
-    async def _pace(self, pid: Pid) -> None:
+    async def _pace(self, pid: Place) -> None:
         """Keep a long queue from filling the connection, which all senders share, or blocking the event loop."""
         scheduler = current_scheduler()
-        connection = scheduler.connection_to(pid.node)
+        connection = scheduler.connection_to(node_at(pid))
         if connection is not None and connection.buffered_bytes > BUSY_BYTES // 2:
             await asyncio.sleep(BUSY_PAUSE_S)
         else:
             await let_others_run(scheduler)
 
-    def _send_next(self, pid: Pid) -> bool:
+    def _send_next(self, pid: Place) -> bool:
         """Send the first message that waits. False: it was not sent, and waits for another try."""
-        if not self._is_sorted:
-            self._waiting, self._is_sorted = OrderedDict(sorted(self._waiting.items())), True
-        outgoing = next(iter(self._waiting.values()))
+        outgoing = self._first()
         try:
             if outgoing.turn is None:
                 self._track(outgoing, pid, outgoing.context.run(outgoing.send, pid))

@@ -20,11 +20,14 @@ from zmqcluster.cluster.registry import server as registry_server
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.supervisor import server as supervisor_server
 from zmqcluster.cluster.supervisor.server import SupervisorServer
+from zmqcluster.cluster.workers.directory import Directory
 from zmqcluster.cluster.workers.mail.bell import BELLS, bell_of
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.patience import Patience
 from zmqcluster.cluster.workers.remote_start import START_FOR_CLIENT
-from zmqcluster.core import STATE_WRITER, Stop, current_scheduler
+from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.core import STATE_WRITER, Stop, at_end, current_scheduler
+from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
@@ -46,10 +49,13 @@ class WorkersSupervisor(Supervisor):
     """Its children are the registry, the cluster supervisor, the alarm clock and the server of the bell."""
 
     async def init(  # type: ignore[override]
-        self, children: list[Any], kind: str, scope: str, shutdown_s: float
+        self, children: list[Any], starter: WorkerStarter, shards: int
     ) -> Stop | None:
-        """``scope`` is that of the cluster supervisor, ``shutdown_s`` the time that a worker gets to stop."""
-        self._kind, self._scope, self._limit_s = kind, scope, shutdown_s
+        kind = starter.kind
+        self._kind, self._scope, self._limit_s = kind, starter.supervisor.scope, starter.shutdown_s
+        directory = self._directory = Directory(starter, shards)
+        directory.open()
+        at_end(current_pid(), Directory, lambda _: directory.close())
         self._has_given_up = False  # whether a wait for its casts has failed already
         bell_of(kind).has_workers = True  # before the first worker starts
         stop = await super().init(children)
@@ -67,6 +73,7 @@ class WorkersSupervisor(Supervisor):
         clients = [peer for peer in node().nodes() if node().is_client(peer)]
         peers = () if (replica := self._replica()) is None else (*replica.peers, *clients)
         await super().terminate(reason)
+        await wait_until(lambda: not self._directory.has_leaving, None)
         outbox.abandon(self._kind)
         await self._wait_for_peers(peers)
 
@@ -114,6 +121,7 @@ async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
     for replica in leaving:
         replica.leave_soon()
     await wait_until(lambda: all(replica.has_left for replica in leaving), None)  # each kills what takes too long
+    await wait_until(lambda: not any(each._directory.has_leaving for each in stopping), None)
     await _wait_for_casts(stopping)
 
 
@@ -139,8 +147,7 @@ async def start_for_client(kind: str, key: str) -> tuple[bool, Pid | None]:
     if bell is None or (host := bell.host) is None:
         return False, None
     try:
-        await host.starter.start(key)
-        return True, host.names.whereis(key)
+        return True, await host.starter.start(key)
     except UsageError:  # the supervisor has stopped meanwhile
         return False, None
 

@@ -204,7 +204,7 @@ cdef int open_envelope(Scheduler scheduler, PeerConnection connection, const cha
     if kind == PRESSURE:
         return receive_pressure(connection, &cursor)
     if by_name:
-        process = scheduler.names.get(get_text(&cursor))
+        process = find_named(scheduler, get_text(&cursor), kind)
     else:
         get_varint(&cursor, &id)
         process = scheduler.find_any(id)
@@ -216,6 +216,15 @@ cdef int open_envelope(Scheduler scheduler, PeerConnection connection, const cha
         return receive_message(scheduler, connection, &cursor, kind & ~TRACE, process, id == 0 and not by_name,
                                <dict?>decode_value(&cursor, 0))
     return receive_signal(scheduler, connection, &cursor, kind, process, id)
+
+
+cdef Process find_named(Scheduler scheduler, str name, int kind):
+    """The process with this name. A message may also be addressed to a worker, which is started for it."""
+    cdef Process process = scheduler.names.get(name)
+    if process is not None or scheduler.addresses is None or not SEND <= kind & ~TRACE <= CAST_METHOD:
+        return process
+    pid = scheduler.addresses.find(name)
+    return None if pid is None else scheduler.find_any_pid(<Pid?>pid)
 
 
 cdef int receive_for_alias(PeerConnection connection, Cursor* cursor, Ref alias) except -1:

@@ -50,7 +50,7 @@ def is_in_durable():
     return is_in_process() and is_durable(running)
 
 
-def cast_with_receipt(Pid pid not None, str method not None, tuple arguments, dict keywords):
+def cast_with_receipt(dest not None, str method not None, tuple arguments, dict keywords):
     """Cast to a durable server. Return a Call, whose reply comes when the cast is handled and its change committed.
 
     It pauses its sender as a cast does. Raises as ``call``, and LinkBusy; always at once if it is not sent, so that no
@@ -60,7 +60,7 @@ def cast_with_receipt(Pid pid not None, str method not None, tuple arguments, di
     cdef Call call
     unsent_count, scheduler.unsent_count = scheduler.unsent_count, 0
     try:
-        call = call_to(scheduler, pid, (method, *arguments), None, RECEIPTED, keywords, OTHER_CALL)
+        call = call_to(scheduler, dest, (method, *arguments), None, RECEIPTED, keywords, OTHER_CALL)
     finally:
         scheduler.unsent_count = unsent_count
     if call.connection is not None:

@@ -182,8 +182,10 @@ cdef int end_process(Process process, object reason) except -1:
             extras.end_callbacks = None
     if is_durable(process):
         end_state(process)
-    if process.mailbox.used and is_durable(process):
-        hand_over_casts(process, reason)
+        if process.mailbox.used:
+            hand_over_casts(process, reason)
+        if process.scheduler.addresses is not None:
+            end_address(process, reason)
     fail_callers(process, reason)
     if process.receive_awaitable is not None:
         process.receive_awaitable.process = NULL
@@ -198,6 +200,20 @@ cdef int end_process(Process process, object reason) except -1:
             callbacks, extras.callbacks = extras.callbacks, None
             for callback, context in callbacks:
                 process.scheduler.loop.call_soon(callback, process, context=context)
+    return 0
+
+
+cdef int end_address(Process process, object reason) except -1:
+    """Tell the shards that a durable server has ended, which needs no link. If it did not start, fail its calls."""
+    try:
+        failure = process.scheduler.addresses.on_end(process.server, process.pid(), reason)
+    except Exception as error:
+        process.scheduler.report_error(f"zmqcluster: the shard of {process!r} failed", error)
+        return 0
+    if failure is not None:
+        for message in ring_list(&process.mailbox):
+            if type(message) is Call:
+                (<Call>message).fail_with(failure)
     return 0
 
 

@@ -76,6 +76,7 @@ cdef class Scheduler(FrameReceiver):
     cdef Table table
     cdef public bint hides_processes    # from the garbage collector, for a node that will be stopped in any case
     cdef dict names                     # str -> Process
+    cdef public object addresses        # finds or starts the workers of shards: see cluster/workers/shards/address.py
     cdef dict aliases                   # Ref -> (Process, AliasEnd)
 
     # lease_guard.pxi

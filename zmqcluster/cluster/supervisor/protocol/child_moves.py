@@ -19,9 +19,10 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.protocol.restart_policy import TEMPORARY
 
-__all__ = ["MOVES_MAX", "ChildMoves"]
+__all__ = ["MOVES_MAX", "SHARD_PREFIX", "ChildMoves"]
 
 MOVES_MAX = 10  # children that move concurrently
+SHARD_PREFIX = "zmqcluster.shard:"  # of the ids of the shards of ``Workers``, which always move to a node that joins
 STEP_CHILDREN_MAX = 5_000  # placing this many children takes a few milliseconds
 
 
@@ -38,9 +39,12 @@ class ChildMoves:
         self._ending: dict[str, None] = {}  # those of them whose processes are ending
         self._given: Counter[str] = Counter()  # by node, the children that moved there
 
-    def redistribute(self, now_ms: int) -> list[Effect]:
+    def redistribute(self, now_ms: int, *, only_shards: bool = False) -> list[Effect]:
         """Move the children that placement now has on other nodes, a few at a time."""
-        self._waiting = deque(self._runs.by_id) if self._selection.is_steady else deque()
+        if only_shards or not self._selection.is_steady:
+            self._waiting = deque(each for each in self._runs.by_id if each.startswith(SHARD_PREFIX))
+        else:
+            self._waiting = deque(self._runs.by_id)
         return self._move_next(now_ms)
 
     def _move_next(self, now_ms: int) -> list[Effect]:
@@ -51,7 +55,7 @@ class ChildMoves:
             run = self._runs.by_id.get(self._waiting.popleft())
             if run is None or run.phase is not RunPhase.RUNNING or spec_of(run.record).restart == TEMPORARY:
                 continue
-            if self._selection.chosen(run.record.id, run.record.spec) not in (None, self._me):
+            if self._selection.placed(run.record.id, run.record.spec) not in (None, self._me):
                 run.is_moving = True
                 self._ending[run.record.id] = None
                 effects += self._hosted.stop(run, Shutdown("redistributed"))

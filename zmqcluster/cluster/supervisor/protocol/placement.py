@@ -175,6 +175,7 @@ class OnLabels:
             raise ConfigError(f"OnLabels takes labels, or functions that return the labels of a child, not {labels!r}")
         self._labels = labels
         self.among = among or Uniform()
+        self.depends_on_child = any(map(callable, labels))
 
     def choose(self, child: ChildId, members: tuple[Member, ...]) -> str:
         needed: set[str] = set()  # never iterated

@@ -124,6 +124,7 @@ class ReplicatedSupervisor:
         self.ensure, self.terminate = self.requests.ensure, self.requests.terminate
         self._differing: dict[str, tuple[int, int]] = {}  # by node, its last digest that was not ours, and ours then
         self._redistributes = redistributes
+        self._has_workers = revives
         self._problems = self.restarts.problems
         self._has_joined = False  # whether a node has joined since the children were last distributed
         self._digest_ms = digest_ms
@@ -266,8 +267,8 @@ class ReplicatedSupervisor:
         effects = self.moves.on_tick(now_ms)
         if is_stable:
             self.members.on_stable()
-            if self._has_joined and self._redistributes and self.has_quorum:
-                effects += self.moves.redistribute(now_ms)
+            if self._has_joined and (self._redistributes or self._has_workers) and self.has_quorum:
+                effects += self.moves.redistribute(now_ms, only_shards=not self._redistributes)
             self._has_joined = False
         if self.quorum is not None:
             effects += self.quorum.propose(self.members.nodes, self.members.reached(), is_stable=is_stable)

@@ -1,0 +1,361 @@
+"""Workers in shards: how they are found and started, their crashes, and the moves of their shards."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import zmqcluster as zc
+from tests.simulation.sharded_workers import KEYS, KIND, SHARDS, Meter, counts, join, key_on, meters, running, starts
+from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.cluster.workers.shards import local_shards
+from zmqcluster.cluster.workers.shards.ids import address_prefix, count_of, shard_id, shard_of
+from zmqcluster.protocol.session.handshake import CLIENT
+from zmqcluster.testing import Simulation
+
+callers = pytest.mark.parametrize("caller", ["a", "b"], ids=["local", "remote"])
+
+
+@pytest.fixture
+def cluster() -> Iterator[Simulation]:
+    with running() as simulation:
+        yield simulation
+
+
+def sent_count(cluster: Simulation) -> int:
+    """The messages that all nodes have sent to each other."""
+    nodes = [cluster.node(name) for name in cluster.running]
+    return sum(node.scheduler.connection_to(peer).sent_count for node in nodes for peer in node.links.up)
+
+
+# --- finding and starting
+
+
+def test_ids_and_addresses_are_frozen() -> None:
+    assert [shard_of(key, 1024) for key in ("aisha", "device-7", "ü")] == [500, 474, 317]
+    assert shard_id(7, 1024) == "zmqcluster.shard:7/1024"
+    assert [count_of(each) for each in (shard_id(7, 1024), "7/1024", "zmqcluster.shard:x")] == [1024, None, None]
+    assert address_prefix("a/b%") == "zmqcluster.worker:a%2Fb%25"
+
+
+def test_only_the_node_of_a_shard_knows_its_workers(cluster: Simulation) -> None:
+    async def use() -> list[int]:
+        for key in KEYS:
+            meters[key].note("cast")
+        return [await meters[key].add.once(f"once {key}")("call") for key in KEYS]
+
+    for name in "ab":
+        assert cluster.run_on(name, use, 60_000) == [2] * len(KEYS)
+    assert cluster.run_on("c", meters["k1"].read) == ["cast", "call", "cast"]
+    assert sorted(starts) == sorted(KEYS)
+    assert sum(counts(cluster).values()) == len(KEYS) and all(counts(cluster).values())
+    shards = sorted({shard_id(shard_of(key, SHARDS), SHARDS) for key in KEYS})
+    for name in cluster.running:
+        assert [child for child, _, _ in cluster.at(name, meters.supervisor.which_children)] == shards
+        assert cluster.at(name, meters.names.count) == len(shards)
+        assert not cluster.at(name, lambda: current_outbox().routes)
+        known = cluster.at(name, lambda: [key for key in KEYS if meters.names.whereis(key)])
+        assert len(known) == counts(cluster)[name]
+    cluster.run_ms(30_000)
+    assert not any(counts(cluster).values())
+
+
+@pytest.mark.parametrize("nodes_count", [3, 12])
+def test_start_takes_one_round_trip_however_many_nodes_there_are(nodes_count: int) -> None:
+    few = zc.Workers(Meter, shards=1)
+    with Simulation(1, [f"n{number}" for number in range(nodes_count)]) as cluster:
+        for name in cluster.names:
+            join(cluster, name, few)
+        cluster.run_ms(300)
+        home = cluster.run_on("n0", few["first"].instance).node
+        caller = next(name for name in cluster.names if cluster.full_name(name) != home)
+        cluster.run_ms(200)
+        before = sent_count(cluster)
+        assert cluster.run_on(caller, lambda: few["cold"].add(1)) == 1
+        cluster.run_ms(10)
+        assert sent_count(cluster) - before == 2
+
+
+@callers
+def test_untyped_call_reaches_a_worker_by_its_name(cluster: Simulation, caller: str) -> None:
+    key = key_on(cluster, "a")
+    assert cluster.run_on(caller, lambda: zc.call(meters.names.via(key), "ping")) == ("ping", key)
+
+
+@callers
+@pytest.mark.parametrize("prefix", ["broken", "ignored"])
+def test_failed_init_reaches_callers_and_start(cluster: Simulation, caller: str, prefix: str) -> None:
+    key = key_on(cluster, "a", prefix)
+    for use in (meters[key].read, lambda: meters.start(key)):
+        with pytest.raises(zc.StartFailed, match="no such meter" if prefix == "broken" else "ignore"):
+            cluster.run_on(caller, use)
+    with pytest.raises(ExceptionGroup, match="1 of 2 children did not start"):
+        cluster.run_on(caller, lambda: meters.start_many([key, "k1"]))
+    assert sum(counts(cluster).values()) == len(KEYS)
+
+
+def test_bad_addresses_start_nothing(cluster: Simulation) -> None:
+    here, elsewhere, prefix = key_on(cluster, "a"), key_on(cluster, "c"), address_prefix(KIND)
+    for name in (prefix, f"{prefix}/", f"{prefix}/{elsewhere}", f"{prefix}x/{here}", f"zmqcluster.worker:/{here}", "/"):
+        with pytest.raises(zc.NoProcessError):
+            cluster.run_on("b", Meter.at((name, cluster.full_name("a"))).read)
+    assert sorted(starts) == sorted(KEYS)
+
+
+def test_starts_that_wait_for_the_store_are_bounded(cluster: Simulation, monkeypatch) -> None:
+    first, second = key_on(cluster, "a", "x"), key_on(cluster, "a", "y")
+    monkeypatch.setattr(local_shards, "LATE_MAX", 1)
+    monkeypatch.setattr(local_shards, "WAITING_MAX", 1)
+    cluster.store.away.add("a")
+    cluster.run_on("b", lambda: meters[first].note(1))
+    cluster.run_ms(100)
+    for caller in "ab":
+        with pytest.raises(zc.Overloaded, match="too many starts wait for the store"):
+            cluster.run_on(caller, meters[second].read)
+    cluster.run_on("b", lambda: meters[second].note(2))
+    cluster.run_ms(1_000)
+    cluster.store.away.clear()
+    cluster.run_ms(10_000)
+    assert [cluster.run_on("c", meters[key].read) for key in (first, second)] == [[1], [2]]
+
+
+def test_client_calls_the_node_of_the_shard(cluster: Simulation) -> None:
+    async def main() -> None:
+        await zc.Supervisor.start_link([meters.client_spec()])
+        await zc.forever()
+
+    make = cluster._make
+
+    def make_client(machine: Any) -> Any:
+        node = make(machine)
+        node.capabilities += (CLIENT,)
+        return node
+
+    cluster._make = make_client
+    cluster.start("d", main)
+    cluster.run_ms(1_000)
+    assert [cluster.run_on("d", lambda key=key: meters[key].add(1)) for key in KEYS] == [1] * len(KEYS)
+    before = sent_count(cluster)
+    assert cluster.run_on("d", meters["k0"].read) == [1]
+    assert sent_count(cluster) - before == 2
+    assert counts(cluster, "shards_count")["d"] == 0
+
+
+# --- crashes
+
+
+@callers
+def test_casts_keep_their_order_through_crashes_and_stops(cluster: Simulation, caller: str) -> None:
+    key = key_on(cluster, "a")
+
+    async def send() -> list[Any]:
+        for number in range(120):
+            meters[key].note(number)
+            if number % 40 == 7:
+                meters[key].note("crash")
+            if number % 9 == 0:
+                meters[key].rest()
+            await asyncio.sleep(cluster.chance.choice([0, 0, 0.001, 0.01, 0.1]))
+        return await meters[key].read.within(30)()
+
+    assert cluster.run_on(caller, send, 60_000) == list(range(120))
+
+
+def test_crash_restarts_the_worker_up_to_its_limit_and_spares_its_shard(cluster: Simulation, caplog) -> None:
+    key = key_on(cluster, "a")
+    shards = cluster.at("a", lambda: meters.supervisor.which_children(details=True))
+    for count in (2, 3, 4, 4):
+        cluster.run_on("b", lambda: meters[key].note("crash"))
+        cluster.run_ms(300)
+        assert starts.count(key) == count
+    assert f"child {key!r} has failed, it exceeded its restart limit" in caplog.text
+    assert f"child: {key!r}" in caplog.text
+    assert cluster.run_on("b", lambda: meters[key].add(1)) == 1
+    assert cluster.at("a", lambda: meters.supervisor.which_children(details=True)) == shards
+
+
+def test_backoff_delays_the_restart_and_the_calls() -> None:
+    slow = zc.Workers(Meter, shards=SHARDS, supervisor=zc.ClusterSupervisor(KIND, backoff=zc.Backoff(first_s=2.0)))
+    with running(slow) as cluster:
+        key = key_on(cluster, "a", workers=slow)
+        cluster.run_on("b", lambda: slow[key].note("crash"))
+        began_ms = cluster.loop.now_ms
+        assert cluster.run_on("b", slow[key].read, 10_000) == []
+        assert cluster.loop.now_ms - began_ms > 1_000
+
+
+def test_killed_shard_takes_its_workers_along_and_restarts(cluster: Simulation) -> None:
+    key = key_on(cluster, "a")
+    before = cluster.run_on("b", meters[key].instance)
+    cluster.run_on("a", lambda: zc.exit(meters.supervisor.where(shard_id(shard_of(key, SHARDS), SHARDS)), zc.Kill()))
+    assert cluster.run_on("b", meters[key].instance) != before
+    assert not cluster.at("a", lambda: zc.is_alive(before))
+
+
+# --- moves
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_join_and_rolling_restart_fail_no_call_and_keep_casts_in_order(seed: int, caplog) -> None:
+    sent, failures = dict.fromkeys(KEYS[:12], 0), []
+
+    async def send(key: str) -> None:
+        while True:
+            sent[key] += 1
+            try:
+                meters[key].note(sent[key]) if sent[key] % 4 else await meters[key].add(sent[key])
+            except zc.ClusterError as error:
+                failures.append(error)
+            await asyncio.sleep(cluster.chance.choice([0, 0.02, 0.2]))
+
+    with running(seed=seed) as cluster:
+        senders = [cluster.spawn("a", send, key) for key in sent]
+        cluster.run_ms(500)
+        join(cluster, "d")
+        cluster.eventually(lambda: counts(cluster, "shards_count")["d"], 10_000)
+        for name in "bcd":
+            cluster.stop(name)
+            cluster.restart(name)
+            cluster.run_ms(1_000)
+        cluster.run_on("a", lambda: [zc.exit(pid, zc.Shutdown()) for pid in senders])
+        cluster.run_ms(1_000)
+        assert not failures and "lost" not in caplog.text
+        for key, count in sent.items():
+            assert cluster.run_on("b", meters[key].read) == list(range(1, count + 1))
+
+
+def test_draining_handlers_may_call_workers_of_shards_that_leave_too(cluster: Simulation) -> None:
+    keys = [key_on(cluster, "a", prefix) for prefix in "wxyz"]
+    done = []
+
+    async def relay(key: str, other: str) -> None:
+        done.append(await meters[key].relay(other, 0.5))
+        done.append(await meters[key].read())
+
+    cluster.spawn("b", relay, keys[0], keys[1])
+    cluster.spawn("b", relay, keys[2], keys[3])
+    cluster.run_ms(100)
+    cluster.stop("a")
+    cluster.run_ms(500)
+    assert sorted(done, key=repr) == [None, None, [], []]
+    assert [cluster.run_on("c", meters[key].read) for key in keys] == [[], ["relayed"], [], ["relayed"]]
+
+
+def test_worker_does_not_start_elsewhere_while_it_drains_and_is_ended_in_time(cluster: Simulation) -> None:
+    key, ended = key_on(cluster, "a"), []
+
+    async def hang() -> None:
+        with pytest.raises(zc.ServerExited):
+            await meters[key].relay.within(None)("k0", 1_000)
+        ended.append(starts.count(key))
+
+    async def read() -> None:
+        await asyncio.sleep(1.0)
+        ended.append(await meters[key].read.within(30)())
+
+    cluster.spawn("b", hang)
+    cluster.spawn("c", read)
+    cluster.run_ms(100)
+    began_ms = cluster.loop.now_ms
+    cluster.stop("a")
+    assert cluster.loop.now_ms - began_ms < 5_500
+    cluster.run_ms(500)
+    assert ended == [1, []]
+
+
+def test_failover_restarts_shards_at_once_and_workers_on_demand(cluster: Simulation) -> None:
+    key = key_on(cluster, "a")
+    cluster.run_on("b", lambda: meters[key].add(1))
+    shards_count, starts_count = sum(counts(cluster, "shards_count").values()), len(starts)
+    cluster.crash("a")
+    cluster.eventually(lambda: sum(counts(cluster, "shards_count").values()) == shards_count, 1_000)
+    assert len(starts) == starts_count
+    assert cluster.run_on("b", lambda: meters[key].add(2)) == 2
+
+
+def test_duplicate_shards_end_after_a_partition_and_no_change_is_lost(cluster: Simulation) -> None:
+    cluster.run_on("a", lambda: meters.start_many(KEYS))
+    cluster.cut("a", "bc")
+    cluster.run_ms(5_000)
+
+    async def add(entry: str) -> None:
+        await asyncio.gather(*(meters[key].add(entry) for key in KEYS))
+
+    for name in "ab":
+        cluster.run_on(name, lambda name=name: add(name))
+    assert sum(counts(cluster).values()) == 2 * len(KEYS)
+    cluster.heal()
+    cluster.run_ms(8_000)
+    cluster.run_on("c", lambda: add("c"))
+    assert sum(counts(cluster).values()) == len(KEYS)
+    assert {tuple(cluster.run_on("a", meters[key].read)) for key in KEYS} == {("a", "b", "c")}
+
+
+def test_minority_stops_its_workers_and_raises_no_quorum() -> None:
+    safe = zc.Workers(Meter, shards=SHARDS, supervisor=zc.ClusterSupervisor(KIND, distribution=zc.UniformQuorum(3)))
+    with running(safe) as cluster:
+        key = key_on(cluster, "a", workers=safe)
+        cluster.cut("a", "bc")
+        cluster.run_ms(5_000)
+        assert counts(cluster)["a"] == 0
+        with pytest.raises(zc.NoQuorum):
+            cluster.run_on("a", safe[key].read)
+        assert cluster.run_on("b", lambda: safe[key].add(1)) == 1
+
+
+def test_shards_run_on_nodes_with_the_label_and_move_to_one_that_joins() -> None:
+    def labelled(*labels: str) -> Any:
+        supervisor = zc.ClusterSupervisor(KIND, distribution=zc.OnLabels("gpu"), labels=labels)
+        return zc.Workers(Meter, shards=SHARDS, supervisor=supervisor)
+
+    with running(labelled(), names="ab") as cluster:
+        join(cluster, "c", labelled("gpu"))
+        cluster.run_ms(1_000)
+        cluster.run_on("a", lambda: meters.start_many(KEYS))
+        assert counts(cluster) == {"a": 0, "b": 0, "c": len(KEYS)}
+        join(cluster, "d", labelled("gpu"))
+        cluster.eventually(lambda: counts(cluster, "shards_count")["d"], 10_000)
+        assert counts(cluster, "shards_count")["c"]
+
+
+def test_state_in_unreachable_copies_is_no_failed_start(caplog) -> None:
+    async def read_all() -> list[Any]:
+        return await asyncio.gather(*(meters[key].read() for key in KEYS), return_exceptions=True)
+
+    with running(names="abcde", store="copies") as cluster:
+        cluster.cut("abc", "de")
+        cluster.run_ms(3_000)
+        results = dict(zip(KEYS, cluster.run_on("a", read_all, 10_000), strict=True))
+        assert {type(each) for each in results.values()} == {list, zc.StateUnreachable}
+        key = next(key for key in KEYS if results[key] != [])
+        for name in "abc":
+            cluster.run_on(name, lambda: meters[key].note(1))
+        cluster.run_ms(2_000)
+        cluster.heal()
+        cluster.run_ms(5_000)
+        assert cluster.run_on("a", meters[key].read) == [1, 1, 1]
+        assert "terminates" not in caplog.text
+
+
+# --- options
+
+
+@pytest.mark.parametrize("shards", [0, -1, True, 1.5, "1024", 65_537])
+def test_bad_number_of_shards_is_refused(shards: Any) -> None:
+    with pytest.raises(zc.ConfigError, match="shards is None, or an int from 1 to 65536"):
+        zc.Workers(Meter, shards=shards)
+
+
+@pytest.mark.parametrize("placement", [zc.Affinity(str), zc.OnLabels(list), zc.OnLabels("a", among=zc.Affinity(str))])
+def test_placement_by_key_is_refused(placement: Any) -> None:
+    with pytest.raises(zc.ConfigError, match="places each worker by its key"):
+        zc.Workers(Meter, shards=4, supervisor=zc.ClusterSupervisor(KIND, distribution=placement))
+
+
+@pytest.mark.parametrize("option", [{"restart": "often"}, {"shutdown_s": -1}, {"max_restarts": 1.5}])
+def test_bad_options_are_refused(option: Any) -> None:
+    with pytest.raises(zc.ConfigError):
+        zc.Workers(Meter, shards=4, **option)

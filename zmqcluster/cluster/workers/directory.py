@@ -1,0 +1,98 @@
+"""Directory of one kind of workers on one node: the layout that is in force, and the shards that run here."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import cast
+
+from zmqcluster.cluster.workers.shards.address import Addresses
+from zmqcluster.cluster.workers.shards.layout import ShardedLayout
+from zmqcluster.cluster.workers.shards.local_shards import LocalShards
+from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.via import DIRECTORIES, Layout
+from zmqcluster.core import current_scheduler
+from zmqcluster.errors import UsageError
+from zmqcluster.ids import Pid
+
+__all__ = ["Directory", "directory_of"]
+
+
+def directory_of(kind: str) -> Directory:
+    """Return the directory of the running node. Raises UsageError if these ``Workers`` do not run here."""
+    scheduler = current_scheduler()
+    directory = scheduler.node_local.get(DIRECTORIES[kind])
+    if directory is None:
+        raise UsageError(f"the Workers of {kind!r} do not run on {scheduler.node}")
+    return cast(Directory, directory)
+
+
+class Directory:
+    """It exists as long as the ``Workers`` run on the node.
+
+    Attributes:
+        shards: the number with which this node was started; 0 for none.
+        layout: may be replaced at any time, so read it at each use.
+        on_shard_started: functions that get the layout and the number of each shard that starts on this node.
+    """
+
+    def __init__(self, starter: WorkerStarter, shards: int) -> None:
+        self.starter = starter
+        self.shards = shards
+        self.on_shard_started: list[Callable[[ShardedLayout, int], None]] = []
+        self._scheduler = current_scheduler()
+        self._sharded: dict[int, ShardedLayout] = {}  # by the number of shards
+        self.layout: Layout = self.layout_for(shards)
+
+    def open(self) -> None:
+        self._scheduler.node_local[DIRECTORIES[self.starter.kind]] = self
+
+    def close(self) -> None:
+        node_local, key = self._scheduler.node_local, DIRECTORIES[self.starter.kind]
+        if node_local.get(key) is self:
+            node_local.pop(key)
+
+    def use(self, shards: int) -> None:
+        """Put the layout with this number of shards in force."""
+        self.layout = self.layout_for(shards)
+
+    def layout_for(self, shards: int) -> Layout:
+        return self.sharded(shards) if shards else self.starter.named
+
+    def sharded(self, shards: int) -> ShardedLayout:
+        """Return the layout with this number of shards, whether or not it is in force."""
+        if shards not in self._sharded:
+            self._sharded[shards] = ShardedLayout(self.starter, shards)
+            Addresses.of(self._scheduler).add(self.starter.kind, self)
+        return self._sharded[shards]
+
+    @property
+    def shards_count(self) -> int:
+        """The shards that run on this node."""
+        return sum(len(layout.numbers_here()) for layout in self._sharded.values())
+
+    @property
+    def workers_count(self) -> int:
+        """The workers in the shards of this node, and those that still drain after their shard has left."""
+        return sum(layout.local.workers_count for layout in self._sharded.values())
+
+    @property
+    def has_leaving(self) -> bool:
+        """Whether workers still drain after their shard has stopped."""
+        return any(layout.local.has_leaving for layout in self._sharded.values())
+
+    # --- called by a shard, and by ``Addresses``
+
+    def open_shard(self, number: int, count: int, shard: Pid) -> LocalShards:
+        layout = self.sharded(count)
+        layout.local.open(number, shard)
+        for function in self.on_shard_started:
+            function(layout, number)
+        return layout.local
+
+    def on_message(self, key: str) -> Pid | None:
+        layout = self.layout
+        return layout.local.find_or_start(key) if isinstance(layout, ShardedLayout) else None
+
+    def on_end(self, key: str, pid: Pid, reason: object) -> None:
+        for layout in self._sharded.values():
+            layout.local.on_end(key, pid, reason)

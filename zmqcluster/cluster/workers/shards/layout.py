@@ -1,0 +1,147 @@
+"""The layout with shards: a message goes to the node of the key's shard, which starts the worker when it arrives.
+
+Only the first use of a shard, a refused message and ``Workers.start`` take the longer way of ``start``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.replica import replica_core
+from zmqcluster.cluster.replica_keys import REGISTRIES
+from zmqcluster.cluster.supervisor.make_spec import checked_id
+from zmqcluster.cluster.workers.named_layout import check_reachable, start_each
+from zmqcluster.cluster.workers.remote_start import start_remotely
+from zmqcluster.cluster.workers.route import PAUSES_S
+from zmqcluster.cluster.workers.shards.ids import address_prefix, shard_id, shard_of
+from zmqcluster.cluster.workers.shards.local_shards import LocalShards
+from zmqcluster.cluster.workers.shards.shard import Shard
+from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.via import Place
+from zmqcluster.core import current_scheduler, hash64
+from zmqcluster.errors import CallTimeout, NoConnectionError, NoProcessError, Overloaded, ServerExited
+from zmqcluster.ids import Pid
+from zmqcluster.protocol.replication.entries import PID
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import let_others_run
+
+__all__ = ["ShardedLayout"]
+
+SHARD_SHUTDOWN_S = 60.0  # a shard limits the time of its workers itself, but it may have very many to stop
+PAUSE_S_MAX = 0.05  # between two attempts while a shard moves, or an earlier instance drains
+
+
+class ShardedLayout:
+    """See ``Layout``.
+
+    Attributes:
+        tables: see ``LocalShards``.
+    """
+
+    def __init__(self, starter: WorkerStarter, shards: int) -> None:
+        self.shards = shards
+        self.local = LocalShards(starter, shards)
+        self.tables = self.local.tables
+        self._starter = starter
+        self._kind = starter.kind
+        self._registry = REGISTRIES[starter.kind]
+        self._prefix = address_prefix(starter.kind) + "/"
+        self._ids = [shard_id(number, shards) for number in range(shards)]
+        self._scheduler = current_scheduler()
+
+    # --- finding
+
+    def shard_of(self, key: str) -> int:
+        return shard_of(key, self.shards)
+
+    def is_here(self, key: str) -> bool:
+        """Whether the shard of a key is open on this node."""
+        return self.tables[self.shard_of(key)] is not None
+
+    def numbers_here(self) -> list[int]:
+        return sorted(self.local.pids)
+
+    def whereis(self, key: str) -> Place | None:
+        number = hash64(key) % self.shards
+        table = self.tables[number]
+        if table is not None:
+            return table.get(key) or self.local.find_or_start(key)
+        shard = self._pid_of(number)
+        return None if shard is None or shard.node == self._scheduler.node else (self._prefix + key, shard.node)
+
+    def find(self, key: str) -> Pid | None:
+        pid = self.local.find(key)
+        return pid if pid is not None and self._scheduler.is_alive(pid) else self._starter.named.find(key)
+
+    def node_of(self, key: str) -> str | None:
+        return self.node_of_shard(self.shard_of(key))
+
+    def node_of_shard(self, number: int) -> str | None:
+        shard = self._pid_of(number)
+        return None if shard is None else shard.node
+
+    def _pid_of(self, number: int) -> Pid | None:
+        names = self._scheduler.node_local.get(self._registry) or replica_core(self._registry)
+        entry = self._scheduler.live_entry(names.view, self._ids[number])
+        return None if entry is None else entry[PID]
+
+    # --- starting
+
+    async def start(self, key: str, timeout_s: float) -> Pid | None:
+        key, time = checked_id(key), self._scheduler.loop.time
+        await let_others_run(self._scheduler)
+        await check_reachable(self._kind, key, timeout_s)
+        timeout_s = self._starter.options.get("timeout_s", timeout_s)
+        deadline_s, tries_count = time() + timeout_s, 0
+        while (left_s := deadline_s - time()) > 0:
+            try:
+                if (pid := await self._try_start(key, left_s, is_retry=tries_count > 0)) is not None:
+                    return pid
+            except (NoProcessError, ServerExited, NoConnectionError):
+                pass  # the shard or the worker has just ended
+            except Overloaded:
+                raise
+            except CallTimeout as error:
+                error.server, error.timeout_s = RegistryVia(self._kind, key), timeout_s
+                raise
+            tries_count += 1
+            await asyncio.sleep(min(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)], PAUSE_S_MAX))
+            await check_reachable(self._kind, key, left_s)
+        raise CallTimeout(RegistryVia(self._kind, key), timeout_s)
+
+    async def _try_start(self, key: str, timeout_s: float, *, is_retry: bool) -> Pid | None:
+        scheduler, number = self._scheduler, self.shard_of(key)
+        deadline_s = scheduler.loop.time() + timeout_s
+        shard = self._pid_of(number)
+        if node().is_client():
+            if shard is None:
+                await start_remotely(RegistryVia(self._kind, self._ids[number]), key, timeout_s)
+        elif shard is None or is_retry:  # which also notices that there is no quorum, or no member
+            await self.start_shard(number, timeout_s)
+        if (shard := self._pid_of(number)) is None:
+            return None
+        pid, is_starting = await scheduler.call(
+            shard, (key,), max(deadline_s - scheduler.loop.time(), 0.0), "start_worker"
+        )
+        if is_starting:  # any call is answered after ``init``, or fails with StartFailed
+            await scheduler.call(pid, (), max(deadline_s - scheduler.loop.time(), 0.0), "$get_statistics")
+        return pid
+
+    async def start_shard(self, number: int, timeout_s: float) -> None:
+        """Start a shard unless it runs. Raises as ``ClusterSupervisor.ensure``."""
+        name = RegistryVia(self._kind, self._ids[number])
+        await self._starter.supervisor.ensure(
+            name.key,
+            Shard,
+            self._kind,
+            number,
+            self.shards,
+            name=name,
+            shutdown_s=SHARD_SHUTDOWN_S,
+            timeout_s=timeout_s,
+        )
+
+    async def start_many(self, keys: Iterable[str]) -> None:
+        await start_each(self.start, keys)

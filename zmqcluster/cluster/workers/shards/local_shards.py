@@ -1,0 +1,226 @@
+"""The shards of one layout that run on this node, and their workers.
+
+    open ──> messages start workers ──> close: no worker starts, all drain ──> GRACE_S ──> the shard exits
+                                                                                  └──> the busy ones get a name
+
+A shard does not wait for its busy workers: their handlers may call workers of a shard that is closed too, which would
+deadlock. They are registered under their keys instead, and no shard starts a key that is registered.
+
+Invariant: a key has at most one process here, from its start until its last commit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.replica_keys import REGISTRIES
+from zmqcluster.cluster.supervisor.child_processes import DRAIN_SHARES
+from zmqcluster.cluster.supervisor.loading_children import RELOAD_S
+from zmqcluster.cluster.supervisor.waiting_starts import LATE_MAX, WAITING_MAX
+from zmqcluster.cluster.workers.shards.address import Addresses
+from zmqcluster.cluster.workers.shards.restarts import WorkerRestarts
+from zmqcluster.cluster.workers.shards.worker_start import WorkerStart
+from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.core import STATE_WRITER, current_scheduler, end_drain, hash64, hurry_drain
+from zmqcluster.errors import AlreadyRegistered, NoProcessError, Overloaded
+from zmqcluster.exits import Kill
+from zmqcluster.ids import Pid
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.overload import report_overload
+
+__all__ = ["LocalShards"]
+
+GRACE_S = 0.05  # enough for a commit; the calls to all workers of the shard wait meanwhile
+STOPS_AT_ONCE = 64  # exit signals of one shard in a turn of the event loop
+
+Table = dict[str, Pid]  # by key
+
+
+class LocalShards:
+    """The table of a shard has its workers from their start to their end.
+
+    Attributes:
+        tables: by the number of the shard; None unless it is open on this node.
+        pids: the processes of the open shards, by number.
+    """
+
+    def __init__(self, starter: WorkerStarter, count: int) -> None:
+        self.tables: list[Table | None] = [None] * count
+        self.pids: dict[int, Pid] = {}
+        self._count = count
+        self._starter = starter
+        self._behaviour = starter.server._behaviour_table()
+        self._registry = REGISTRIES[starter.kind]
+        self._scheduler = current_scheduler()
+        self._starts = Addresses.of(self._scheduler).starts
+        self._restarts = WorkerRestarts(starter)
+        self._leaving: dict[int, Table] = {}  # the workers of closed shards; no table is empty
+        self._paused: set[str] = set()  # keys that wait for their restart
+
+    @property
+    def workers_count(self) -> int:
+        return sum(len(table or ()) for table in (*self.tables, *self._leaving.values()))
+
+    @property
+    def has_leaving(self) -> bool:
+        return bool(self._leaving)
+
+    # --- workers
+
+    def find(self, key: str) -> Pid | None:
+        table = self.tables[hash64(key) % self._count]
+        return None if table is None else table.get(key)
+
+    def find_or_start(self, key: str) -> Pid | None:
+        """Return the process of a worker, which may be starting or exiting; None if it cannot run here now."""
+        number = hash64(key) % self._count
+        table = self.tables[number]
+        if table is None:
+            return None
+        pid = table.get(key)
+        if pid is None and self._may_start(number, key):
+            start = WorkerStart(self._scheduler, self, self._starter.server, key)
+            pid = self._scheduler.start_server(self._behaviour, start.server, start.run(), parent=self.pids[number])
+            table[key], self._starts[pid] = pid, start
+        return pid
+
+    def is_starting(self, pid: Pid) -> bool:
+        return pid in self._starts
+
+    def _may_start(self, number: int, key: str) -> bool:
+        names = self._scheduler.node_local.get(self._registry)
+        if names is None or key in names.view or key in self._paused or key in self._leaving.get(number, ()):
+            return False
+        return len(self._starts) < LATE_MAX or not self._is_full()
+
+    def _is_full(self) -> bool:
+        writer = self._scheduler.node_local.get(STATE_WRITER)
+        return len(self._starts) >= (LATE_MAX if writer is not None and writer.is_late else WAITING_MAX)
+
+    def refusal(self) -> Overloaded | None:
+        """Return the error for a start, if too many workers of this node wait for their states."""
+        if not self._is_full():
+            return None
+        problem = self._scheduler.node_local[STATE_WRITER].problem().rstrip(".") or "it is slow"
+        report_overload(self._scheduler, "store_backlog", self._starter.kind)
+        return Overloaded(
+            self._starter.kind, None, len(self._starts), f"too many starts wait for the store ({problem})"
+        )
+
+    def on_started(self, key: str, pid: Pid) -> None:
+        del self._starts[pid]
+        table = self.tables[hash64(key) % self._count]
+        if table is not None and key in table:
+            table[key] = pid  # the object that its state has too
+
+    def on_not_started(self, key: str, pid: Pid, is_unreachable: bool) -> bool:
+        """Return whether the start has failed, as opposed to being interrupted."""
+        is_open = self._remove(key, pid)
+        if is_open and is_unreachable:
+            self._pause(key, RELOAD_S, self._paused.discard)
+        return is_open and not is_unreachable
+
+    def on_end(self, key: str, pid: Pid, reason: object) -> None:
+        """A durable server of this kind has ended."""
+        if self._remove(key, pid) and (pause_s := self._restarts.pause_after(key, reason)) is not None:
+            self._pause(key, pause_s, self._restart)
+
+    def _remove(self, key: str, pid: Pid) -> bool:
+        """Return whether the worker was in an open shard."""
+        number = hash64(key) % self._count
+        table = self.tables[number]
+        if table is not None and table.get(key) == pid:
+            del table[key]
+            return self._scheduler.is_alive(self.pids[number])
+        table = self._leaving.get(number)
+        if table is not None and table.get(key) == pid:
+            del table[key]
+            if not table:
+                del self._leaving[number]
+        return False
+
+    def _pause(self, key: str, pause_s: float, then: Callable[[str], None]) -> None:
+        if pause_s:
+            self._paused.add(key)
+        self._later(pause_s, then, key)
+
+    def _restart(self, key: str) -> None:
+        self._paused.discard(key)
+        self.find_or_start(key)
+
+    def _later(self, delay_s: float, function: Callable[..., None], *arguments: Any) -> None:
+        scheduler = self._scheduler
+
+        def call() -> None:
+            if not scheduler.has_left and scheduler.process_count:
+                function(*arguments)
+
+        if not scheduler.has_left:
+            scheduler.loop.call_later(delay_s, call, context=scheduler.context)
+
+    # --- shards
+
+    def open(self, number: int, shard: Pid) -> None:
+        self.kill(number, self.pids.get(number))  # its supervisor has crashed, and it is exiting
+        self.tables[number], self.pids[number] = {}, shard
+
+    def kill(self, number: int, shard: Pid | None) -> None:
+        """Kill the workers of a shard that has ended while it was open."""
+        if shard is not None:
+            for pid in self._shut(number, shard).values():
+                self._scheduler.exit(shard, pid, Kill())
+
+    def _shut(self, number: int, shard: Pid) -> Table:
+        """Start no more workers in this shard. Return those that it has."""
+        table = self.tables[number]
+        if table is None or self.pids[number] != shard:
+            return {}
+        self.tables[number] = None
+        del self.pids[number]
+        if table:
+            self._leaving.setdefault(number, {}).update(table)
+        return table
+
+    async def close(self, number: int, shard: Pid, reason: object) -> None:
+        """Stop the workers of a shard. Return when another node may start it."""
+        pids, limit_s = list(self._shut(number, shard).values()), self._starter.shutdown_s
+        try:
+            while pids:
+                for pid in pids[:STOPS_AT_ONCE]:
+                    self._scheduler.exit(shard, pid, reason)
+                del pids[:STOPS_AT_ONCE]
+                await asyncio.sleep(0)
+            await wait_until(lambda: number not in self._leaving, min(GRACE_S, limit_s))
+        finally:
+            for pid in pids:  # the shard was killed
+                self._scheduler.exit(shard, pid, Kill())
+            if busy := dict(self._leaving.get(number, ())):
+                self._limit_drain(shard, list(busy.values()), limit_s)
+                self._register(busy)
+
+    def _limit_drain(self, shard: Pid, pids: list[Pid], limit_s: float) -> None:
+        def for_each(step: Callable[[Pid], None]) -> None:
+            for pid in pids:
+                step(pid)
+
+        delay_s, kill = -GRACE_S, partial(self._kill_worker, shard)
+        for share, step in zip(DRAIN_SHARES, (hurry_drain, end_drain, kill), strict=True):
+            delay_s += share * limit_s
+            self._later(max(delay_s, 0.0), for_each, step)
+
+    def _kill_worker(self, shard: Pid, pid: Pid) -> None:
+        self._scheduler.exit(shard, pid, Kill())
+
+    def _register(self, busy: Table) -> None:
+        """Publish the names before the shard's exit is, so that its next node has them first."""
+        registry = RegistryVia(self._starter.kind, "").registry()
+        if registry is not None:
+            for key, pid in busy.items():
+                with suppress(AlreadyRegistered, NoProcessError):
+                    registry.register_now(key, 0, pid)
+            registry.flush_now()
