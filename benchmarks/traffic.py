@@ -1,8 +1,9 @@
-"""Traffic of a cluster by its size, from the simulator: ``python -m benchmarks.traffic [3 10 30 100]``.
+"""Traffic of a cluster by its size, from the simulator: ``python -m benchmarks.traffic [--idle] [3 10 30 100]``.
 
 Prints a table with the frames and bytes that one node receives in a second, in the mean; it sends as many. Idle: the
 nodes have their workers and names, and nothing happens. Churn: in the whole cluster 30 workers with names start and end
-in a second.
+in a second. With ``--idle`` the nodes also have durable ``Workers``, there is no churn, and the last line compares the
+largest cluster with the smallest.
 """
 
 from __future__ import annotations
@@ -12,8 +13,11 @@ import sys
 from collections.abc import Iterator
 from functools import partial
 
+from zmqcluster import call
+from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
+from zmqcluster.cluster.workers import Workers
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.timing import Timing
@@ -27,6 +31,8 @@ CHURN_PER_S = 30  # workers that start and end in the cluster
 JOIN_STEP_MS = 500  # between two looks, which cost n² for n nodes
 JOIN_MS_MAX = 120_000
 MEASURED_MS = 5_000
+QUIET_MS = 20_000  # digests back off after a change: in a cluster of 256 nodes, each sends them 16 s apart by then
+IDLE_MS = 20_000  # includes the next digest of each
 
 names, workers = ClusterRegistry("names"), ClusterSupervisor("workers")
 
@@ -61,8 +67,19 @@ class Worker(GenServer):
     pass
 
 
-async def main() -> None:
-    await Supervisor.start_link([names, workers])
+class Tally(GenServer, durable="traffic tallies"):
+    count: int = 0
+
+    @call
+    def add(self) -> None:
+        self.count += 1
+
+
+groups, tallies = Groups("groups"), Workers(Tally)
+
+
+async def main(has_all: bool) -> None:
+    await Supervisor.start_link([names, workers, groups, tallies] if has_all else [names, workers])
     await forever()
 
 
@@ -80,22 +97,22 @@ async def churn(node: str, nodes_count: int) -> None:
         await asyncio.sleep(nodes_count / CHURN_PER_S)
 
 
-def measure(simulation: Simulation) -> tuple[float, float]:
+def measure(simulation: Simulation, ms: int) -> tuple[float, float]:
     """Return frames and bytes per node and second."""
     CountingTransport.frames_count = CountingTransport.bytes_count = 0
-    simulation.run_ms(MEASURED_MS)
-    node_seconds = len(simulation.names) * MEASURED_MS / 1000
+    simulation.run_ms(ms)
+    node_seconds = len(simulation.names) * ms / 1000
     return CountingTransport.frames_count / node_seconds, CountingTransport.bytes_count / node_seconds
 
 
-def rows(nodes_count: int) -> Iterator[tuple[str, float, float]]:
+def rows(nodes_count: int, is_idle: bool) -> Iterator[tuple[str, float, float]]:
     node_names = [f"n{number}" for number in range(nodes_count)]
     conditions = Conditions(gossip_loss=0.0)
     with Simulation(seed=1, nodes=node_names, conditions=conditions, timing=Timing.lan()) as simulation:
         memory = simulation.network.memory
         memory.transport = partial(CountingTransport, memory)  # type: ignore[method-assign]
         for name in node_names:
-            simulation.start(name, main)
+            simulation.start(name, partial(main, is_idle))
         simulation.eventually(
             lambda: all(len(peers) >= nodes_count - 1 for peers in simulation.peers().values()),
             JOIN_MS_MAX,
@@ -103,20 +120,29 @@ def rows(nodes_count: int) -> Iterator[tuple[str, float, float]]:
         )
         for name in node_names:
             simulation.run_on(name, partial(ensure, name, range(WORKERS_COUNT)))
-        simulation.run_ms(MEASURED_MS)  # until the digests are quiet
-        yield "idle", *measure(simulation)
+        if is_idle:
+            simulation.run_on(node_names[0], lambda: asyncio.gather(*(tallies[name].add() for name in node_names)))
+        simulation.run_ms(QUIET_MS)
+        yield "idle", *measure(simulation, IDLE_MS)
+        if is_idle:
+            return
         for name in node_names:
             simulation.spawn(name, churn, name, nodes_count)
         simulation.run_ms(1_000)
-        yield "churn", *measure(simulation)
+        yield "churn", *measure(simulation, MEASURED_MS)
 
 
-def table(sizes: tuple[int, ...]) -> None:
+def table(sizes: tuple[int, ...], is_idle: bool) -> None:
     print(f"{'nodes':>5}  {'':5} {'frames/s':>9} {'kB/s':>7}   received by each node")
-    for nodes_count in sizes:
-        for state, frames, content in rows(nodes_count):
+    idle = []
+    for nodes_count in sorted(sizes):
+        for state, frames, content in rows(nodes_count, is_idle):
+            idle += [(frames, content)] if is_idle else []
             print(f"{nodes_count:>5}  {state:5} {frames:>9,.0f} {content / 1000:>7.1f}", flush=True)
+    if idle:
+        frames, content = (last / first for first, last in zip(idle[0], idle[-1], strict=True))
+        print(f"{max(sizes)} against {min(sizes)} nodes: {frames:.2f} times the frames, {content:.2f} times the bytes")
 
 
 if __name__ == "__main__":
-    table(tuple(map(int, sys.argv[1:])) or SIZES)
+    table(tuple(int(each) for each in sys.argv[1:] if each != "--idle") or SIZES, "--idle" in sys.argv)

@@ -30,6 +30,7 @@ from zmqcluster.protocol.session.handshake import (
     NOTES,
     PRESSURE,
     RECEIPTS,
+    WATCH,
     Terms,
 )
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN
@@ -214,7 +215,7 @@ def test_connect_to_one_of_two_connected_nodes_then_connected_to_both(cluster: M
         ["NodeUp a", "NodeUp c"],
         ["NodeUp a", "NodeUp b"],
     ]
-    assert b.terms(C) == Terms(1, tuple(sorted((MESH, *CAPABILITIES))))
+    assert b.terms(C) == Terms(1, tuple(sorted((MESH, *CAPABILITIES, WATCH))))
 
 
 def test_connect_two_pairs_then_one_mesh_of_four(cluster: MemoryCluster) -> None:
@@ -639,7 +640,7 @@ def test_session_up_and_down_then_structured_log_records(
         "node_type": "visible",
         "incarnation": 2,
         "version": 1,
-        "capabilities": (MESH, *CAPABILITIES),
+        "capabilities": (MESH, *CAPABILITIES, WATCH),
         "links": ("tcp://10.0.0.2:7100",),
     }
     assert down.items() >= {"event": "node.down", "node": A, "peer": B, "reason": "left"}.items()

@@ -74,7 +74,7 @@ def test_two_versions_then_the_highest_common_version_and_common_capabilities(
     cluster.loop.run_ms(50)
     common = tuple(sorted(old.capabilities))
     assert old.terms(B) == new.terms(A) == Terms(1, common)
-    assert new.terms(C) == newer.terms(B) == Terms(2, (*common, WARP))
+    assert new.terms(C) == newer.terms(B) == Terms(2, tuple(sorted((*common, WARP))))
     assert old.counters["control_malformed"] == 0 and received == []
 
 

@@ -79,6 +79,7 @@ CONTROL: list[Any] = [
     probes.Alive(B, INCARNATION, 58),
     probes.Suspect(B, INCARNATION, 57),
     probes.Lost(A, B, EPOCH),
+    probes.Watch(A, B, 7, is_silent=True),
 ]
 GOSSIP = {
     "BEAT": heartbeat_prefix(A, INCARNATION) + bytes.fromhex("0000000000000039 0000001e"),

@@ -64,6 +64,7 @@ class MapReplica(Replica):
             before.restart(core.me)
             core = before
         self._map = core
+        self._digests = core.digests
         self._is_step_due = False
         self._holder_ended = self._on_holder_ended
         self._readers = ReplicaReaders(name, node())

@@ -28,6 +28,7 @@ from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.protocol.core_driver import CoreDriver, Tick
 from zmqcluster.protocol.effects import Core, Effect
 from zmqcluster.protocol.node_events import Gossip, NodeDown, NodeUp
+from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send, send_after
 from zmqcluster.wire.frames import TOPIC_BYTES_MAX
@@ -147,6 +148,7 @@ class Replica(CoreDriver, SystemServer):
     _log = log
     _envelope = PeerMessage
     _core: BatchedCore
+    _digests: DigestSchedule | None = None  # of the core, if it publishes any
 
     def run_core(self, name: str, core: BatchedCore) -> None:
         """Run ``core`` under ``name``, which is also its gossip topic, and tell it which nodes are connected."""
@@ -233,6 +235,8 @@ class Replica(CoreDriver, SystemServer):
                 self.flush_now()
             case Tick():
                 self._is_flush_due = False  # whoever was to flush may have crashed
+                if self._digests is not None and (gossip := self._node.gossip) is not None:
+                    gossip.pace(self._digests)
                 self._on_tick(now_ms)
             case NodeUp(peer):
                 if self.may_have_replica(peer):

@@ -199,8 +199,10 @@ class Discovery(ABC):
         if self._find_problem is None and (nobody := self.nobody()):
             log.info("%s: %s", self._node.name, nobody)
         while True:
+            connected = {*self._connected()}
             for address in self._known.values():
-                self._connect_if_missing(address)
+                if address.node not in connected:
+                    self._connect_if_missing(address)
             await self.wait()
             await self._find()
 

@@ -12,6 +12,7 @@ from typing import Unpack
 from zmqcluster.discovery.address import Address, Host
 from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.discovery.node_entries import NodeEntries
+from zmqcluster.protocol.node_events import NodeDown, NodeUp
 
 __all__ = ["AnnounceOnly", "Local"]
 
@@ -31,12 +32,24 @@ class Local(Discovery):
     def __init__(self, run_dir: str | Path | None = None, **options: Unpack[DiscoveryOptions]) -> None:
         super().__init__(**options)
         self._entries = NodeEntries(Path(run_dir) if run_dir is not None else None)
+        self._up: set[str] = set()
+        self._connected_at: dict[str, Address] = {}  # the nodes whose entries were read during their present session
 
     async def find(self) -> Collection[Address]:
-        return await self._entries.find()
+        """Read the entries, except those of connected nodes: they do not change during a session."""
+        found = await self._entries.find(self._connected_at)
+        known = [*self._connected_at.values(), *found]
+        self._connected_at |= {address.node: address for address in found if address.node in self._up}
+        return known
+
+    def _on_event(self, event: NodeUp | NodeDown) -> None:
+        self._connected_at.pop(event.node, None)
+        (self._up.add if isinstance(event, NodeUp) else self._up.discard)(event.node)
+        super()._on_event(event)
 
     async def announce(self, host: Host) -> None:
         await self._entries.announce(host)
+        self._up, self._connected_at = {host.name}, {}
 
     async def withdraw(self) -> None:
         await self._entries.withdraw()

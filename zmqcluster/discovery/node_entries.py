@@ -59,15 +59,26 @@ def list_entries(run_dirs: RunDirectories | None = None) -> list[NodeEntry]:
     return sorted(entries.values(), key=lambda entry: entry.name)
 
 
-def _scan(run_dirs: RunDirectories) -> Iterator[tuple[Path, NodeEntry]]:
-    """Yield the entries of all directories. After the entry of a live node no other of its name follows."""
-    live = set()
+def _scan(run_dirs: RunDirectories, skipped: Collection[str] = ()) -> Iterator[tuple[Path, NodeEntry]]:
+    """Yield the entries of all directories, except those of the nodes ``skipped``.
+
+    After the entry of a live node no other of its name follows.
+    """
+    live = {f"{name}{SUFFIX}" for name in skipped}
     for directory in _entry_directories(run_dirs):
-        for path in sorted(directory.glob(f"*{SUFFIX}")):
-            if path.name not in live and (entry := _read(path)):
+        for file_name in sorted(_file_names(directory) - live):
+            if file_name.endswith(SUFFIX) and (entry := _read(directory / file_name)):
                 if entry.is_alive:
-                    live.add(path.name)
+                    live.add(file_name)
                 yield directory, entry
+
+
+def _file_names(directory: Path) -> set[str]:
+    """Return the names in ``directory``; none if a cleanup job has just removed it."""
+    try:
+        return set(os.listdir(directory))
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return set()
 
 
 def _entry_directories(run_dirs: RunDirectories) -> list[Path]:
@@ -134,10 +145,10 @@ class NodeEntries:
         """The run directories, as text."""
         return str(self._run_dirs)
 
-    async def find(self) -> Collection[Address]:
-        """Return the live nodes, and remove the entries of those that were killed."""
+    async def find(self, skipped: Collection[str] = ()) -> Collection[Address]:
+        """Return the live nodes, and remove the entries of those that were killed. ``skipped`` nodes are not read."""
         found: list[Address] = []
-        for directory, entry in _scan(self._run_dirs):
+        for directory, entry in _scan(self._run_dirs, skipped):
             if not entry.is_alive:
                 _remove(directory, entry.name)
             elif entry.joins:

@@ -22,6 +22,7 @@ __all__ = ["Timing"]
 
 UNACKED_MS_MIN = 20_000
 ROUND_TRIP_MS_MIN = 250
+ALL_TO_ALL_MIN = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +38,8 @@ class Timing:
         unreachable_ms: a peer that other nodes hear is down if it is silent here for longer. 1.5 × silence_ms, so that
             every view is settled within 2 × silence_ms.
         helpers_max: the number of other nodes that are asked. Source: SWIM, IndirectChecks of memberlist.
+        all_to_all_max: in a cluster of up to this many nodes, each receives the heartbeats of all others. In a larger
+            one it receives those of eight, and of any node that is in doubt.
         stalled_ms: a loop that does not turn for longer is stalled. Equal to beat_ms, so that it shows within two
             heartbeats.
         hung_ms: a node whose loop does not turn for longer is down, although it sends heartbeats. A minute on every
@@ -68,6 +71,7 @@ class Timing:
     unacked_ms: int
     goodbye_ms: int
     helpers_max: int = 3
+    all_to_all_max: int = ALL_TO_ALL_MIN
     hung_ms: int = 60_000
     round_trip_ms: int = ROUND_TRIP_MS_MIN
     setup_ms: int = SETUP_MS_MAX
@@ -86,6 +90,7 @@ class Timing:
                 "suspect_ms is less than silence_ms, and that is not above unreachable_ms",
             ),
             (self.helpers_max >= 0, "helpers_max is not negative"),
+            (self.all_to_all_max >= ALL_TO_ALL_MIN, f"all_to_all_max is at least {ALL_TO_ALL_MIN}"),
             (self.unacked_ms >= self.silence_ms, "unacked_ms is at least silence_ms: heartbeats decide first"),
             (self.stalled_ms >= 2 * self.tick_ms, "stalled_ms is at least 2 ticks: a lag of one tick is usual"),
             (self.hung_ms > self.unreachable_ms, "hung_ms is more than unreachable_ms: the process still runs"),
@@ -160,4 +165,5 @@ class Timing:
             unreachable_ms=self.unreachable_ms,
             unacked_ms=self.unacked_ms,
             helpers_max=self.helpers_max,
+            all_to_all_max=self.all_to_all_max,
         )

@@ -16,6 +16,7 @@ from zmqcluster.protocol.session.handshake import (
     PRESSURE,
     RECEIPTS,
     REQUIRED,
+    WATCH,
 )
 
 __all__ = ["INCARNATION_RANDOM_BITS", "NO_NAME", "capabilities_of", "new_incarnation"]
@@ -34,4 +35,4 @@ def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     common = (*REQUIRED, ERRORS, RECEIPTS, NOTES, DEADLINES, PRESSURE, MAIL)
     if hidden:
         return (HIDDEN, *common)
-    return (MESH, *common) if connect_all else common
+    return (MESH, *common, WATCH) if connect_all else common

@@ -6,6 +6,7 @@
     NEIGHBOURS {epoch, nodes: [[name, incarnation, [endpoint, ...]], ...]}
     PING    {number}      ACK {number}      LOST {by, target, epoch}
     PING_REQUEST {target, incarnation, number}      ALIVE, SUSPECT {the same}
+    WATCH   {to, target, incarnation, is_silent}
 
 Rules: a field that is missing, of another type or beyond its limit raises a ``DecodeError`` that names it. An unknown
 field is ignored, so a later version may add some. A decoded message needs no further checks.
@@ -22,7 +23,7 @@ from typing import Any
 from zmqcluster.constants import CONTROL_BYTES_MAX, NODE_NAME_BYTES_MAX
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.ids import NodeName
-from zmqcluster.protocol.failure_detector.probes import Ack, Alive, Lost, Ping, PingRequest, Probe, Suspect
+from zmqcluster.protocol.failure_detector.probes import Ack, Alive, Lost, Ping, PingRequest, Probe, Suspect, Watch
 from zmqcluster.protocol.session.handshake import (
     Control,
     Goodbye,
@@ -65,6 +66,12 @@ def _parsed(name: str) -> str:
 def _u64(value: Any) -> int:
     if type(value) is not int or not 0 <= value < 2**64:
         raise ValueError("a number of 64 bits")
+    return value
+
+
+def _flag(value: Any) -> bool:
+    if type(value) is not bool:
+        raise ValueError("true or false")
     return value
 
 
@@ -126,6 +133,7 @@ SCHEMA: Mapping[Kind, tuple[type[Control | Probe], Mapping[str, Check]]] = {
     Kind.ALIVE: (Alive, HEARTBEAT_OF),
     Kind.SUSPECT: (Suspect, HEARTBEAT_OF),
     Kind.LOST: (Lost, {"by": _node_name, "target": _node_name, "epoch": _u64}),
+    Kind.WATCH: (Watch, {"to": _node_name, "target": _node_name, "incarnation": _u64, "is_silent": _flag}),
 }
 KINDS = {message: kind for kind, (message, _) in SCHEMA.items()}
 

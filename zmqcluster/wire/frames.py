@@ -1,7 +1,7 @@
 """Kinds of frames, and the layout of gossip frames. All numbers are big endian.
 
     DATA      1   u8 kind | u64 epoch | ... envelopes                              decoded by the core
-    control 2-14  u8 kind | msgpack map                                            see control_messages.py
+    control 2-15  u8 kind | msgpack map                                            see control_messages.py
     BEAT     16   u8 kind | u64 incarnation | u8 n | name | u64 number | u32 lag_ms
     DELTA    17   u8 kind | u64 incarnation | u8 n | name | u8 n | topic | message
     LOST     18   u8 kind | u64 incarnation | u8 n | name | u64 epoch | target
@@ -56,6 +56,7 @@ class Kind(IntEnum):
     ALIVE = 12
     SUSPECT = 13
     LOST = 14
+    WATCH = 15
     BEAT = 16
     DELTA = 17
     LOST_GOSSIP = 18

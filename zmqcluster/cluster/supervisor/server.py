@@ -171,6 +171,7 @@ class SupervisorServer(Replica):
         if before is not None:
             node_local[PROCESSES[scope]].kill_all()  # a child that traps exits would keep running
         self._processes = node_local[PROCESSES[scope]] = ChildProcesses()
+        self._digests = self._supervisor.digests
         self.run_core(name, self._supervisor)
         if before is not None:
             self._supervisor.recover(before, self.now_ms())

@@ -9,7 +9,7 @@ cdef class WatchedPeer:
     cdef readonly object incarnation
     cdef readonly bint can_help
     cdef public object seen_ms, frame_ms, heartbeat, turned
-    cdef public bint is_stalled
+    cdef public bint is_stalled, is_watched
 
 
 @cython.final

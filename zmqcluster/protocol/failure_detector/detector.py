@@ -19,7 +19,8 @@ stopped for minutes, or its host slept, its first heartbeat reports a lag as lon
 
 Invariants: a session has at most one PeerSilent or PeerHung. PeerStalled and PeerResumed alternate, so do PeerSuspected
 and PeerRefuted. Equal inputs give equal effects: peers are checked in the order of their sessions.
-Source: SWIM and Lifeguard. Here every node sends heartbeats to all others, so a helper need not ping the peer.
+In a large cluster only the peers that ``watch_list`` selects can become suspect.
+Source: SWIM and Lifeguard. Here a helper receives the heartbeats of the peer, so it need not ping it.
 
 Compiled, with ``local_health``: as plain Python, ``simulation.five_idle`` would lose 16 %, not 9 %.
 """
@@ -57,6 +58,7 @@ class WatchedPeer:
         self.seen_ms = now_ms  # the time of its last sign of life
         self.frame_ms = now_ms  # the same without datagrams, which carry no messages
         self.is_stalled = False
+        self.is_watched = True  # whether its heartbeats are expected
         self.heartbeat = 0  # the number of its last heartbeat
         self.turned = 0  # the number of the first heartbeat after the last turn of its loop
 
@@ -86,9 +88,30 @@ class FailureDetector:
         return "suspect" if peer in self.suspicions else "stalled" if watched.is_stalled else "up"
 
     def has_heartbeat(self, peer: str, now_ms: int) -> bool:
-        """Whether the incarnation of ``peer`` that has the session was heard within two heartbeat intervals."""
+        """Whether the incarnation of ``peer`` that has the session was heard within two heartbeat intervals.
+
+        One that is not watched here counts as heard: its watchers have not reported it.
+        """
         watched = self.peers.get(peer)
-        return watched is not None and now_ms - watched.frame_ms <= 2 * self._limits.beat_ms
+        return watched is not None and (not watched.is_watched or now_ms - watched.frame_ms <= 2 * self._limits.beat_ms)
+
+    # --- partial monitoring
+
+    def watch(self, peer: str, now_ms: int) -> None:
+        """Expect the heartbeats of ``peer`` again; its silence counts from now."""
+        watched = self.peers[peer]
+        watched.is_watched = True
+        watched.seen_ms = watched.frame_ms = now_ms
+
+    def unwatch(self, peer: str) -> None:
+        """Expect no heartbeats of ``peer``, which is up."""
+        self.peers[peer].is_watched = False
+
+    def presume_silent(self, peer: str, since_ms: int) -> None:
+        """Count the silence of ``peer`` from before its watch began."""
+        watched = self.peers[peer]
+        watched.seen_ms = min(watched.seen_ms, since_ms)
+        self._next_search_ms = 0
 
     # --- sessions and signs of life
 
@@ -254,7 +277,7 @@ class FailureDetector:
         timeout_ms = self._limits.suspect_ms * self.health.multiplier
         oldest_ms = now_ms
         for peer, watched in list(self.peers.items()):
-            if peer in self.suspicions:
+            if not watched.is_watched or peer in self.suspicions:
                 continue
             if now_ms - watched.seen_ms > timeout_ms:
                 effects += self._suspect(peer, watched, now_ms - watched.seen_ms, now_ms)

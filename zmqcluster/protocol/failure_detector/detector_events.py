@@ -37,6 +37,7 @@ class DetectorLimits:
     unreachable_ms: int
     unacked_ms: int
     helpers_max: int
+    all_to_all_max: int
 
 
 @dataclass(frozen=True, slots=True)

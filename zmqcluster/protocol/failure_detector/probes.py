@@ -6,16 +6,17 @@
                                                  <─ ALIVE(C, 58) ──────────       yes: only A can't hear it
                                                  <─ SUSPECT(C, 57) ────────       no
     A has ended its session with C             A ── LOST(A, C, epoch) ──> B ──> C
+    A, a watcher of C in a large cluster       A ── WATCH(C) ──> all others        see ``watch_list``
 
 Invariant: an answer names an incarnation and a heartbeat, so a stale answer has no effect.
-Source: ping, ping-req and ack of SWIM. The helper need not ping C, because C sends its heartbeats to all nodes.
+Source: ping, ping-req and ack of SWIM. The helper need not ping C, because it receives the heartbeats of C.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["Ack", "Alive", "Lost", "Ping", "PingRequest", "Probe", "Suspect"]
+__all__ = ["Ack", "Alive", "Lost", "Ping", "PingRequest", "Probe", "Suspect", "Watch"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,4 +69,14 @@ class Lost:
     epoch: int
 
 
-Probe = Ping | Ack | PingRequest | Alive | Suspect | Lost
+@dataclass(frozen=True, slots=True)
+class Watch:
+    """Request that the node ``to`` watches ``target``, which is silent or else stalled. Needs the capability WATCH."""
+
+    to: str
+    target: str
+    incarnation: int
+    is_silent: bool
+
+
+Probe = Ping | Ack | PingRequest | Alive | Suspect | Lost | Watch

@@ -7,7 +7,8 @@
 
 A write is published at once by gossip. A digest every ``digest_ms`` shows a copy that it missed one, and the writer
 repairs it over the session. If no digests of a node arrive, its changes are fetched at the same interval. At node up
-both nodes send a hello and a snapshot. At node down the copy is dropped, and the next snapshot restores it.
+both nodes send a hello and a snapshot. At node down the copy is dropped, and the next snapshot restores it. In a large
+cluster digests are rarer, see ``digest_schedule``.
 
 Invariant: the changes passed to ``merge``, applied in order, give the copy. Large changes are merged in steps, see
 ``backlog``: 100,000 names appear or disappear within a few tenths of a second, and the event loop keeps running.
@@ -31,6 +32,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.protocol.backlog import STEP_ITEMS_MAX, Backlog
 from zmqcluster.protocol.effects import Broadcast, Effect, Emit, ReplicaJoined, Send
 from zmqcluster.protocol.replication.change_stream import ChangeStream
+from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.protocol.replication.entries import ENTRY_FIELDS, KEY, PID, RANK, TIME, Change, Entry
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.replication.parts import Parts
@@ -72,6 +74,7 @@ class ReplicatedMap:
     def __init__(self, me: Pid, *, digest_ms: int = DIGEST_MS) -> None:
         self.me = me
         self.backlog = Backlog()
+        self.digests = DigestSchedule()
         self.has_slow_reader = False  # set by the driver while writing processes must be paused
         self._own = ChangeStream(me)
         self._held = self._own.held  # the keys of each process of this node
@@ -235,13 +238,16 @@ class ReplicatedMap:
         if not self._up:
             return dropped
         published = self.flush()
-        if not self.has_unsent:  # otherwise the copies would fetch the rest as if it were lost
-            published.append(Broadcast(self._own.digest()))
+        # With unsent changes, the copies would fetch them as if they were lost.
+        if not self.has_unsent and self.digests.is_due(digest := self._own.digest()):
+            published.append(Broadcast(digest))
         return [*dropped, *published, *self._fetch_without_digests(now_ms)]
 
     def _fetch_without_digests(self, now_ms: int) -> list[Effect]:
-        since_ms = now_ms - MISSED_DIGESTS * self._digest_ms
-        silent = [peer for peer, received_ms in self._digest_received_ms.items() if received_ms < since_ms]
+        missed_ms, received = MISSED_DIGESTS * self._digest_ms, self._digest_received_ms
+        since_ms = now_ms - missed_ms * self.digests.intervals_max
+        silent = [peer for peer, received_ms in received.items() if received_ms < since_ms]
+        silent += [peer for peer in self.digests.unheard if since_ms <= received.get(peer, now_ms) < now_ms - missed_ms]
         return [effect for peer in silent for effect in self.catch_up(peer, now_ms)]
 
     def deadline_ms(self) -> int | None:

@@ -4,6 +4,7 @@
                                                  ├────────> logs and telemetry: stalled, resumed, suspect, refuted
                                                  └────────> end_session
     a session ended here ──LOST──> gossip, several times, and the helpers, so that the peer ends it too
+    WatchList ──> whose heartbeats this node subscribes to, in a large cluster
 
 A suspected peer is asked over its connection and, at each tick, by a UDP probe: on the connection, TCP may be busy
 retransmitting.
@@ -15,7 +16,7 @@ authenticated with the epoch.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, Protocol
 
@@ -33,9 +34,10 @@ from zmqcluster.protocol.failure_detector.detector_events import (
     PeerStalled,
     PeerSuspected,
 )
-from zmqcluster.protocol.failure_detector.probes import Lost, Probe
+from zmqcluster.protocol.failure_detector.probes import Lost, PingRequest, Probe, Watch
+from zmqcluster.protocol.failure_detector.watch_list import WatchList
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import HIDDEN, NodeDescription
+from zmqcluster.protocol.session.handshake import HIDDEN, WATCH, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.wire.frames import Kind, LostFrame, lost_frame
 from zmqcluster.wire.udp_probe import UdpProbe, decode_udp_probe, encode_udp_probe, is_authentic
@@ -59,6 +61,10 @@ class PeerSessions(Protocol):
         """Return how much data the session with ``peer`` has received."""
         ...
 
+    def unacknowledged(self) -> Mapping[str, int]:
+        """Return the peers that have not acknowledged all data, and how many bytes each has acknowledged."""
+        ...
+
     def epoch_of(self, peer: str) -> int | None:
         """Return the epoch of the session with ``peer``."""
         ...
@@ -72,6 +78,9 @@ class DetectorDriver:
         publish: sends a gossip frame to all peers; it may be lost.
         send_udp_probe: sends a datagram to an endpoint; it may be lost.
         end_session: ends the session with a peer, for one of ``nodedown_reasons``.
+        can_watch: whether this node has the capability WATCH.
+    Attributes:
+        on_watched_changed: called with the peers whose heartbeats are needed; None: all.
     """
 
     def __init__(
@@ -85,6 +94,7 @@ class DetectorDriver:
         publish: Callable[[bytes], None],
         send_udp_probe: Callable[[str, bytes], None],
         end_session: Callable[[str, str], object],
+        can_watch: bool = False,
     ) -> None:
         self._name = name
         self._incarnation = incarnation
@@ -92,7 +102,11 @@ class DetectorDriver:
         self._publish = publish
         self._send_udp_probe = send_udp_probe
         self._end_session = end_session
-        self.core = FailureDetector(timing.limits, Random(random.getrandbits(64)).sample)
+        sample = Random(random.getrandbits(64)).sample
+        self.core = FailureDetector(timing.limits, sample)
+        self.watch_list = WatchList(name, incarnation, self.core, timing.limits, sample, sessions.unacknowledged)
+        self.on_watched_changed: Callable[[list[str] | None], None] = lambda _: None
+        self._can_watch = can_watch
         self._epochs: dict[str, int] = {}  # by peer, while its session is up
         self._udp_endpoints: dict[str, str] = {}  # by peer, while its session is up
         self._received: dict[str, int] = {}  # by suspected peer: the bytes received by the last tick
@@ -122,6 +136,10 @@ class DetectorDriver:
         self._lost_frames.drop(peer)
         can_help = HIDDEN not in node.capabilities
         self.perform(self.core.on_node_up(peer, now_ms, node.incarnation, can_help))
+        if self._can_watch and WATCH in node.capabilities:
+            self.watch_list.on_node_up(peer, now_ms)
+        elif self.watch_list.is_partial:
+            self.watch_list.is_changed = True
 
     def on_down(self, peer: str, reason: str, now_ms: int) -> None:
         """A session ended."""
@@ -132,6 +150,7 @@ class DetectorDriver:
         self._udp_endpoints.pop(peer, None)
         self._without_heartbeat.pop(peer, None)
         self.perform(self.core.on_node_down(peer, now_ms))
+        self.watch_list.on_node_down(peer, now_ms)
 
     # --- messages of peers
 
@@ -139,10 +158,16 @@ class DetectorDriver:
         """A peer has ended its session with some node, and published that."""
         if lost.target == self._name:
             self._on_lost_by(lost.name, lost.epoch)
+        else:
+            self.watch_list.on_lost(lost.name, lost.target)
 
     def on_probe(self, peer: str, probe: Probe, now_ms: int) -> None:
         """A probe arrived in the session with ``peer``."""
-        if not isinstance(probe, Lost):
+        if isinstance(probe, Watch):
+            self.perform(self.watch_list.on_watch(peer, probe, now_ms))
+        elif not isinstance(probe, Lost):
+            if isinstance(probe, PingRequest):
+                self.watch_list.watch(probe.target, now_ms)
             self.perform(self.core.on_message(peer, probe, now_ms))
         elif probe.target == self._name:
             self._on_lost_by(probe.by, probe.epoch)
@@ -187,8 +212,14 @@ class DetectorDriver:
         if self.core.suspicions or self._received:
             self._check_received_data(now_ms)
             self._probe_suspects_by_udp(now_ms)
+        watch_list = self.watch_list
+        if watch_list.is_partial or self.core.suspicions:
+            self.perform(watch_list.on_tick(now_ms))
         if effects := self.core.on_tick(now_ms):
             self.perform(effects)
+        if watch_list.is_changed:
+            watch_list.is_changed = False
+            self.on_watched_changed(watch_list.watched())
         if self._without_heartbeat:
             self._log_missing_heartbeats(now_ms)
         if self._lost_frames.keys:
@@ -236,6 +267,7 @@ class DetectorDriver:
 
     def _on_stalled(self, event: PeerStalled) -> None:
         self._report("stalled", "the event loop of %s has been blocked for %d ms", peer=event.peer, lag_ms=event.lag_ms)
+        self.perform(self.watch_list.report(event.peer, is_silent=False))
 
     def _on_resumed(self, event: PeerResumed) -> None:
         self._report("resumed", "the event loop of %s has resumed", peer=event.peer)
@@ -243,6 +275,7 @@ class DetectorDriver:
     def _on_suspected(self, event: PeerSuspected) -> None:
         text = "nothing from %s for %d ms; asked: %s"
         self._report("suspect", text, peer=event.peer, silent_ms=event.silent_ms, helpers=event.helpers)
+        self.perform(self.watch_list.report(event.peer, is_silent=True))
 
     def _on_refuted(self, event: PeerRefuted) -> None:
         self._report("refuted", "%s is alive", peer=event.peer)

@@ -23,7 +23,8 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.codec import encode_noted, without_notes
 from zmqcluster.native.notes import DETAIL
 from zmqcluster.protocol.node_events import BlockedHeartbeat, Gossip
-from zmqcluster.protocol.session.handshake import NOTES, NodeDescription
+from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
+from zmqcluster.protocol.session.handshake import HIDDEN, NOTES, WATCH, NodeDescription
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.transport.interface import Transport
 from zmqcluster.wire.frames import (
@@ -39,7 +40,7 @@ from zmqcluster.wire.frames import (
 
 __all__ = ["GossipChannel"]
 
-ALWAYS_RECEIVED = frozenset((bytes((Kind.BEAT,)), bytes((Kind.LOST_GOSSIP,))))  # a frame begins with its kind
+ALL_HEARTBEATS, ALL_LOST = bytes((Kind.BEAT,)), bytes((Kind.LOST_GOSSIP,))  # a frame begins with its kind
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -80,9 +81,13 @@ class GossipChannel:
         self._endpoints: dict[str, str] = {}
         self.peers: dict[bytes, str] = {}  # by the prefix of their heartbeats
         self._subscribers: dict[str, list[Pid]] = {}
+        self._eager: set[str] = set()  # visible peers without WATCH, whose replicas expect every digest
         self._incarnations: dict[str, int] = {}  # by peer
         self.blocked_ms = beat_ms  # a peer with a longer lag is blocked, and stalled for the failure detector
         self._watchers: dict[Pid, None] = {}  # the processes that get a BlockedHeartbeat
+        self._heartbeats = [ALL_HEARTBEATS]  # the prefixes of those that the failure detector needs
+        self._topics: dict[str, list[bytes]] = {}  # by peer, the prefixes of the topics that have subscribers here
+        detector.on_watched_changed = self._select_heartbeats
         transport.start_heartbeats(heartbeat_prefix(name, incarnation), beat_ms)
         self._select()
 
@@ -92,14 +97,14 @@ class GossipChannel:
         if pid not in subscribers:
             subscribers.append(pid)
         if len(subscribers) == 1:
-            self._select()
+            self._select_topics()
 
     def unsubscribe(self, topic: str, pid: Pid) -> None:
         """Send ``pid`` no more messages of ``topic``."""
         self._subscribers[topic] = [each for each in self._subscribers.get(topic, ()) if each != pid]
         if not self._subscribers[topic]:
             del self._subscribers[topic]
-            self._select()
+            self._select_topics()
 
     def publish(self, topic: str, message: Any) -> None:
         """Send ``message`` to the subscribers of ``topic`` on all connected nodes. It may be lost."""
@@ -108,11 +113,19 @@ class GossipChannel:
             encoded = without_notes(encoded, DETAIL)
         self._transport.publish(delta_frame(self._name, self._incarnation, topic, encoded))
 
+    def pace(self, digests: DigestSchedule) -> None:
+        """Slow ``digests`` down in a large cluster, so that an idle replica receives one per interval in total."""
+        watch_list = self._detector.watch_list
+        is_slow = watch_list.is_partial and not self._eager
+        digests.intervals_max = watch_list.peers_count if is_slow else 1
+        digests.unheard = watch_list.without_heartbeat() if is_slow else ()
+
     # --- heartbeats of blocked loops
 
     def watch_blocked(self, pid: Pid) -> None:
         """Send ``pid`` a ``BlockedHeartbeat`` for each heartbeat of a peer whose loop is blocked. Idempotent."""
         self._watchers[pid] = None
+        self._select()
 
     def on_blocked(self, peer: str, number: int) -> None:
         """Handle a heartbeat whose lag exceeds ``blocked_ms``."""
@@ -134,13 +147,26 @@ class GossipChannel:
     # --- subscriptions
 
     def _select(self) -> None:
-        """Let the peers send only heartbeats, reports of lost nodes, and the topics that have subscribers here."""
-        topics = [
-            delta_frame(peer, incarnation, topic, b"")
-            for peer, incarnation in self._incarnations.items()
-            for topic in self._subscribers
-        ]
-        self._transport.select_gossip(ALWAYS_RECEIVED.union(topics))
+        """Let the peers send only heartbeats, reports of lost nodes, and the topics that have subscribers here.
+
+        A voter receives all heartbeats in any cluster: the first one of a blocked loop may have to renew a lease.
+        """
+        heartbeats = [ALL_HEARTBEATS] if self._watchers else self._heartbeats
+        self._transport.select_gossip(frozenset((ALL_LOST,)).union(heartbeats, *self._topics.values()))
+
+    def _select_heartbeats(self, peers: list[str] | None) -> None:
+        if peers is None:
+            self._heartbeats = [ALL_HEARTBEATS]
+        else:
+            self._heartbeats = [heartbeat_prefix(peer, self._incarnations[peer]) for peer in peers]
+        self._select()
+
+    def _select_topics(self) -> None:
+        self._topics = {peer: self._topics_of(peer) for peer in self._incarnations}
+        self._select()
+
+    def _topics_of(self, peer: str) -> list[bytes]:
+        return [delta_frame(peer, self._incarnations[peer], topic, b"") for topic in self._subscribers]
 
     # --- sessions and frames of peers
 
@@ -148,6 +174,9 @@ class GossipChannel:
         """A session began: subscribe to the peer's gossip."""
         self.peers[heartbeat_prefix(peer, node.incarnation)] = peer
         self._incarnations[peer] = node.incarnation
+        if WATCH not in node.capabilities and HIDDEN not in node.capabilities:
+            self._eager.add(peer)
+        self._topics[peer] = self._topics_of(peer)
         if self._subscribers:
             self._select()
         endpoint = self._transport.usable_endpoint(node.gossip)
@@ -162,9 +191,10 @@ class GossipChannel:
 
     def on_down(self, peer: str) -> None:
         """A session ended: unsubscribe."""
-        for prefix in [prefix for prefix, name in self.peers.items() if name == peer]:
-            del self.peers[prefix]
-        if self._incarnations.pop(peer, None) is not None and self._subscribers:
+        if (incarnation := self._incarnations.pop(peer, None)) is not None:
+            del self.peers[heartbeat_prefix(peer, incarnation)]
+        self._eager.discard(peer)
+        if self._topics.pop(peer, None):
             self._select()
         endpoint = self._endpoints.pop(peer, None)
         if endpoint is not None:

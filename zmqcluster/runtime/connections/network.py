@@ -27,7 +27,7 @@ from zmqcluster.ids import NodeName
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.node_events import NodeDown, NodeType, NodeUp
-from zmqcluster.protocol.session.handshake import HIDDEN, Neighbour, NodeDescription
+from zmqcluster.protocol.session.handshake import HIDDEN, WATCH, Neighbour, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel
@@ -127,6 +127,7 @@ class Network:
             publish=self._transport.publish,
             send_udp_probe=self._transport.send_udp_probe,
             end_session=self.connections.disconnect,
+            can_watch=WATCH in own.capabilities,
         )
         self.gossip = GossipChannel(
             name,

@@ -129,7 +129,7 @@ class MemoryTransport:
         self.gossip = f"gossip://{address}"
         self.context: Context = network.context
         self.incoming: dict[bytes, MemoryConnection] = {}
-        self.prefixes: tuple[bytes, ...] = (b"",)  # of the gossip frames that this node receives
+        self.prefixes = [b""]  # of the gossip frames that this node receives
         self._handler: Handler | None = None
         self._is_open = False
         self._dials: dict[MemoryDial, None] = {}
@@ -194,7 +194,10 @@ class MemoryTransport:
         self.network.subscriptions.get(endpoint, {}).pop(self, None)
 
     def select_gossip(self, prefixes: Set[bytes]) -> None:
-        self.prefixes = tuple(sorted(prefixes))
+        self.prefixes = []
+        for prefix in sorted(prefixes):
+            if not self.prefixes or not prefix.startswith(self.prefixes[-1]):
+                self.prefixes.append(prefix)
 
     def publish(self, frame: bytes) -> None:
         network = self.network

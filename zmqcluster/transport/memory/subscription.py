@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from contextvars import Context
 from typing import Protocol
 
@@ -15,7 +16,7 @@ class Subscriber(Protocol):
 
     name: str
     context: Context
-    prefixes: tuple[bytes, ...]
+    prefixes: list[bytes]  # sorted; none begins with another
 
     def receive_gossip(self, frame: bytes) -> None: ...
 
@@ -39,7 +40,8 @@ class Subscription:
     def send(self, publisher: str, frame: bytes, now_s: float) -> None:
         """Send the frame if it begins with one of the subscriber's prefixes; it may be lost."""
         network, subscriber = self._network, self._subscriber
-        if now_s < self._active_from_s or not frame.startswith(subscriber.prefixes):
+        index = bisect_right(subscriber.prefixes, frame)
+        if now_s < self._active_from_s or not index or not frame.startswith(subscriber.prefixes[index - 1]):
             return
         for delay_ms, overtakes in network.faults.gossip_copies(publisher, subscriber.name):
             due_s = now_s + delay_ms / 1000

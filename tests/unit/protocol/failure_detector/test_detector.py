@@ -19,6 +19,7 @@ from zmqcluster.protocol.failure_detector.detector_events import (
 from zmqcluster.protocol.failure_detector.probes import Ack, Alive, Ping, PingRequest, Suspect
 
 LIMITS = DetectorLimits(
+    all_to_all_max=20,
     beat_ms=100,
     tick_ms=25,
     stalled_ms=100,

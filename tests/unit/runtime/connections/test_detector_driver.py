@@ -51,6 +51,9 @@ class RecordingNode:
     def received_bytes(self, peer: str) -> int:
         return self.received[peer]
 
+    def unacknowledged(self) -> dict[str, int]:
+        return {}
+
     def epoch_of(self, peer: str) -> int | None:
         return EPOCHS[peer]
 

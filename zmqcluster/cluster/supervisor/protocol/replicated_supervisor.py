@@ -52,11 +52,14 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
 from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.effects import Broadcast, Effect, Emit, ReplicaJoined, Send
+from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 
 __all__ = ["DIGEST_MS", "STABLE_DIGESTS", "ReplicatedSupervisor"]
 
 DIGEST_MS = 500  # tables that differ while no record is in flight converge within two intervals
 STABLE_DIGESTS = 4  # intervals after the last membership change until the tables have converged
+REPORTS_AT_ONCE_MAX = 20  # with more peers, changes of the members are reported in batches: n reports have n² pids
+LOSS_BATCH_MS = 10  # the batch of a lost member, whose children wait for the reports; one that joins waits an interval
 PAUSE_MS = 2_000  # in a data centre, peers consider a silent node down after this time
 
 
@@ -91,6 +94,7 @@ class ReplicatedSupervisor:
     ) -> None:
         self.me = me
         self.table = ReplicatedTable()
+        self.digests = DigestSchedule()
         self.members = SupervisorMembers(me, hosts=hosts)
         self._absent = AbsentMembers()
         self._updates = UpdateSender()
@@ -134,6 +138,7 @@ class ReplicatedSupervisor:
         self._resumes_ms: int | None = None  # when its children may start again, now that there is a quorum
         self._next_digest_ms = 0
         self._members_changed_ms = 0
+        self._reports_ms: int | None = None  # when the next batch of changed members is reported
         self._is_stable = False  # whether an interval has found the present members stable
         self._crashed: dict[Pid, int] = {}  # by replica, until when the next one on its node is waited for
 
@@ -248,6 +253,8 @@ class ReplicatedSupervisor:
             self.members.awaited.clear()
             effects += self._on_members_changed(now_ms)
         effects += self._remove_crashed(now_ms)
+        if self._reports_ms is not None and self._reports_ms <= now_ms:
+            effects += self._report_members()
         if self._resumes_ms is not None and self._resumes_ms <= now_ms:
             effects += self._check_quorum(now_ms)
         if self._next_digest_ms <= now_ms:
@@ -273,8 +280,8 @@ class ReplicatedSupervisor:
         if self.quorum is not None:
             effects += self.quorum.propose(self.members.nodes, self.members.reached(), is_stable=is_stable)
             effects += self._check_quorum(now_ms)
-        if self.members.peers:
-            effects.append(Broadcast(TableDigest(self.table.digest())))
+        if self.members.peers and self.digests.is_due(digest := self.table.digest()):
+            effects.append(Broadcast(TableDigest(digest)))
         return effects
 
     def _is_idle(self) -> bool:
@@ -293,6 +300,8 @@ class ReplicatedSupervisor:
             due_ms = min(due_ms, self._listens_until_ms)
         if self._resumes_ms is not None:
             due_ms = min(due_ms, self._resumes_ms)
+        if self._reports_ms is not None:
+            due_ms = min(due_ms, self._reports_ms)
         if self._crashed or self.reconciler.runs.waiting:
             due_ms = min([due_ms, *self._crashed.values(), *self.restarts.deadlines_ms()])
         return due_ms
@@ -314,7 +323,7 @@ class ReplicatedSupervisor:
             *self._introduce(peer),
             *updates_to(peer, self._records_for(hello)),
             *self.restarts.on_joined(peer, now_ms),
-            *self._on_members_changed(now_ms),
+            *self._on_members_changed(now_ms, joined=peer),
         ]
 
     def _on_update(self, peer: str, number: int, children: list[ChildRecord], now_ms: int) -> list[Effect]:
@@ -375,6 +384,7 @@ class ReplicatedSupervisor:
         if pair[0] == pair[1] or self._differing.get(peer) != pair:
             self._differing[peer] = pair
             return []
+        self.digests.hurry()  # the peer may be the one that lacks records
         return [Send(peer, CompareTables(self.table.buckets))]
 
     # --- quorum
@@ -426,8 +436,18 @@ class ReplicatedSupervisor:
                 self.members.leave(replica.node)
         return self._on_members_changed(now_ms) if overdue else []
 
-    def _on_members_changed(self, now_ms: int) -> list[Effect]:
+    def _report_members(self) -> list[Effect]:
+        self._reports_ms = None
+        report = Members(self.members.report())
+        return [Send(peer, report) for peer in self.members.peers]
+
+    def _on_members_changed(self, now_ms: int, *, joined: str | None = None) -> list[Effect]:
         self._members_changed_ms, self._is_stable = now_ms, False
         self._updates.repeat(self.table.children)
-        reports: list[Effect] = [Send(peer, Members(self.members.report())) for peer in self.members.peers]
+        if len(self.members.peers) <= REPORTS_AT_ONCE_MAX:
+            reports = self._report_members()
+        else:
+            reports = [] if joined is None else [Send(joined, Members(self.members.report()))]
+            due_ms = now_ms + (LOSS_BATCH_MS if joined is None else self._digest_ms)
+            self._reports_ms = due_ms if self._reports_ms is None else min(due_ms, self._reports_ms)
         return [*reports, *self._check_quorum(now_ms), *self.reconciler.reconcile_orphans(now_ms), *self.flush()]

@@ -31,6 +31,7 @@ class SupervisorMembers:
         "_has_joined",
         "_hosts",
         "_nodes_count_max",
+        "_reached",
         "_reports",
         "accepting",
         "awaited",
@@ -57,6 +58,7 @@ class SupervisorMembers:
         self._nodes_count_max = 1  # since the last ``on_stable``
         self._has_joined = False
         self._reports: dict[str, frozenset[Pid]] = {}
+        self._reached: dict[str, None] | None = None  # the result of ``reached``, until something changes
 
     def on_session(self, node: str, until_ms: int) -> None:
         """Record that ``node`` is connected, and wait for its records: until then, if it runs no replica."""
@@ -98,6 +100,7 @@ class SupervisorMembers:
     def leave(self, node: str, *, is_awaited: bool = False) -> bool:
         """Remove the replica on ``node``; return whether there was one."""
         self._reports.pop(node, None)
+        self._reached = None
         if node == self.me.node or (replica := self.by_node.pop(node, None)) is None:
             return False
         if is_awaited:
@@ -116,6 +119,7 @@ class SupervisorMembers:
         self.is_minority = self.is_minority and not self._has_joined
 
     def _sort(self) -> None:
+        self._reached = None
         self.nodes = tuple(sorted(self.by_node))
         self.peers = tuple(node for node in self.nodes if node != self.me.node)
         self._declined = {node for node, reached in self._reports.items() if not reached}
@@ -129,8 +133,13 @@ class SupervisorMembers:
 
     def on_report(self, node: str, replicas: tuple[Pid, ...], *, has_sent_records: bool = False) -> None:
         """Record that the replica on ``node`` reaches ``replicas``."""
-        self._reports[node] = frozenset(replicas)
-        self._sort()
+        reached = frozenset(replicas)
+        last = next(reversed(self._reports.values()), None)
+        self._reports.pop(node, None)
+        self._reports[node] = last if last is not None and last == reached else reached  # equal ones share memory
+        self._reached = None
+        if not reached or node in self._declined:
+            self._sort()
         if has_sent_records:
             self._expected.pop(node, None)
 
@@ -141,10 +150,11 @@ class SupervisorMembers:
 
     def reached(self) -> dict[str, None]:
         """Return the nodes of all replicas that this one reaches, also through others."""
-        return dict.fromkeys([*self.by_node, *(pid.node for node in self.peers for pid in self._pids_reported(node))])
-
-    def _pids_reported(self, node: str) -> list[Pid]:
-        return sorted(self._reports.get(node, ()))
+        if self._reached is None:
+            reports = {self._reports[node] for node in self.peers if node in self._reports}
+            reported = {pid.node for pid in frozenset[Pid]().union(*reports)}
+            self._reached = dict.fromkeys([*self.by_node, *sorted(reported)])
+        return self._reached
 
     def awaits_records(self, now_ms: int = 0) -> bool:
         """Whether nodes are or will be connected soon whose children are not known here yet."""

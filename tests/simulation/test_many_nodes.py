@@ -1,0 +1,293 @@
+"""Clusters of more than 20 nodes, in which each watches a few others: their traffic, and how they detect failures."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import random
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any
+
+import pytest
+
+import zmqcluster as zc
+from zmqcluster.protocol.failure_detector.watch_list import WATCHERS, position
+from zmqcluster.protocol.session.handshake import WATCH
+from zmqcluster.runtime import node as node_module
+from zmqcluster.runtime.node_identity import capabilities_of
+from zmqcluster.testing import Conditions, Simulation, checkers
+from zmqcluster.transport.memory.network import MemoryNetwork, MemoryTransport
+from zmqcluster.wire.frames import Kind
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+TIMING = zc.Timing.lan()
+ALL_TO_ALL = dataclasses.replace(TIMING, all_to_all_max=1_000)
+T = TIMING.silence_ms
+LATE_MS = 2 * TIMING.tick_ms + 20  # a tick of the watcher, one of the node that it tells, and the network
+NODES_COUNT = 24
+
+names, children = zc.ClusterRegistry("many names"), zc.ClusterSupervisor("many children")
+
+
+class Child(zc.GenServer):
+    pass
+
+
+async def replicas() -> None:
+    await zc.Supervisor.start_link([names, children])
+    await zc.forever()
+
+
+class CountingTransport(MemoryTransport):
+    """Counts the frames that its node receives, by kind."""
+
+    def __init__(self, network: MemoryNetwork, name: str, *, cookie: bytes) -> None:
+        super().__init__(network, name, cookie)
+        self.kinds: Counter[int] = Counter()
+
+    def receive(self, source: bytes, frames: list[bytes]) -> None:
+        self.kinds.update(frame[0] for frame in frames)
+        super().receive(source, frames)
+
+    def receive_gossip(self, frame: bytes) -> None:
+        self.kinds[frame[0]] += 1
+        super().receive_gossip(frame)
+
+
+class Cluster:
+    """Simulated nodes in the order of the ring, so each is watched by the next ones; and each NodeDown."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self.simulation = simulation
+        self.ring = sorted(simulation.names, key=lambda name: position(simulation.full_name(name)))
+        self.downs: dict[tuple[str, str], float] = {}  # by node and peer: the time of the first since ``begin``
+        self._began_ms = 0.0
+        memory = simulation.network.memory
+        memory.transport = partial(CountingTransport, memory)  # type: ignore[method-assign]
+        simulation.on_start = lambda node: node.watch(partial(self._on_event, str(node.name)))
+
+    def _on_event(self, node: str, event: zc.NodeUp | zc.NodeDown) -> None:
+        if isinstance(event, zc.NodeDown):
+            pair = node.partition("@")[0], event.node.partition("@")[0]
+            self.downs.setdefault(pair, self.simulation.loop.now_ms - self._began_ms)
+
+    def begin(self) -> None:
+        """Wait until all are connected, and have released the peers that were in doubt."""
+        self.simulation.holds(lambda: checkers.full_mesh(self.simulation.peers()), 10 * T, step_ms=250)
+        self.simulation.run_ms(T + 2 * TIMING.beat_ms)
+        self.downs.clear()
+        self._began_ms = self.simulation.loop.now_ms
+
+    def others(self, nodes: Iterable[str]) -> list[str]:
+        excluded = set(nodes)
+        return [name for name in self.ring if name not in excluded]
+
+    def states(self, peer: str) -> set[str]:
+        return {self.simulation.node(name).state(self.simulation.full_name(peer)) for name in self.others([peer])}
+
+    def received(self, ms: int) -> dict[str, Counter[int]]:
+        """Run for ``ms``; return the frames that each node has received meanwhile."""
+        transports: dict[str, Any] = {name: self.simulation.node(name).transport for name in self.ring}
+        for transport in transports.values():
+            transport.kinds = Counter()
+        self.simulation.run_ms(ms)
+        return {name: transport.kinds for name, transport in transports.items()}
+
+
+@contextlib.contextmanager
+def started(
+    seed: int = 1, *, timing: zc.Timing = TIMING, count: int = NODES_COUNT, main: Callable[[], object] | None = None
+) -> Iterator[Cluster]:
+    conditions = Conditions(gives_up=0, gossip_loss=0)  # only the failure detector notices a fault
+    with Simulation(
+        seed, [f"n{number}" for number in range(count)], conditions=conditions, timing=timing
+    ) as simulation:
+        cluster = Cluster(simulation)
+        for name in simulation.names:
+            simulation.start(name, main)
+            simulation.run_ms(7)  # their ticks and heartbeats have different phases
+        cluster.begin()
+        yield cluster
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with started() as cluster:
+        yield cluster
+
+
+def across(one: Iterable[str], other: Iterable[str]) -> set[tuple[str, str]]:
+    return {pair for a in one for b in other for pair in ((a, b), (b, a))}
+
+
+def assert_in_time(cluster: Cluster, pairs: set[tuple[str, str]], within_ms: float = T + LATE_MS) -> None:
+    """Exactly these pairs have had a NodeDown, none of them earlier than with heartbeats from all to all."""
+    assert cluster.downs.keys() == pairs
+    assert T - TIMING.beat_ms <= min(cluster.downs.values()) <= max(cluster.downs.values()) <= within_ms
+
+
+# --- failures of nodes
+
+
+def test_frozen_node_is_down_everywhere_after_the_timeout_and_not_before(cluster: Cluster) -> None:
+    frozen = cluster.ring[0]
+    cluster.simulation.stall(frozen)
+    cluster.simulation.run_ms(T * 0.8)
+    assert cluster.states(frozen) == {"suspect"}
+    cluster.simulation.resume(frozen)
+    cluster.simulation.run_ms(T)
+    assert cluster.states(frozen) == {"up"} and not cluster.downs
+    cluster.begin()
+    cluster.simulation.stall(frozen)
+    cluster.simulation.run_ms(2 * T)
+    assert_in_time(cluster, {(name, frozen) for name in cluster.others([frozen])})
+
+
+@pytest.mark.parametrize("count", [1, WATCHERS + 4])
+def test_both_sides_of_a_partition_decide_in_time(cluster: Cluster, count: int) -> None:
+    """Also about nodes whose watchers are all on their own side. Each suspects a peer first, as staleness needs."""
+    simulation, side = cluster.simulation, cluster.ring[:count]
+    simulation.cut(side, cluster.others(side))
+    simulation.run_ms(TIMING.suspect_ms + LATE_MS)
+    for node in map(simulation.node, cluster.ring):
+        assert "suspect" in map(node.state, node.nodes())
+    simulation.run_ms(T)
+    assert_in_time(cluster, across(side, cluster.others(side)))
+
+
+def test_blocked_node_is_stalled_everywhere_and_then_hung() -> None:
+    timing = dataclasses.replace(TIMING, hung_ms=2 * T)
+    with started(timing=timing) as cluster:
+        blocked = cluster.ring[0]
+        cluster.simulation.block(blocked)
+        cluster.simulation.run_ms(T // 2)
+        assert cluster.states(blocked) == {"stalled"}
+        cluster.simulation.run_ms(timing.hung_ms + TIMING.beat_ms)
+        assert cluster.downs.keys() == {(name, blocked) for name in cluster.others([blocked])}
+        assert min(cluster.downs.values()) > timing.hung_ms
+
+
+# --- cuts between two nodes
+
+
+@pytest.mark.parametrize("one_way", [False, True])
+def test_cut_between_two_that_exchange_messages_is_noticed_by_both(cluster: Cluster, one_way: bool) -> None:
+    simulation, one, other = cluster.simulation, cluster.ring[0], cluster.ring[NODES_COUNT // 2]
+    simulation.cut([one], [other], one_way=one_way)
+    simulation.run_on(one, lambda: zc.send(("nobody", simulation.full_name(other)), "hello"))
+    simulation.run_ms(2 * T)
+    assert_in_time(cluster, across([one], [other]), 2 * T)
+
+
+def test_cut_between_two_idle_nodes_is_noticed_in_their_turn_and_harms_no_other(cluster: Cluster) -> None:
+    one, other, watcher = cluster.ring[0], cluster.ring[NODES_COUNT // 2], cluster.ring[1]
+    cluster.simulation.cut([one], [other, watcher])
+    round_ms = NODES_COUNT * TIMING.beat_ms
+    cluster.simulation.run_ms(round_ms + 2 * T)
+    assert_in_time(cluster, across([one], [other, watcher]), round_ms + 2 * T)
+
+
+# --- traffic
+
+
+def test_idle_node_receives_eight_heartbeats_and_few_digests_and_lost_changes_are_repaired() -> None:
+    with started(main=replicas) as cluster:
+        simulation, seconds = cluster.simulation, 6
+        simulation.run_ms(6_000)
+        for kinds in cluster.received(seconds * 1000).values():
+            assert kinds[Kind.BEAT] == WATCHERS * seconds * 1000 // TIMING.beat_ms
+            assert kinds.total() / seconds < 60  # 155 among 20 nodes
+        simulation.weather(gossip_loss=1.0)
+        simulation.run_on("n0", lambda: children.ensure("child", Child, name=names.via("child")))
+        (pid,) = simulation.children()["many children/child"]
+        simulation.run_ms(100)
+        simulation.weather(gossip_loss=0.0)
+        simulation.run_ms(3 * TIMING.digest_ms)
+        assert {simulation.run_on(name, lambda: names.whereis("child")) for name in cluster.ring} == {pid}
+
+        simulation.stall(pid.node)
+        simulation.run_ms(T + LATE_MS + 100)
+        (successor,) = [each for each in simulation.children()["many children/child"] if each != pid]
+        assert successor.node != pid.node
+
+
+def test_older_node_gets_all_heartbeats_and_digests_and_is_watched_by_all(monkeypatch: pytest.MonkeyPatch) -> None:
+    starts = iter(range(NODES_COUNT))
+
+    def without_watch_at_first(**options: bool) -> tuple[str, ...]:
+        capabilities = capabilities_of(**options)
+        return capabilities if next(starts) else tuple(each for each in capabilities if each != WATCH)
+
+    monkeypatch.setattr(node_module, "capabilities_of", without_watch_at_first)
+    with started(main=replicas) as cluster:
+        received = cluster.received(1000)
+        assert received["n0"][Kind.BEAT] == (NODES_COUNT - 1) * 1000 // TIMING.beat_ms
+        assert received["n0"][Kind.DELTA] == (NODES_COUNT - 1) * 2 * 1000 // TIMING.digest_ms
+        assert received["n1"][Kind.BEAT] == (WATCHERS + 1) * 1000 // TIMING.beat_ms
+        cluster.simulation.block("n1")
+        received = cluster.received(1000)
+        assert received["n2"][Kind.WATCH] and not received["n0"][Kind.WATCH]
+
+
+def test_voter_receives_all_heartbeats_so_that_blocked_holders_keep_their_leases(cluster: Cluster) -> None:
+    voter = cluster.simulation.node("n0")
+    cluster.simulation.run_on("n0", lambda: voter.gossip and voter.gossip.watch_blocked(zc.self()))
+    cluster.simulation.run_ms(TIMING.beat_ms)
+    assert cluster.received(1000)["n0"][Kind.BEAT] == (NODES_COUNT - 1) * 1000 // TIMING.beat_ms
+
+
+# --- random faults, compared with heartbeats from all to all
+
+
+def campaign(seed: int, timing: zc.Timing, count: int) -> tuple[float, int]:
+    """Return when the last node had noticed the loss of a random group, and the number of wrong NodeDown.
+
+    Before the loss a node is killed, and others freeze or are unplugged for less than the timeout. Throughout, up to
+    30 % of the heartbeats and datagrams are lost.
+    """
+    chance = random.Random(seed)
+    with started(seed, timing=timing, count=count) as cluster:
+        simulation = cluster.simulation
+        simulation.weather(gossip_loss=chance.choice([0.0, 0.05, 0.3]), outlives_cut=1.0, notice_ms=(5.0, 50.0))
+        killed, frozen, unplugged = chance.sample(cluster.ring, 3)
+        simulation.crash(killed)
+        simulation.stall(frozen)
+        simulation.run_ms(chance.uniform(0.3, 0.6) * T)
+        simulation.resume(frozen)
+        simulation.cut([unplugged], cluster.others([unplugged]))
+        simulation.run_ms(chance.uniform(0.3, 0.6) * T)
+        simulation.heal()
+        simulation.run_ms(chance.uniform(0.5, 2) * T)
+        alive = cluster.others([killed])
+        wrong_count = len(cluster.downs.keys() - {(name, killed) for name in alive})
+        assert all((name, killed) in cluster.downs for name in alive)
+
+        cluster.begin()
+        size = chance.choice([1, 2, 4, WATCHERS + 1, len(alive) // 2])
+        lost = alive[:size] if chance.random() < 0.5 else chance.sample(alive, size)
+        rest = [name for name in alive if name not in lost]
+        simulation.cut(lost, rest)
+        simulation.run_ms(2 * T)
+        assert cluster.downs.keys() >= across(lost, rest), f"seed {seed}"
+        return max(cluster.downs.values()), wrong_count + len(cluster.downs.keys() - across(lost, rest))
+
+
+def compare(seed: int, count: int) -> None:
+    (partial_ms, wrong_count), (all_ms, all_wrong_count) = (
+        campaign(seed, each, count) for each in (TIMING, ALL_TO_ALL)
+    )
+    assert wrong_count <= all_wrong_count, f"seed {seed}"
+    assert partial_ms <= max(all_ms, T) + LATE_MS, f"seed {seed}"
+
+
+def test_random_faults_are_noticed_as_fast_and_as_rarely_by_mistake() -> None:
+    compare(0, NODES_COUNT)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(1, 41))
+def test_soak_random_faults(seed: int) -> None:
+    compare(seed, 32)

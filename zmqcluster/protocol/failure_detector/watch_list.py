@@ -1,0 +1,276 @@
+"""Partial monitoring: which peers a node of a large cluster watches, that is, whose heartbeats it receives.
+
+    ring of the nodes, by a hash of their names:   ... p8 ... p2 p1 [this node] ...      it always watches p1 to p8
+
+    a watcher finds its peer silent or stalled ──WATCH──> all nodes watch that peer, and decide for themselves
+    a peer does not acknowledge data, or a PING, which goes to each in turn ──> this node watches it
+    several peers are suspected, as in a partition ──> this node watches all
+
+A peer is released when a heartbeat of it has arrived, it is neither suspected nor stalled, and nothing has asked for it
+within ``silence_ms``. Peers that are not on the ring, such as tools and nodes of older releases, are always watched.
+
+Silence from before the watch began is *presumed*, so that all nodes reach their verdict together with the watchers. It
+is presumed if a watcher reports it, or if all watchers of the peer are silent too. In that case the ring has a run of
+``WATCHERS`` silent nodes. The node after the run reports all of them, so each node on its side suspects several.
+
+Invariants: a report ends no session; only this node's own probes do. A peer that was heard since its watch began is
+never presumed silent. With at most ``all_to_all_max`` nodes on the ring, all peers are watched.
+Source: the ring of Akka's cluster heartbeats and of Orleans' probes; the round-robin probes of SWIM.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from hashlib import blake2b
+
+from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.protocol.failure_detector.detector import FailureDetector
+from zmqcluster.protocol.failure_detector.detector_events import DetectorLimits
+from zmqcluster.protocol.failure_detector.probes import Ping, Watch
+
+__all__ = ["SUSPECTS_MANY", "WATCHERS", "WatchList"]
+
+WATCHERS = 8  # of each node. Source: Akka has 9, Orleans 3 to 10
+SUSPECTS_MANY = 3  # with this many suspects, some peer may have no reachable watcher
+REPORTING_PEERS_MIN = 16  # below any ``all_to_all_max``, because a peer may already see more nodes than this one
+
+assert SUSPECTS_MANY <= WATCHERS < REPORTING_PEERS_MIN
+
+
+@dataclass(slots=True)
+class Watching:
+    """The watch of one peer on the ring."""
+
+    began_ms: int
+    until_ms: int  # it lasts at least until then
+    heartbeat: int  # the number of the last one before it began
+    heard_ms: int  # the last sign of life before it began
+    is_presumed: bool = False  # whether silence from before it began is counted
+
+
+@dataclass(slots=True)
+class Awaited:
+    """Data that a peer has not acknowledged."""
+
+    acked_bytes: int
+    since_ms: int
+    is_reported: bool = False
+
+
+def position(name: str) -> tuple[bytes, str]:
+    """Return the place of a node on the ring. The hash separates the nodes of one host; all releases use the same."""
+    return blake2b(name.encode(), digest_size=8).digest(), name
+
+
+class WatchList:
+    """Tells ``detector`` which peers to watch.
+
+    Args:
+        name, incarnation: the identity of this node.
+        sample: returns that many random elements of a sequence.
+        unacknowledged: returns the peers with data that they have not acknowledged, and the bytes that they have.
+    Attributes:
+        is_partial: whether the cluster is large; ``on_tick`` is due only then.
+        is_changed: set when ``watched`` may have changed; the caller resets it.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        incarnation: int,
+        detector: FailureDetector,
+        limits: DetectorLimits,
+        sample: Callable[[Sequence[str], int], list[str]],
+        unacknowledged: Callable[[], Mapping[str, int]],
+    ) -> None:
+        self.is_partial = False
+        self.is_changed = False
+        self._name, self._incarnation = name, incarnation
+        self._detector = detector
+        self._limits = limits
+        self._sample = sample
+        self._unacknowledged = unacknowledged
+        self._turn = self._own = position(name)  # of the last peer that was pinged, and of this node
+        self._ring = [self._own]
+        self._members: dict[str, None] = {}  # the peers on the ring
+        self._assigned: list[str] = []  # those that this node always watches, and reports on
+        self._watching: dict[str, Watching] = {}
+        self._awaited: dict[str, Awaited] = {}
+        self._pinged: dict[str, int] = {}  # by peer, the time of a PING that it has not answered
+        self._suspects: frozenset[str] = frozenset()  # at the last tick
+        self._many_ms: int | None = None  # since when this node watches all, because it suspects several
+        self._next_review_ms = 0
+
+    @property
+    def peers_count(self) -> int:
+        """The number of peers on the ring."""
+        return len(self._members)
+
+    def watched(self) -> list[str] | None:
+        """Return the peers whose heartbeats are needed; None: nearly all."""
+        watched = [peer for peer, known in self._detector.peers.items() if known.is_watched]
+        return watched if self.is_partial and 2 * len(watched) <= len(self._detector.peers) else None
+
+    def without_heartbeat(self) -> list[str]:
+        """Return the peers on the ring of which no heartbeat has ever arrived, so probably no other gossip either."""
+        return [peer for peer in self._watching if (known := self._detector.peers.get(peer)) and not known.heartbeat]
+
+    # --- the ring
+
+    def on_node_up(self, peer: str, now_ms: int) -> None:
+        """Add a peer to the ring. It is watched until its first heartbeat shows that its gossip arrives."""
+        self._members[peer] = None
+        insort(self._ring, position(peer))
+        self._watching[peer] = Watching(now_ms, now_ms, 0, now_ms)
+        self._on_ring_changed(now_ms)
+
+    def on_node_down(self, peer: str, now_ms: int) -> None:
+        """Remove a peer, if it is on the ring."""
+        if peer in self._members:
+            del self._members[peer], self._ring[bisect_left(self._ring, position(peer))]
+            for by_peer in (self._watching, self._awaited, self._pinged):
+                by_peer.pop(peer, None)
+            self._on_ring_changed(now_ms)
+
+    def _on_ring_changed(self, now_ms: int) -> None:
+        was_partial, self.is_partial = self.is_partial, len(self._ring) > self._limits.all_to_all_max
+        self.is_changed = self.is_changed or was_partial or self.is_partial
+        self._assigned = self._neighbours(self._own, -1)
+        for peer in self._assigned if self.is_partial or not was_partial else self._members:
+            self.watch(peer, now_ms)
+
+    def _neighbours(self, place: tuple[bytes, str], step: int) -> list[str]:
+        """Return the nodes that the one at ``place`` watches, with a ``step`` of -1, or its watchers, with 1."""
+        ring, index = self._ring, bisect_left(self._ring, place)
+        return [ring[(index + step * count) % len(ring)][1] for count in range(1, min(WATCHERS + 1, len(ring)))]
+
+    # --- watching
+
+    def watch(self, peer: str, now_ms: int) -> None:
+        """Watch ``peer`` for ``silence_ms`` at least."""
+        until_ms = now_ms + self._limits.silence_ms
+        if watching := self._watching.get(peer):
+            watching.until_ms = until_ms
+        elif peer in self._members and (known := self._detector.peers.get(peer)):
+            self._watching[peer] = Watching(now_ms, until_ms, known.heartbeat, known.seen_ms)
+            self._detector.watch(peer, now_ms)
+            self.is_changed = True
+
+    def _is_unheard(self, peer: str) -> bool:
+        """Whether no frame of ``peer`` has arrived since its watch began."""
+        watching, known = self._watching.get(peer), self._detector.peers.get(peer)
+        return watching is not None and known is not None and known.frame_ms <= watching.began_ms
+
+    def _presume_silent(self, peer: str, since_ms: int) -> None:
+        if self._is_unheard(peer) and not (watching := self._watching[peer]).is_presumed:
+            watching.is_presumed = True
+            self._detector.presume_silent(peer, max(since_ms, watching.heard_ms))
+
+    def _release(self, now_ms: int) -> None:
+        for peer, watching in list(self._watching.items()):
+            if now_ms < watching.until_ms or peer in self._assigned or self._detector.state(peer) != "up":
+                continue
+            if self._detector.peers[peer].heartbeat > watching.heartbeat:
+                del self._watching[peer]
+                self._detector.unwatch(peer)
+                self.is_changed = True
+
+    # --- reports
+
+    def report(self, peer: str, *, is_silent: bool) -> list[Effect]:
+        """``peer`` is suspected or stalled: tell all others, if this node is one of its watchers."""
+        known = self._detector.peers.get(peer)
+        if known is None or len(self._members) < REPORTING_PEERS_MIN or peer not in self._assigned:
+            return []
+        return [Send(to, Watch(to, peer, known.incarnation, is_silent)) for to in self._members if to != peer]
+
+    def on_watch(self, peer: str, request: Watch, now_ms: int) -> list[Effect]:
+        """Handle a report of ``peer``. One for another node is forwarded, if it is about ``peer`` itself."""
+        if request.to != self._name:
+            return [Send(request.to, request)] if request.target == peer and request.to in self._members else []
+        known = self._detector.peers.get(request.target)
+        if known is not None and known.incarnation == request.incarnation:
+            self.watch(request.target, now_ms)
+            if request.is_silent:
+                self._presume_silent(request.target, now_ms - self._limits.suspect_ms)
+        return []
+
+    def on_lost(self, peer: str, target: str) -> None:
+        """``peer`` has ended its session with ``target``, so it will report nothing about it."""
+        if self.is_partial and target in self._members and peer in self._neighbours(position(target), 1):
+            self.watch(target, self._detector.health.ticked_ms or 0)
+
+    # --- time
+
+    def on_tick(self, now_ms: int) -> list[Effect]:
+        """Begin and end watches. Call it before the tick of the detector."""
+        if self._detector.suspicions or self._suspects:
+            self._check_partition(now_ms)
+        if now_ms < self._next_review_ms or not self.is_partial:
+            return []
+        self._next_review_ms = now_ms + self._limits.beat_ms
+        self._release(now_ms)
+        return [*self._check_acknowledgements(now_ms), *self._ping_next(now_ms)]
+
+    def _check_partition(self, now_ms: int) -> None:
+        """Watch all peers while several have been suspected for a tick, which a wrong report does not last."""
+        suspects = [peer for peer in self._detector.suspicions if peer in self._suspects and peer in self._members]
+        self._suspects = frozenset(self._detector.suspicions)
+        if len(suspects) < SUSPECTS_MANY:
+            self._many_ms = None
+            return
+        if self._many_ms is None:
+            self._many_ms = now_ms
+        for peer in self._members:
+            self.watch(peer, now_ms)
+        if now_ms - self._many_ms > self._limits.beat_ms:  # the heartbeats of those that can be reached have arrived
+            since_ms = sorted(self._detector.peers[peer].seen_ms for peer in suspects)[SUSPECTS_MANY - 1]
+            since_ms = max(since_ms, self._many_ms - self._limits.suspect_ms - 2 * self._limits.tick_ms)
+            for peer in self._members:
+                if self._is_unheard(peer) and not any(map(self._can_report, self._neighbours(position(peer), 1))):
+                    self._presume_silent(peer, since_ms)
+
+    def _can_report(self, watcher: str) -> bool:
+        return watcher == self._name or (self._detector.state(watcher) == "up" and not self._is_unheard(watcher))
+
+    def _check_acknowledgements(self, now_ms: int) -> list[Effect]:
+        """Watch the peers that have acknowledged none of the waiting data since the last review."""
+        before, self._awaited = self._awaited, {}
+        effects: list[Effect] = []
+        for peer, acked_bytes in self._unacknowledged().items():
+            awaited = before.get(peer)
+            if awaited is None or awaited.acked_bytes != acked_bytes:
+                self._awaited[peer] = Awaited(acked_bytes, now_ms)
+                continue
+            self._awaited[peer] = awaited
+            self.watch(peer, now_ms)
+            if now_ms - awaited.since_ms >= self._limits.suspect_ms and not awaited.is_reported:
+                awaited.is_reported = self._detector.state(peer) == "up"
+                effects += self._ask_to_be_watched(peer) if awaited.is_reported else []
+        return effects
+
+    def _ask_to_be_watched(self, peer: str) -> list[Effect]:
+        """This node hears ``peer``, which may not hear it: tell it through helpers, because only it can find out."""
+        if peer not in self._members:
+            return []
+        others = [other for other in self._members if other != peer and self._detector.state(other) == "up"]
+        request = Watch(peer, self._name, self._incarnation, is_silent=True)
+        return [Send(helper, request) for helper in self._sample(others, min(self._limits.helpers_max, len(others)))]
+
+    def _ping_next(self, now_ms: int) -> list[Effect]:
+        """Watch a peer that has not answered its PING, and ping the next one: this finds a cut between idle nodes."""
+        pinged, self._pinged = self._pinged, {}
+        for peer, pinged_ms in pinged.items():
+            if (known := self._detector.peers.get(peer)) and known.frame_ms < pinged_ms:
+                if now_ms - pinged_ms < self._limits.suspect_ms // 2:
+                    self._pinged[peer] = pinged_ms
+                else:
+                    self.watch(peer, now_ms)
+        self._turn = self._ring[bisect_right(self._ring, self._turn) % len(self._ring)]
+        peer = self._turn[1]
+        if peer == self._name or peer in self._watching:
+            return []
+        self._pinged[peer] = now_ms
+        return [Send(peer, Ping(now_ms))]
