@@ -30,6 +30,7 @@ from zmqcluster.protocol.session.handshake import (
     NOTES,
     PRESSURE,
     RECEIPTS,
+    SHARDS,
     WATCH,
     Terms,
 )
@@ -42,7 +43,7 @@ from zmqcluster.runtime.process import forever, link, monitor, receive, send, tr
 D = "d@10.0.0.4:7100"
 SETTLED_MS = 100  # more than any handshake on this network
 RELEASED = ("failures", "signed", "metadata", "hosts", "strong", "trace")  # nodes of the last release look for these
-CAPABILITIES = (*RELEASED, ERRORS, RECEIPTS, NOTES, DEADLINES, PRESSURE, MAIL)
+CAPABILITIES = (*RELEASED, ERRORS, RECEIPTS, NOTES, DEADLINES, PRESSURE, MAIL, SHARDS)
 
 
 def subscribe(cluster: MemoryCluster, node: Node, **options: Any) -> list[Any]:

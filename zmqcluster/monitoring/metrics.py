@@ -26,6 +26,7 @@ from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.mail.bell import BELLS, Bell
+from zmqcluster.cluster.workers.switch.server import LayoutServer
 from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, PeerConnection
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
@@ -188,6 +189,15 @@ def _moved(node: Node) -> Iterable[Sample]:
     return [Sample((scope, way), server.moved[way]) for scope, server in _replicas(node) for way in ways]
 
 
+def _per_layout(name: str, help: str, read: Callable[[LayoutServer], int]) -> Metric:
+    """Return a metric of the number of shards of each kind of worker."""
+
+    def samples(node: Node) -> Iterable[Sample]:
+        return [Sample((each.kind,), read(each)) for _, each in _replicas(node) if isinstance(each, LayoutServer)]
+
+    return Metric(name, "gauge", ("kind",), help, samples)
+
+
 # --- letters
 
 
@@ -327,6 +337,16 @@ METRICS: tuple[Metric, ...] = (
         ("scope", "way"),
         "Children of a cluster supervisor taken over in a failover, or handed off to other nodes.",
         _moved,
+    ),
+    _per_layout(
+        "zmqcluster_shards_in_use",
+        "The number of shards that this node uses for a kind of worker; 0 for none.",
+        lambda server: server.agreement.shards,
+    ),
+    _per_layout(
+        "zmqcluster_shards_differing_nodes",
+        "Nodes that have another setting of shards than this one. The number in use changes only when there are none.",
+        lambda server: len(server.differing),
     ),
     _per_kind(
         "zmqcluster_letters_sent_total",

@@ -16,6 +16,7 @@ from zmqcluster.protocol.session.handshake import (
     PRESSURE,
     RECEIPTS,
     REQUIRED,
+    SHARDS,
     WATCH,
 )
 
@@ -32,7 +33,7 @@ def new_incarnation() -> int:
 
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
-    common = (*REQUIRED, ERRORS, RECEIPTS, NOTES, DEADLINES, PRESSURE, MAIL)
+    common = (*REQUIRED, ERRORS, RECEIPTS, NOTES, DEADLINES, PRESSURE, MAIL, SHARDS)
     if hidden:
         return (HIDDEN, *common)
     return (MESH, *common, WATCH) if connect_all else common

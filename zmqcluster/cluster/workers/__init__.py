@@ -12,6 +12,7 @@ Source: the virtual actors of Orleans.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from inspect import signature
 from typing import Any, Generic, NoReturn, TypeVar, Unpack
 
@@ -25,6 +26,7 @@ from zmqcluster.cluster.workers.mail.relay import PREFIX
 from zmqcluster.cluster.workers.shards.options import check_shards
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
+from zmqcluster.cluster.workers.switch.server import LayoutServer
 from zmqcluster.cluster.workers.via import WorkerNames
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
@@ -83,7 +85,9 @@ class Workers(Generic[S]):
     def child_spec(self) -> ChildSpec:
         host = Host(self.names, self.supervisor, self._starter)
         bell = ChildSpec("BellServer", BellServer, (host,), name=PREFIX + self.names.scope)
-        children = [self.names, self.supervisor.child_spec(revives=True), (AlarmClock, self, WOKEN_MAX), bell]
+        replica = self.supervisor.child_spec(revives=True)
+        replica = replace(replica, server=LayoutServer, args=(*replica.args, self.names.scope))
+        children = [self.names, replica, (AlarmClock, self, WOKEN_MAX), bell]
         return self._spec(children + publisher_specs(self.server))
 
     def client_spec(self) -> ChildSpec:

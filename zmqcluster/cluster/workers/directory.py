@@ -9,12 +9,15 @@ from zmqcluster.cluster.workers.shards.address import Addresses
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
 from zmqcluster.cluster.workers.shards.local_shards import LocalShards
 from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.switch.layout import SwitchingLayout
 from zmqcluster.cluster.workers.via import DIRECTORIES, Layout
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.ids import Pid
 
 __all__ = ["Directory", "directory_of"]
+
+FOLLOW_S = 5.0  # how long a client looks for keys in former layouts, unless a host names them again
 
 
 def directory_of(kind: str) -> Directory:
@@ -31,6 +34,7 @@ class Directory:
 
     Attributes:
         shards: the number with which this node was started; 0 for none.
+        in_use: the number that is in force, and during a switch the former ones.
         layout: may be replaced at any time, so read it at each use.
         on_shard_started: functions that get the layout and the number of each shard that starts on this node.
     """
@@ -41,6 +45,7 @@ class Directory:
         self.on_shard_started: list[Callable[[ShardedLayout, int], None]] = []
         self._scheduler = current_scheduler()
         self._sharded: dict[int, ShardedLayout] = {}  # by the number of shards
+        self.in_use: tuple[int, tuple[int, ...]] = shards, ()
         self.layout: Layout = self.layout_for(shards)
 
     def open(self) -> None:
@@ -51,9 +56,29 @@ class Directory:
         if node_local.get(key) is self:
             node_local.pop(key)
 
-    def use(self, shards: int) -> None:
-        """Put the layout with this number of shards in force."""
-        self.layout = self.layout_for(shards)
+    def use(
+        self, shards: int, former: tuple[int, ...] = (), holder_of: Callable[[str], int | None] = lambda _: None
+    ) -> None:
+        """Put the layout with this number of shards in force. For the other arguments see ``SwitchingLayout``."""
+        if self.in_use != (shards, former):
+            self.in_use = shards, former
+            layouts = [self.layout_for(each) for each in (*former, shards)]
+            self.layout = SwitchingLayout(self.starter, layouts, holder_of) if former else layouts[-1]
+
+    def follow(self, in_use: tuple[int, tuple[int, ...]], key: str) -> int:
+        """Use on a client what a host uses. Return the number of shards of the layout in which ``key`` is now found."""
+        before = self.layout
+        self.use(*in_use)
+        layout, scheduler = self.layout, self._scheduler
+        if not isinstance(layout, SwitchingLayout):
+            return layout.shards
+        if layout is not before:
+            scheduler.loop.call_later(FOLLOW_S, self._forget_former, layout, context=scheduler.context)
+        return layout.layout_of(key).shards
+
+    def _forget_former(self, layout: Layout) -> None:
+        if self.layout is layout:
+            self.use(self.in_use[0])
 
     def layout_for(self, shards: int) -> Layout:
         return self.sharded(shards) if shards else self.starter.named
@@ -91,7 +116,9 @@ class Directory:
 
     def on_message(self, key: str) -> Pid | None:
         layout = self.layout
-        return layout.local.find_or_start(key) if isinstance(layout, ShardedLayout) else None
+        if isinstance(layout, ShardedLayout):
+            return layout.local.find_or_start(key)
+        return layout.on_message(key) if isinstance(layout, SwitchingLayout) else None
 
     def on_end(self, key: str, pid: Pid, reason: object) -> None:
         for layout in self._sharded.values():

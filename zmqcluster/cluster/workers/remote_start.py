@@ -13,6 +13,8 @@ from contextlib import suppress
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.supervisor.handle import NAME_FETCH_S, NAME_PAUSE_GROWTH, NAME_PAUSE_S, NAME_S_MAX
 from zmqcluster.cluster.workers.mail.relay import reads_mail
+from zmqcluster.cluster.workers.shards.ids import count_of
+from zmqcluster.cluster.workers.via import DIRECTORIES, LayoutChanged
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import NoMember, NotExported, RemoteBusy, RemoteError, RemoteExit
 from zmqcluster.ids import Pid
@@ -27,17 +29,21 @@ START_FOR_CLIENT = "zmqcluster.workers:start_for_client"  # see supervisor.py
 async def start_remotely(name: RegistryVia, key: str, timeout_s: float) -> None:
     """Have a peer start a worker, and wait for ``name``, which is that of the worker or of its shard.
 
-    Raises as ``ClusterSupervisor.ensure``, and NoMember at once if no peer can.
+    Raises as ``ClusterSupervisor.ensure``, and NoMember at once if no peer can. The client takes the layout of that
+    peer, and raises LayoutChanged if ``name`` is of another.
     """
     here, before = node(), name.whereis()
     peers = here.nodes_without_clients()
     for peer in sorted(filter(reads_mail, peers), key=lambda peer: hash64(f"{peer} {name.key}".encode())):
         with suppress(NotExported, RemoteBusy, RemoteExit):  # it has no workers, is too busy, or stops
             try:
-                is_host, pid = await erpc.call(peer, START_FOR_CLIENT, name.scope, key, timeout_s=timeout_s)
+                in_use, pid = await erpc.call(peer, START_FOR_CLIENT, name.scope, key, timeout_s=timeout_s)
             except RemoteError as error:
                 raise error.error or error from None
-            if is_host:
+            if in_use is not None:
+                directory = current_scheduler().node_local.get(DIRECTORIES[name.scope])
+                if directory is not None and directory.follow(in_use, key) != (count_of(name.key) or 0):
+                    raise LayoutChanged
                 return await _wait_for_name(name, pid, before)
     if peers:
         why = f"{', '.join(peers)}: connected, but without these Workers, stopping, or of release 0.1.0"

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
 from typing import Any
 
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
-from zmqcluster.cluster.workers.named_layout import START_S_MAX, NamedLayout
-from zmqcluster.cluster.workers.via import DIRECTORIES, Layout
+from zmqcluster.cluster.workers.named_layout import START_S_MAX, NamedLayout, start_each
+from zmqcluster.cluster.workers.via import DIRECTORIES, Layout, LayoutChanged, WorkerVia
 from zmqcluster.core import current_scheduler
+from zmqcluster.errors import CallTimeout
 from zmqcluster.ids import Pid
 
 __all__ = ["SHUTDOWN_S", "WorkerStarter"]
 
 SHUTDOWN_S = 5.0  # the default of ``ClusterSupervisor.ensure``
+CHANGED_PAUSE_S = 0.005  # before a start is retried in another layout
 
 
 class WorkerStarter:
@@ -36,10 +39,24 @@ class WorkerStarter:
 
     async def start(self, key: str, limit_s: float | None = None) -> Pid | None:
         """Start the worker, unless it runs. ``limit_s`` is the timeout of the call that needs it."""
-        return await self.layout.start(key, START_S_MAX if limit_s is None else min(limit_s, START_S_MAX))
+        time, timeout_s = current_scheduler().loop.time, START_S_MAX if limit_s is None else min(limit_s, START_S_MAX)
+        began_s, left_s = time(), timeout_s
+        while True:
+            try:
+                return await self.layout.start(key, left_s)
+            except LayoutChanged:
+                await asyncio.sleep(CHANGED_PAUSE_S)
+            if (left_s := began_s + timeout_s - time()) <= 0:
+                raise CallTimeout(WorkerVia(self.kind, key), timeout_s)
 
     async def start_many(self, keys: Iterable[str]) -> None:
-        await self.layout.start_many(keys)
+        keys = list(keys)
+        try:
+            await self.layout.start_many(keys)
+        except ExceptionGroup as group:
+            if group.subgroup(LayoutChanged) is None:
+                raise
+            await start_each(self.start, keys)
 
     def limit_of_wait(self, timeout_s: float | None) -> float | None:
         """Return how long a call with this timeout may wait for its worker to start."""

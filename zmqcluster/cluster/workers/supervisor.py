@@ -20,7 +20,7 @@ from zmqcluster.cluster.registry import server as registry_server
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.supervisor import server as supervisor_server
 from zmqcluster.cluster.supervisor.server import SupervisorServer
-from zmqcluster.cluster.workers.directory import Directory
+from zmqcluster.cluster.workers.directory import Directory, directory_of
 from zmqcluster.cluster.workers.mail.bell import BELLS, bell_of
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.patience import Patience
@@ -141,15 +141,16 @@ def _work_here(kinds: Collection[str]) -> int:
 
 
 @remote(name=START_FOR_CLIENT)
-async def start_for_client(kind: str, key: str) -> tuple[bool, Pid | None]:
-    """Start a worker unless it runs. Return whether this node can do that, and the pid: see remote_start.py."""
+async def start_for_client(kind: str, key: str) -> tuple[tuple[int, tuple[int, ...]] | None, Pid | None]:
+    """Start a worker unless it runs. Return the layouts in use, or None if this node cannot start it, and the pid."""
     bell = current_scheduler().node_local.get(BELLS, {}).get(kind)
     if bell is None or (host := bell.host) is None:
-        return False, None
+        return None, None
     try:
-        return True, await host.starter.start(key)
+        pid = await host.starter.start(key)
+        return directory_of(kind).in_use, pid
     except UsageError:  # the supervisor has stopped meanwhile
-        return False, None
+        return None, None
 
 
 @remote(name="zmqcluster.workers:work_if_stopping")

@@ -8,11 +8,12 @@ from typing import Protocol
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.core import current_scheduler
+from zmqcluster.errors import NoMember
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.node_local import ScopedKeys
 
-__all__ = ["DIRECTORIES", "Layout", "Place", "WorkerNames", "WorkerVia", "node_at"]
+__all__ = ["DIRECTORIES", "Layout", "LayoutChanged", "Place", "WorkerNames", "WorkerVia", "node_at"]
 
 Place = Pid | tuple[str, str]  # an instance; or the worker's address and the node of its shard, which starts it
 
@@ -46,6 +47,12 @@ class HasLayout(Protocol):
     """See directory.py."""
 
     layout: Layout
+
+    def follow(self, in_use: tuple[int, tuple[int, ...]], key: str) -> int: ...
+
+
+class LayoutChanged(NoMember):
+    """Nothing was started, because these workers have another number of shards now. ``Workers`` retry."""
 
 
 DIRECTORIES: ScopedKeys[HasLayout] = ScopedKeys("workers.directory:")  # by kind

@@ -230,6 +230,11 @@ class StateWriter(ChangeQueue):
         self.trusted_from_s = self._used_s = self.now_s()
         self._check_later()
 
+    def doubt(self) -> None:
+        """Any server of this node may have a second instance elsewhere: see staleness.py."""
+        if self._staleness is not None:
+            self._staleness.doubt()
+
     def on_duplicate_ended(self) -> None:
         """A duplicate instance on this node has committed its last change, so the surviving instance may be stale."""
         if self._staleness is not None and not self._is_duplicate_told:

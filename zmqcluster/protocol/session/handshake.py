@@ -58,6 +58,7 @@ DEADLINES = "deadlines"  # reads calls that carry their remaining time, and the 
 PRESSURE = "pressure"  # pauses its senders when a mailbox of the peer is full
 MAIL = "mail"  # its workers read their inboxes, and it takes the hints for them: see cluster/workers/mail/bell.py
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
+SHARDS = "shards"  # runs shards of workers, and reads ``workers.layout``: see cluster/workers/switch/
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 
 # Reasons of REFUSED for a node that is misconfigured or can't be reached. Both nodes log them.

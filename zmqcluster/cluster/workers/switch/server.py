@@ -1,0 +1,213 @@
+"""The server of the cluster supervisor of ``Workers``, which also takes its node from one layout to the next.
+
+    the number in use changes ──> no child of a former layout starts again ──> the records, then the report, are sent
+        ──> those children are terminated ──> each key may start in the new layout once its own has ended
+        ──> no member has any left: the switch is over
+
+Invariant: connected members never start a second instance of a key. After a partition, or when a node of release 0.1.0
+joins, two layouts may have one each: the store refuses the changes of the stale one, and confirms each reply until the
+switch is over.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import Any
+
+from zmqcluster.cluster.replica import BatchedCore, Flush
+from zmqcluster.cluster.supervisor.child_processes import SpawnFailed
+from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, ReplicatedChildSpec, is_spec
+from zmqcluster.cluster.supervisor.protocol.placement import Placement
+from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
+from zmqcluster.cluster.supervisor.protocol.supervisor_messages import RetryLater, StartProcess, SupervisorHello
+from zmqcluster.cluster.supervisor.server import NO_REPLY, Ensure, HostOptions, SupervisorServer
+from zmqcluster.cluster.workers.directory import directory_of
+from zmqcluster.cluster.workers.shards.ids import count_of, shard_id, shard_of
+from zmqcluster.cluster.workers.switch.former_children import FormerChildren
+from zmqcluster.cluster.workers.switch.protocol.agreement import LayoutAgreement, LayoutReport
+from zmqcluster.cluster.workers.via import LayoutChanged
+from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_scheduler
+from zmqcluster.exits import Shutdown
+from zmqcluster.native.wire_names import wire_name
+from zmqcluster.protocol.session.handshake import SHARDS
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.process import send, send_after
+
+__all__ = ["LayoutServer"]
+
+log = logging.getLogger("zmqcluster.cluster")
+
+OUTGROWN_COUNT = 20_000  # awake workers without shards, for which each node of the cluster needs about 20 MB
+OUTGROWN = (
+    "Workers of %r: %d are awake, and every node keeps a record of each. With zc.Workers(%s, shards=1024) a node "
+    "knows only its own. A rolling deploy can make this change"
+)
+DIFFERING = "Workers of %r: %s stays in use until all nodes have the same setting. This node has %s; %s"
+
+
+class LayoutCheck(UndroppableMessage):
+    """Time to check the layout. It is sent only while members differ or switch."""
+
+
+class LayoutServer(SupervisorServer):
+    """Its reports travel in order with the supervisor's records, and its members are the supervisor's.
+
+    Attributes:
+        differing: as ``LayoutAgreement.differing``, for readers in other threads.
+    """
+
+    agreement: LayoutAgreement
+
+    def init(self, scope: str, distribution: Placement, host: HostOptions, kind: str) -> None:  # type: ignore[override]
+        self.kind = kind
+        self._directory = directory_of(kind)
+        self._directory.use(self._directory.shards)
+        self._worker_class = wire_name(self._directory.starter.server)
+        self.differing: dict[str, int | None] = {}
+        self._former: tuple[int, ...] = ()
+        self._nodes: tuple[str, ...] = ()  # the members at the last check
+        self._is_check_due = self._has_named_differing = self._has_outgrown = False
+        super().init(scope, distribution, host)
+
+    def run_core(self, name: str, core: BatchedCore) -> None:
+        """The first hellos are sent in here, and need the agreement."""
+        members, stable_ms = self._supervisor.members, STABLE_DIGESTS * node().timing.digest_ms
+        now_ms = int((current_scheduler().loop.time() if current_scheduler().virtual else time.time()) * 1000)
+        self._children = FormerChildren(self._supervisor, self._layout_of)
+        self.agreement = LayoutAgreement(members, self._directory.shards, _is_old, stable_ms, now_ms)
+        super().run_core(name, core)
+
+    # --- which children may start
+
+    def holder_of(self, key: str) -> int | None:
+        """Return the layout whose child has this key, or else may take it; None while members use other numbers."""
+        shards, records = self.agreement.shards, self._supervisor.table.children
+        for count in sorted({0, *self._former}):
+            record = records.get(shard_id(shard_of(key, count), count) if count else key)
+            if self._supervisor.members.exists(record) and record.state != FAILED:
+                return count
+        return shards if self.agreement.is_agreed else None
+
+    def _layout_of(self, child_id: str, spec: ReplicatedChildSpec) -> int | None:
+        return count_of(child_id) or (0 if spec.server == self._worker_class else None)
+
+    def handle_call(self, request: Any, caller: Call) -> Any:
+        if type(request) is Ensure and not self.agreement.is_unused and is_spec(request.spec):
+            layout = self._layout_of(request.id, request.spec)
+            if layout not in (None, self.agreement.shards):
+                if request.hops or isinstance(caller.client, str):
+                    return RetryLater()  # the caller asks the replica of its own node next
+                caller.fail(LayoutChanged())
+                return NO_REPLY
+            if layout == 0 and self._former and not self._is_free(request.id):
+                return RetryLater()
+        return super().handle_call(request, caller)
+
+    def _is_free(self, key: str) -> bool:
+        """Whether no former shard has the key, and no worker of one still drains under that name."""
+        is_child = self._supervisor.members.exists(self._supervisor.table.children.get(key))
+        return self.holder_of(key) == 0 and (is_child or self._directory.starter.named.find(key) is None)
+
+    def _start(self, order: StartProcess) -> None:
+        """A child of a former layout that has crashed, or that another node has left, ends here."""
+        if self._layout_of(order.id, order.spec) in (None, self.agreement.shards):
+            super()._start(order)
+            table = self._supervisor.table
+            if len(table.children) - len(table.tombstones) >= OUTGROWN_COUNT and not self._has_outgrown:
+                self._note_size()
+        elif (run := self._supervisor.reconciler.runs.by_number.get(order.run)) is not None:
+            self.perform(self._children.terminate(run, self.now_ms()))
+            send(self._me, SpawnFailed(order.run, Shutdown("terminated")))
+
+    # --- the agreement
+
+    def _send(self, peer: str, inner: Any) -> None:
+        if type(inner) is SupervisorHello:
+            self.perform(self.agreement.greet(peer))
+        super()._send(peer, inner)
+
+    def _take_message(self, peer: str, inner: Any, now_ms: int) -> None:
+        if type(inner) is LayoutReport:
+            self.agreement.on_report(peer, inner)
+            self._check()
+        else:
+            super()._take_message(peer, inner, now_ms)
+
+    def on_session_ended(self, peer: str) -> None:
+        self.agreement.on_node_down(peer, self.now_ms())
+        super().on_session_ended(peer)
+
+    def handle_info(self, message: Any) -> None:
+        if type(message) is LayoutCheck:
+            self._is_check_due = False
+            self._check()
+            return
+        super().handle_info(message)
+        if self._nodes != self._supervisor.members.nodes:
+            self._check()
+        elif self._former and type(message) is Flush:
+            self.perform(self._children.step(self.now_ms()))
+
+    def _check(self) -> None:
+        agreement, now_ms = self.agreement, self.now_ms()
+        self._nodes, before = self._supervisor.members.nodes, agreement.shards
+        if agreement.is_unused and not self._former:
+            return
+        agreement.decide(now_ms, has_quorum=self._supervisor.has_quorum)
+        if agreement.shards != before:
+            self._leave_layout(before, now_ms)
+        if self._children.have_ended and not self._directory.has_leaving:
+            agreement.own_former = ()
+        self.perform(agreement.report())
+        self._use(agreement.former())
+        differing = self.differing = agreement.differing()
+        self._name_differing(differing, now_ms)
+        if (differing or self._former or agreement.wanted != agreement.shards) and not self._is_check_due:
+            self._is_check_due = True
+            send_after(self._node.timing.digest_ms / 1000, self._me, LayoutCheck())
+
+    def _leave_layout(self, before: int, now_ms: int) -> None:
+        agreement = self.agreement
+        log.info("Workers of %r: switching from %s to %s", self.kind, _setting(before), _setting(agreement.shards))
+        agreement.own_former = tuple(sorted({before, *agreement.own_former} - {agreement.shards}))
+        is_urgent = any(map(_is_old, self.peers))  # that node starts workers without waiting for their shards
+        self.perform(self._children.begin(agreement.shards, now_ms, is_urgent=is_urgent))
+        self.flush_now()
+
+    def _use(self, former: tuple[int, ...]) -> None:
+        writer = self._scheduler.node_local.get(STATE_WRITER)
+        if (former or self._former) and writer is not None:
+            writer.doubt()
+        self._former = former
+        self._directory.use(self.agreement.shards, former, self.holder_of)
+
+    # --- the log
+
+    def _name_differing(self, differing: dict[str, int | None], now_ms: int) -> None:
+        if not differing:
+            self._has_named_differing = False
+        elif not self._has_named_differing and self.agreement.is_stable(now_ms):
+            self._has_named_differing = True
+            nodes: dict[int | None, list[str]] = {}
+            for peer, wanted in differing.items():
+                nodes.setdefault(wanted, []).append(peer)
+            others = "; ".join(
+                f"{', '.join(peers)}: {'another, and lost just now' if wanted is None else _setting(wanted)}"
+                for wanted, peers in nodes.items()
+            )
+            log.warning(DIFFERING, self.kind, _setting(self.agreement.shards), _setting(self.agreement.wanted), others)
+
+    def _note_size(self) -> None:
+        self._has_outgrown = True
+        if not self.agreement.wanted and not self.agreement.shards:
+            log.warning(OUTGROWN, self.kind, self._supervisor.requests.count(), self._directory.starter.server.__name__)
+
+
+def _setting(shards: int) -> str:
+    return f"shards={shards or None}"
+
+
+def _is_old(peer: str) -> bool:
+    terms = node().terms(peer)
+    return terms is not None and SHARDS not in terms.capabilities
