@@ -105,6 +105,29 @@ def test_bad_addresses_start_nothing(cluster: Simulation) -> None:
     assert sorted(starts) == sorted(KEYS)
 
 
+@pytest.mark.parametrize("key", [shard_id(3, SHARDS), "zmqcluster.shard:", "\ud800"], ids=ascii)
+def test_key_that_no_worker_can_have_is_refused(cluster: Simulation, key: str) -> None:
+    key_on(cluster, "a")
+    for name in cluster.running:
+        with pytest.raises(zc.ConfigError):
+            cluster.run_on(name, meters[key].read)
+
+
+def test_timeout_names_the_deadlock_of_workers_on_two_nodes(cluster: Simulation) -> None:
+    one, other, errors = key_on(cluster, "a"), key_on(cluster, "b"), []
+
+    async def relay(first: str, second: str) -> None:
+        try:
+            await meters[first].relay.within(2.0)(second, 0.2)
+        except zc.CallTimeout as error:
+            errors.append(str(error))
+
+    cluster.spawn("c", relay, one, other)
+    cluster.spawn("c", relay, other, one)
+    cluster.run_ms(3_000)
+    assert len(errors) == 2 and all("Meter.add('relayed')" in error for error in errors)
+
+
 def test_starts_that_wait_for_the_store_are_bounded(cluster: Simulation, monkeypatch) -> None:
     first, second = key_on(cluster, "a", "x"), key_on(cluster, "a", "y")
     monkeypatch.setattr(local_shards, "LATE_MAX", 1)

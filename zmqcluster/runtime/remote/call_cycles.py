@@ -104,6 +104,9 @@ class CycleSearch:
             if origin is not None and self._may_ask(node):
                 self._send(node, CycleProbe(origin, path, server, request))
             return ()
+        if isinstance(server, tuple) and (addresses := self._scheduler.addresses) is not None:
+            found = addresses.running(server[0])  # a worker in a shard has no registered name
+            server = found if found is not None and found.node == node else server
         if (waiting := self._scheduler.waiting_at(server)) is None:
             return ()
         pid, code, awaited = waiting

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 from zmqcluster.cluster.workers.shards.ids import address_prefix
+from zmqcluster.cluster.workers.via import Layout
 from zmqcluster.core import Scheduler
 from zmqcluster.ids import Pid
 
@@ -18,6 +19,8 @@ __all__ = ["Addresses"]
 
 class Kind(Protocol):
     """The workers of one kind on this node."""
+
+    layout: Layout
 
     def on_message(self, key: str) -> Pid | None: ...
 
@@ -55,6 +58,12 @@ class Addresses:
         prefix, _, key = name.partition("/")
         workers = self._by_prefix.get(prefix)
         return None if workers is None or not key else workers.on_message(key)
+
+    def running(self, name: str) -> Pid | None:
+        """As ``find``, but start nothing."""
+        prefix, _, key = name.partition("/")
+        workers = self._by_prefix.get(prefix)
+        return None if workers is None else workers.layout.find(key)
 
     def on_end(self, server: Any, pid: Pid, reason: object) -> Exception | None:
         """Return the error for the calls in the mailbox, if this is a worker that has failed to start."""

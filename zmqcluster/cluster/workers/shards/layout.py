@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.cluster.supervisor.make_spec import checked_id
+from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
 from zmqcluster.cluster.workers.named_layout import check_reachable, start_each
 from zmqcluster.cluster.workers.remote_start import start_remotely
 from zmqcluster.cluster.workers.route import PAUSES_S
@@ -21,7 +23,7 @@ from zmqcluster.cluster.workers.shards.shard import Shard
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Place
 from zmqcluster.core import current_scheduler, hash64
-from zmqcluster.errors import CallTimeout, NoConnectionError, NoProcessError, Overloaded, ServerExited
+from zmqcluster.errors import CallTimeout, ConfigError, NoConnectionError, NoProcessError, Overloaded, ServerExited
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.entries import PID
 from zmqcluster.runtime.current_node import node
@@ -91,6 +93,8 @@ class ShardedLayout:
 
     async def start(self, key: str, timeout_s: float) -> Pid | None:
         key, time = checked_id(key), self._scheduler.loop.time
+        if key.startswith(SHARD_PREFIX):
+            raise ConfigError(f"keys that begin with {SHARD_PREFIX!r} are reserved for shards: {key!r:.100}")
         await let_others_run(self._scheduler)
         await check_reachable(self._kind, key, timeout_s)
         timeout_s = self._starter.options.get("timeout_s", timeout_s)
@@ -112,8 +116,8 @@ class ShardedLayout:
         raise CallTimeout(RegistryVia(self._kind, key), timeout_s)
 
     async def _try_start(self, key: str, timeout_s: float, *, is_retry: bool) -> Pid | None:
-        scheduler, number = self._scheduler, self.shard_of(key)
-        deadline_s = scheduler.loop.time() + timeout_s
+        scheduler, time, number = self._scheduler, self._scheduler.loop.time, self.shard_of(key)
+        deadline_s = time() + timeout_s
         shard = self._pid_of(number)
         if node().is_client():
             if shard is None:
@@ -122,11 +126,11 @@ class ShardedLayout:
             await self.start_shard(number, timeout_s)
         if (shard := self._pid_of(number)) is None:
             return None
-        pid, is_starting = await scheduler.call(
-            shard, (key,), max(deadline_s - scheduler.loop.time(), 0.0), "start_worker"
-        )
+        pid: Pid | None
+        pid, is_starting = await scheduler.call(shard, (key,), max(deadline_s - time(), 0.0), "start_worker")
         if is_starting:  # any call is answered after ``init``, or fails with StartFailed
-            await scheduler.call(pid, (), max(deadline_s - scheduler.loop.time(), 0.0), "$get_statistics")
+            with suppress(ServerExited):  # it has started, and ended at once
+                await scheduler.call(pid, (), max(deadline_s - time(), 0.0), "$get_statistics")
         return pid
 
     async def start_shard(self, number: int, timeout_s: float) -> None:

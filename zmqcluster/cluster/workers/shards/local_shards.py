@@ -21,6 +21,7 @@ from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.cluster.supervisor.child_processes import DRAIN_SHARES
 from zmqcluster.cluster.supervisor.loading_children import RELOAD_S
+from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
 from zmqcluster.cluster.supervisor.waiting_starts import LATE_MAX, WAITING_MAX
 from zmqcluster.cluster.workers.shards.address import Addresses
 from zmqcluster.cluster.workers.shards.restarts import WorkerRestarts
@@ -96,7 +97,7 @@ class LocalShards:
         names = self._scheduler.node_local.get(self._registry)
         if names is None or key in names.view or key in self._paused or key in self._leaving.get(number, ()):
             return False
-        return len(self._starts) < LATE_MAX or not self._is_full()
+        return not key.startswith(SHARD_PREFIX) and (len(self._starts) < LATE_MAX or not self._is_full())
 
     def _is_full(self) -> bool:
         writer = self._scheduler.node_local.get(STATE_WRITER)
@@ -157,10 +158,10 @@ class LocalShards:
         scheduler = self._scheduler
 
         def call() -> None:
-            if not scheduler.has_left and scheduler.process_count:
+            if scheduler.process_count:  # else the node has stopped
                 function(*arguments)
 
-        if not scheduler.has_left:
+        if not scheduler.loop.is_closed():
             scheduler.loop.call_later(delay_s, call, context=scheduler.context)
 
     # --- shards

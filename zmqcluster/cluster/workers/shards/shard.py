@@ -58,9 +58,10 @@ class Shard(GenServer):
 
     def handle_info(self, message: Any) -> Any:
         if isinstance(message, Exit):
-            return Stop(DUPLICATE if isinstance(message.reason, NameConflict) else message.reason)
+            return Stop(message.reason)
         return super().handle_info(message)
 
     async def terminate(self, reason: Any) -> None:
-        stop = reason if isinstance(reason, Shutdown) else Shutdown("its shard has stopped")
-        await self._local.close(self._number, current_pid(), stop)
+        if not isinstance(reason, Shutdown):
+            reason = DUPLICATE if isinstance(reason, NameConflict) else Shutdown("its shard has stopped")
+        await self._local.close(self._number, current_pid(), reason)
