@@ -15,7 +15,7 @@ import zmqcluster as zc
 from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
 from tests.support.running import run_real
-from tests.support.shard_node import tallies, workers_count
+from tests.support.shard_node import TIMING, tallies, workers_count
 from zmqcluster import erpc
 
 pytestmark = pytest.mark.cluster
@@ -58,7 +58,7 @@ def test_node_that_joins_gets_its_share_and_its_kill_loses_no_change(tmp_path: P
         assert workers_count() == len(KEYS)
 
     try:
-        run_real(main, name=here, cookie=COOKIE, topologies=[zc.Static([other])], store=store)
+        run_real(main, name=here, cookie=COOKIE, topologies=[zc.Static([other])], store=store, timing=TIMING)
     finally:
         for process in processes:
             process.kill()

@@ -7,6 +7,7 @@ import itertools
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, ClassVar
 
 import zmqcluster as zc
@@ -66,12 +67,13 @@ class Meter(zc.GenServer, durable=KIND):
 meters = zc.Workers(Meter, shards=SHARDS)
 
 
-def join(cluster: Simulation, name: str, *children: Any) -> None:
-    async def main() -> None:
-        await zc.Supervisor.start_link(list(children or [meters]))
-        await zc.forever()
+async def member(workers: Any) -> None:
+    await zc.Supervisor.start_link([workers])
+    await zc.forever()
 
-    cluster.start(name, main)
+
+def join(cluster: Simulation, name: str, workers: Any = meters) -> None:
+    cluster.start(name, partial(member, workers))
     cluster.run_ms(1)
 
 

@@ -9,7 +9,19 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.simulation.sharded_workers import KEYS, KIND, SHARDS, Meter, counts, join, key_on, meters, running, starts
+from tests.simulation.sharded_workers import (
+    KEYS,
+    KIND,
+    SHARDS,
+    Meter,
+    counts,
+    join,
+    key_on,
+    member,
+    meters,
+    running,
+    starts,
+)
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.cluster.workers.shards.ids import address_prefix, count_of, shard_id, shard_of
@@ -63,12 +75,15 @@ def test_only_the_node_of_a_shard_knows_its_workers(cluster: Simulation) -> None
     assert not any(counts(cluster).values())
 
 
-@pytest.mark.parametrize("nodes_count", [3, 12])
+@pytest.mark.parametrize("nodes_count", [3, 12, pytest.param(100, marks=pytest.mark.soak)])
 def test_start_takes_one_round_trip_however_many_nodes_there_are(nodes_count: int) -> None:
     few = zc.Workers(Meter, shards=1)
     with Simulation(1, [f"n{number}" for number in range(nodes_count)]) as cluster:
         for name in cluster.names:
-            join(cluster, name, few)
+            cluster.start(name)
+        cluster.run_ms(300)
+        for name in cluster.names:
+            cluster.spawn(name, member, few)
         cluster.run_ms(300)
         home = cluster.run_on("n0", few["first"].instance).node
         caller = next(name for name in cluster.names if cluster.full_name(name) != home)
@@ -146,10 +161,6 @@ def test_starts_that_wait_for_the_store_are_bounded(cluster: Simulation, monkeyp
 
 
 def test_client_calls_the_node_of_the_shard(cluster: Simulation) -> None:
-    async def main() -> None:
-        await zc.Supervisor.start_link([meters.client_spec()])
-        await zc.forever()
-
     make = cluster._make
 
     def make_client(machine: Any) -> Any:
@@ -158,7 +169,7 @@ def test_client_calls_the_node_of_the_shard(cluster: Simulation) -> None:
         return node
 
     cluster._make = make_client
-    cluster.start("d", main)
+    join(cluster, "d", meters.client_spec())
     cluster.run_ms(1_000)
     assert [cluster.run_on("d", lambda key=key: meters[key].add(1)) for key in KEYS] == [1] * len(KEYS)
     before = sent_count(cluster)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 
 import zmqcluster as zc
 from tests.support.cookie import COOKIE
 from zmqcluster.cluster.workers.directory import directory_of
 
 KIND = "test shards of processes"
+TIMING = replace(zc.Timing.lan(), round_trip_ms=100)  # shards move eight of these after a join
 
 
 class Tally(zc.GenServer, durable=KIND):
@@ -35,4 +37,4 @@ async def main() -> None:
 
 def serve() -> None:
     store, name, *others = sys.argv[1:]
-    zc.run(main, name=name, cookie=COOKIE, topologies=[zc.Static(others)], store=store)
+    zc.run(main, name=name, cookie=COOKIE, topologies=[zc.Static(others)], store=store, timing=TIMING)
