@@ -178,7 +178,55 @@ def test_client_calls_the_node_of_the_shard(cluster: Simulation) -> None:
     assert counts(cluster, "shards_count")["d"] == 0
 
 
+# --- overload
+
+
+def test_call_that_expires_while_the_state_loads_does_not_run(cluster: Simulation) -> None:
+    key = key_on(cluster, "a")
+    cluster.store.away.add("a")
+    with pytest.raises(zc.CallTimeout, match="store cannot be reached"):
+        cluster.run_on("b", lambda: meters[key].add.within(2.0)("late"))
+    cluster.run_ms(500)
+    cluster.store.away.clear()
+    assert cluster.run_on("b", meters[key].read.within(10.0), 20_000) == []
+
+
+def test_full_mailbox_refuses_calls_to_its_worker_alone(cluster: Simulation) -> None:
+    key, neighbour = key_on(cluster, "a"), key_on(cluster, "a", "y")
+    cluster.node("a").scheduler.mailbox_bytes_max = 2**21
+    cluster.spawn("b", meters[key].relay, "k0", 3.0)
+
+    async def flood() -> list[Any]:
+        calls = []
+        for _ in range(100):
+            await asyncio.sleep(0.005)
+            calls.append(asyncio.ensure_future(meters[key].add("x" * 20_000)))
+        assert await meters[neighbour].add(1) == 1
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    results = cluster.run_on("b", flood, 20_000)
+    assert {type(each) for each in results} == {int, zc.Overloaded}
+    assert len(cluster.run_on("b", meters[key].read)) == sum(type(each) is int for each in results)
+
+
 # --- crashes
+
+
+@callers
+def test_casts_to_a_stale_instance_are_retried_in_order(cluster: Simulation, caller: str) -> None:
+    key = key_on(cluster, "a")
+    cluster.run_on("b", lambda: meters[key].add(0))
+
+    async def change_elsewhere() -> None:
+        await (await Meter.start(name=key)).add(1)
+
+    async def send() -> list[Any]:
+        for number in range(2, 20):
+            meters[key].note(number)
+        return await meters[key].read()
+
+    cluster.run_on("c", change_elsewhere)
+    assert cluster.run_on(caller, send) == list(range(20))
 
 
 @callers

@@ -105,7 +105,7 @@ class ShardedLayout:
                     return pid
             except (NoProcessError, ServerExited, NoConnectionError):
                 pass  # the shard or the worker has just ended
-            except Overloaded:
+            except Overloaded:  # a CallTimeout that keeps its server
                 raise
             except CallTimeout as error:
                 error.server, error.timeout_s = RegistryVia(self._kind, key), timeout_s
@@ -126,8 +126,9 @@ class ShardedLayout:
             await self.start_shard(number, timeout_s)
         if (shard := self._pid_of(number)) is None:
             return None
-        pid: Pid | None
-        pid, is_starting = await scheduler.call(shard, (key,), max(deadline_s - time(), 0.0), "start_worker")
+        left_s = max(deadline_s - time(), 0.0)
+        answer: tuple[Pid | None, bool] = await scheduler.call(shard, (key,), left_s, "start_worker")
+        pid, is_starting = answer
         if is_starting:  # any call is answered after ``init``, or fails with StartFailed
             with suppress(ServerExited):  # it has started, and ended at once
                 await scheduler.call(pid, (), max(deadline_s - time(), 0.0), "$get_statistics")

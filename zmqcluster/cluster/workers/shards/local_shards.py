@@ -31,6 +31,7 @@ from zmqcluster.core import STATE_WRITER, current_scheduler, end_drain, hash64, 
 from zmqcluster.errors import AlreadyRegistered, NoProcessError, Overloaded
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.overload import report_overload
 
@@ -107,7 +108,7 @@ class LocalShards:
         """Return the error for a start, if too many workers of this node wait for their states."""
         if not self._is_full():
             return None
-        problem = self._scheduler.node_local[STATE_WRITER].problem().rstrip(".") or "it is slow"
+        problem = current_writer().problem().rstrip(".") or "it is slow"
         report_overload(self._scheduler, "store_backlog", self._starter.kind)
         return Overloaded(
             self._starter.kind, None, len(self._starts), f"too many starts wait for the store ({problem})"
