@@ -123,6 +123,7 @@ def run_mesh(folder: str) -> int:
 
 RUNS = {
     "local": run_local,
+    "workers": run_local,
     "link": run_link,
     "direct": run_link,
     "remote": run_link,

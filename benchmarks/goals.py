@@ -19,6 +19,10 @@ GOALS = {
     "overload.goodput_10x": 0.9,
     "strong.idle_messages": 10.0,
     "strong.takeover_leases": 1.25,
+    "workers.change_handles": 1.25,
+    "workers.change_handles_shards": 1.25,
+    "workers.read_calls": 2.5,
+    "workers.read_calls_shards": 2.5,
 }
 
 if __name__ == "__main__":

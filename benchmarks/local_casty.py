@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import time
 from dataclasses import dataclass
+from functools import partial
 
 from casty import ActorSystem, Askable, Context, Ref, actor
 
 from benchmarks.contender import Figures, call_together, scaled, serve_async
 
+BY_KEY = ("workers.call", "workers.call_shards", "workers.call_task")
 clock = time.perf_counter
 
 
@@ -55,6 +57,17 @@ class Measures:
         target = self._actor()
         return await call_together("local.call_100", lambda: target.ask(Handled()), scaled(50_000))
 
+    async def call_by_key(self, name: str) -> Figures:
+        """Calls to 100 running actors in turn."""
+        keys = [f"donor {number}" for number in range(100)]
+        for key in keys:
+            await self._system.ref(counter, key).ask(Handled())
+        keys *= scaled(20_000) // len(keys)
+        start = clock()
+        for key in keys:
+            await self._system.ref(counter, key).ask(Handled())
+        return {name: len(keys) / (clock() - start)}
+
     async def cast(self) -> Figures:
         count, target = scaled(50_000), self._actor()
         start = clock()
@@ -70,7 +83,8 @@ class Measures:
 async def main() -> None:
     async with ActorSystem() as system:
         ours = Measures(system)
-        await serve_async({"local.call": ours.call, "local.call_100": ours.call_100, "local.cast": ours.cast})
+        local = {"local.call": ours.call, "local.call_100": ours.call_100, "local.cast": ours.cast}
+        await serve_async({**local, **{name: partial(ours.call_by_key, name) for name in BY_KEY}})
 
 
 if __name__ == "__main__":

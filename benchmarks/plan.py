@@ -161,6 +161,16 @@ MEASURES += [  # plain: a loop that commits the same rows, 1,000 at a time; for 
     Measure("durable.takeover_ms", TIME, "ms", ("plain",), row_s=25.0),
 ]
 
+MEASURES += [  # casty: an actor by its key; beam: a gen_server by its name in the module global
+    Measure("workers.call", RATE, "calls/s", ("beam", "casty")),
+    Measure("workers.call_shards", RATE, "calls/s", ("beam", "casty")),
+    Measure("workers.call_task", RATE, "calls/s", ("casty",)),
+    Measure("workers.read_calls", TIME, "x", ("goal",)),  # over a plain local call
+    Measure("workers.read_calls_shards", TIME, "x", ("goal",)),
+    Measure("workers.change_handles", TIME, "x", ("goal",)),  # over a change by handle
+    Measure("workers.change_handles_shards", TIME, "x", ("goal",)),
+]
+
 GROWTH = {  # each cost with 1,000,000 items over that with 10
     f"commit.{name}": tuple(f"commit.{name}_{cost}" for cost in ("time", "written", "memory"))
     for name in ("append", "read", "start", "failover")
@@ -248,6 +258,11 @@ FLOORS: dict[tuple[str, str], float] = {
     ("durable.sqlite", "plain"): 0.6,
     ("durable.postgres", "plain"): 0.75,
     ("durable.takeover_ms", "plain"): 1.41,
+    ("workers.call", "beam"): 1,
+    ("workers.call", "casty"): 10,
+    ("workers.call_shards", "beam"): 1,
+    ("workers.call_shards", "casty"): 10,
+    ("workers.call_task", "casty"): 5,
     ("commit.appends_sqlite", "plain"): 0.6,
     ("commit.appends_postgres", "plain"): 0.6,
     ("commit.transfers_2_sqlite", "changes"): 0.25,

@@ -75,6 +75,8 @@ MODULES = {
     ("detect", OURS): "benchmarks.detect_ours",
     ("durable", OURS): "benchmarks.durable_ours",
     ("durable", "plain"): "benchmarks.durable_plain",
+    ("workers", OURS): "benchmarks.workers_ours",
+    ("workers", "casty"): "benchmarks.local_casty",
     ("commit", OURS): "benchmarks.commit_ours",
     ("commit", "plain"): "benchmarks.commit_plain",
     ("commit", "changes"): "benchmarks.commit_changes",

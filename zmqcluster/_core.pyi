@@ -114,6 +114,7 @@ class Behaviour:
 STATE_WRITER: Final[NodeKey[Any]]
 
 class ChangeQueue:
+    now_s: Callable[[], float]
     asked_s: float
     trusted_from_s: float
     awake_until_s: float
@@ -606,6 +607,43 @@ class CastMethod(Generic[P]):
     def __get__(self, handle: None, owner: type) -> CastMethod[P]: ...
     @overload
     def __get__(self, handle: _Handle, owner: type) -> BoundCast[P]: ...
+
+@final
+class SlotTemplate(Generic[R]):
+    def __new__(cls, original: R, name: str) -> SlotTemplate[R]: ...
+    def __deepcopy__(self, memo: object) -> SlotTemplate[R]: ...
+    def copy_with(self, value: object) -> R: ...
+
+@final
+class WorkerMethod:
+    def __new__(
+        cls,
+        method: CallMethod[..., Any],
+        handles: SlotTemplate[Any],
+        destinations: SlotTemplate[Any],
+        calls: SlotTemplate[Any],
+    ) -> WorkerMethod: ...
+    def __get__(self, handle: object, owner: type | None = None, /) -> Any: ...
+
+class WorkerLookup:
+    layout: Any
+    def __init__(self, names_key: str, routes: dict[Any, Any], numbers: Iterator[int]) -> None: ...
+
+@final
+class WorkerRequest:
+    starter: Final[Any]
+    method: Final[BoundCall[..., Any]]
+    arguments: Final[tuple[Any, ...]]
+    keywords: Final[dict[str, Any] | None]
+    place: Final[Pid | tuple[str, str] | None]
+    number: Final[int | None]
+    @property
+    def began_s(self) -> float | None: ...
+    def find_worker(self) -> bool: ...
+    def __await__(self) -> Generator[Any, None, Any]: ...
+
+def speed_up_calls(cls: type, run: Callable[[WorkerRequest], object], step: contextvars.ContextVar[Any]) -> None: ...
+def request_of(call: object, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> WorkerRequest: ...
 
 DEFAULT_TIMEOUT_S: Final[float]
 

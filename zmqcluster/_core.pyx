@@ -17,6 +17,7 @@ functions, one topic per file. Read the files in this order, which is also that 
 
     native
         named_tuples.pxi        creates named tuples without calling their class
+        slot_templates.pxi      the same for classes with slots
 
     native/process: messages, and what a coroutine can wait for
         awaitable.pxi           how ``await`` calls a function in C
@@ -72,6 +73,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         registry_entries.pxi    makes, looks up and selects the entries of registries
         typed_methods.pxi       call and cast, and the typed methods of servers
         fast_paths.pxi          fast paths of send, receive, cast and call for local mailboxes
+        worker_calls.pxi        the first attempt of a call through Workers
 
     native/connection: other nodes
         peer_connection.pxi     the format of frames; writes envelopes for a peer
@@ -111,6 +113,7 @@ from zmqcluster.native.codec cimport (
 )
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref
 from zmqcluster.native.frame_io cimport Frame, FrameReceiver, FrameSender
+from zmqcluster.native.hash_ring cimport key_hash
 from zmqcluster.native.timer_wheel cimport (
     TimerEntry, Wheel, entry_due, wheel_add, wheel_next, wheel_pop, wheel_remove, wheel_reset, wheel_take_slot,
 )
@@ -192,6 +195,7 @@ cdef extern from "Python.h":
     int CO_COROUTINE
 
 include "native/named_tuples.pxi"
+include "native/slot_templates.pxi"
 include "native/process/awaitable.pxi"
 include "native/process/message_patterns.pxi"
 include "native/process/mailbox.pxi"
@@ -241,6 +245,7 @@ include "native/scheduler/process_api.pxi"
 include "native/scheduler/registry_entries.pxi"
 include "native/scheduler/typed_methods.pxi"
 include "native/scheduler/fast_paths.pxi"
+include "native/scheduler/worker_calls.pxi"
 include "native/connection/peer_connection.pxi"
 include "native/connection/open_calls.pxi"
 include "native/connection/call_failures.pxi"

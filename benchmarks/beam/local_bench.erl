@@ -14,6 +14,7 @@ measure("local.burst") -> burst(scaled(1000000));
 measure("local.ping_pong") -> ping_pong(scaled(300000));
 measure("local.call") -> calls(scaled(200000), 1);
 measure("local.call_100") -> calls(scaled(300000), ?CALLERS);
+measure("workers.call" ++ _) -> named_calls(scaled(100000));
 measure("local.cast") -> casts(scaled(500000));
 measure("local.spawn") -> spawns(scaled(200000));
 measure("local.memory_coroutine") -> idle_bytes(fun() -> spawn(fun idle/0) end);
@@ -55,6 +56,16 @@ calls(Count, Callers) ->
 
 call_all(_, 0) -> ok;
 call_all(Server, Left) -> Left = gen_server:call(Server, Left), call_all(Server, Left - 1).
+
+%% To 100 servers in turn, each found by its key in the table of a registry.
+named_calls(Count) ->
+    Keys = [<<"donor ", (integer_to_binary(Number))/binary>> || Number <- lists:seq(1, 100)],
+    [{ok, _} = gen_server:start({global, Key}, ?MODULE, [], []) || Key <- Keys],
+    All = lists:append(lists:duplicate(Count div length(Keys), Keys)),
+    Call = fun(Key) -> read = gen_server:call({global, Key}, read) end,
+    Rate = per_s(length(All), fun() -> contender:together(1, fun(_) -> lists:foreach(Call, All) end) end),
+    [gen_server:stop({global, Key}) || Key <- Keys],
+    Rate.
 
 casts(Count) ->
     Server = start_server(),

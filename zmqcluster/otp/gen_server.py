@@ -94,7 +94,7 @@ class GenServer(Starter):
     has these methods. An instance is either the server's state or such a handle, which ``at`` also creates.
     """
 
-    __slots__ = ("__dict__", "_saved")
+    __slots__ = ("__dict__",)
 
     mailbox_bound: ClassVar[int | None] = None  # the most messages that can be queued
     mailbox_policy: ClassVar[str] = "drop_new"  # what a full mailbox does; or "drop_old", "refuse"

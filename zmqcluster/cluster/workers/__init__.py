@@ -5,7 +5,7 @@
     donors["aisha"].give.on_commit(10)         # in a handler of a worker: exactly once, see mail/
 
 A worker stops after it has been idle for ``sleep_after_s`` of its class, and the next message starts it again from its
-committed state. Messages that did not reach it are retried: see call.py and route.py.
+committed state. Messages that did not reach it are retried: see attempts.py and route.py.
 Source: the virtual actors of Orleans.
 """
 
@@ -19,7 +19,7 @@ from typing import Any, Generic, NoReturn, TypeVar, Unpack
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.workers.alarm_clock import AlarmClock
 from zmqcluster.cluster.workers.follow.publisher import publisher_specs
-from zmqcluster.cluster.workers.handle import handle_class
+from zmqcluster.cluster.workers.handle import handle_template
 from zmqcluster.cluster.workers.mail.bell import Host
 from zmqcluster.cluster.workers.mail.bell_server import BellServer
 from zmqcluster.cluster.workers.mail.relay import PREFIX
@@ -80,7 +80,7 @@ class Workers(Generic[S]):
         if shards is not None:
             check_shards(shards, server, self.supervisor, options)
         self._starter = WorkerStarter(server, self.supervisor, options)
-        self._handle_class = handle_class(server)
+        self._handles = handle_template(self._starter)
 
     def child_spec(self) -> ChildSpec:
         host = Host(self.names, self.supervisor, self._starter)
@@ -100,7 +100,10 @@ class Workers(Generic[S]):
 
     def __getitem__(self, key: str) -> S:
         """Return a handle to the worker ``key``. Calls and casts start the worker if it is not running."""
-        return self._handle_class(self._starter, key)  # type: ignore[return-value]
+        if not isinstance(key, str) or not key:
+            advice = "" if key is None or key == "" else ": write workers[str(key)]"
+            raise ConfigError(f"a worker is named by a non-empty string, not {key!r}{advice}")
+        return self._handles.copy_with(key)  # type: ignore[return-value]
 
     def __iter__(self) -> NoReturn:
         raise self._not_a_collection()

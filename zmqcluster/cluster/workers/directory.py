@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import cast
 
+from zmqcluster.cluster.replica_keys import REGISTRIES
+from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.shards.address import Addresses
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
 from zmqcluster.cluster.workers.shards.local_shards import LocalShards
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.switch.layout import SwitchingLayout
 from zmqcluster.cluster.workers.via import DIRECTORIES, Layout
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import WorkerLookup, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.ids import Pid
 
@@ -29,7 +31,7 @@ def directory_of(kind: str) -> Directory:
     return cast(Directory, directory)
 
 
-class Directory:
+class Directory(WorkerLookup):
     """It exists as long as the ``Workers`` run on the node.
 
     Attributes:
@@ -40,6 +42,8 @@ class Directory:
     """
 
     def __init__(self, starter: WorkerStarter, shards: int) -> None:
+        outbox = current_outbox()
+        super().__init__(REGISTRIES[starter.kind], outbox.routes, outbox.numbers)
         self.starter = starter
         self.shards = shards
         self.on_shard_started: list[Callable[[ShardedLayout, int], None]] = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 from zmqcluster.cluster.workers.call import WorkerCall
 from zmqcluster.cluster.workers.follow.reader import log_properties
@@ -12,17 +12,16 @@ from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
-from zmqcluster.core import CallMethod, CastMethod, new_pair
-from zmqcluster.errors import ConfigError
+from zmqcluster.core import CallMethod, CastMethod, SlotTemplate, WorkerMethod, new_pair
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.method import JobMethod
-from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
 from zmqcluster.stores.store import Key
 
-__all__ = ["handle_class"]
+__all__ = ["handle_template"]
 
 TYPED_METHODS = (CallMethod, CastMethod, StreamMethod, JobMethod)
+TypedMethod: TypeAlias = "CallMethod[..., Any] | CastMethod[...] | StreamMethod[..., Any] | JobMethod[..., Any]"
 
 
 class WorkerHandle:
@@ -31,9 +30,6 @@ class WorkerHandle:
     __slots__ = ("_key", "_starter")
 
     def __init__(self, starter: WorkerStarter, key: str) -> None:
-        if not isinstance(key, str) or not key:
-            advice = "" if key is None or key == "" else ": write workers[str(key)]"
-            raise ConfigError(f"a worker is named by a non-empty string, not {key!r}{advice}")
         self._starter = starter
         self._key = key
 
@@ -69,20 +65,29 @@ class WorkerCast(partial[None]):
 
     def _address(self) -> tuple[Key, CastMethod[...]]:
         handle, method = self.args
-        return new_pair(Key, handle._starter.server._durable.kind, handle._key), method
+        return new_pair(Key, handle._starter.kind, handle._key), method
 
 
-def handle_class(server: type[GenServer]) -> type[WorkerHandle]:
-    """Return a class with a property for each typed method: ``__getattr__`` costs an AttributeError for each call."""
-    members = {name: getattr(server, name, None) for name in dir(server) if not hasattr(WorkerHandle, name)}
-    methods = {name: property(_binder(each)) for name, each in members.items() if isinstance(each, TYPED_METHODS)}
-    methods |= log_properties(server)
-    return type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **methods})
+def handle_template(starter: WorkerStarter) -> SlotTemplate[WorkerHandle]:
+    """Return what makes the handle for a key. Its class has each typed method, because ``__getattr__`` is slow."""
+    server = starter.server
+    cls = type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **log_properties(server)})
+    handles = SlotTemplate(cls(starter, ""), "_key")
+    for name in dir(server):
+        if not hasattr(WorkerHandle, name) and isinstance(method := getattr(server, name, None), TYPED_METHODS):
+            setattr(cls, name, _descriptor(starter, handles, method))
+    return handles
 
 
-def _binder(
-    method: CallMethod[..., Any] | CastMethod[...] | StreamMethod[..., Any] | JobMethod[..., Any],
-) -> Callable[[WorkerHandle], Any]:
+def _descriptor(starter: WorkerStarter, handles: SlotTemplate[WorkerHandle], method: TypedMethod) -> object:
+    if not isinstance(method, CallMethod):
+        return property(_binder(method))
+    via = WorkerVia(starter.kind, "")
+    calls = SlotTemplate(WorkerCall(starter, method.bind(via)), "_method")
+    return WorkerMethod(method, handles, SlotTemplate(via, "key"), calls)
+
+
+def _binder(method: TypedMethod) -> Callable[[WorkerHandle], Any]:
     """Return a function that binds ``method`` to the worker of a handle."""
     if isinstance(method, CastMethod):
         return lambda handle: WorkerCast(WorkerHandle._cast, handle, method)

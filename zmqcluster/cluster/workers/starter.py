@@ -29,12 +29,12 @@ class WorkerStarter:
         self.options: ManyOptions = {"restart": "transient", **options}
         self.shutdown_s = options.get("shutdown_s", SHUTDOWN_S)
         self.named = NamedLayout(server, supervisor, self.options)
-        self._directory = DIRECTORIES[self.kind]
+        self.directory_key = DIRECTORIES[self.kind]
 
     @property
     def layout(self) -> Layout:
         """The layout in force on the running node."""
-        directory = current_scheduler().node_local.get(self._directory)
+        directory = current_scheduler().node_local.get(self.directory_key)
         return self.named if directory is None else directory.layout
 
     async def start(self, key: str, limit_s: float | None = None) -> Pid | None:

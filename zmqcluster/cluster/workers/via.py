@@ -22,10 +22,14 @@ class Layout(Protocol):
     """How one node finds and starts the workers of one kind.
 
     Attributes:
-        shards: their number; 0 if each worker is placed by itself.
+        shards: their number; 0 if each worker is placed by itself. The core then finds it in the registry.
     """
 
     shards: int
+
+    @property
+    def tables(self) -> list[dict[str, Pid] | None] | None:
+        """The workers of this node by shard, in which the core looks first; always the same list. None: no shards."""
 
     def whereis(self, key: str) -> Place | None:
         """Return where to send a message; None: call ``start`` first. It may start a worker of this node."""

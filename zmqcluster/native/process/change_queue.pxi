@@ -4,6 +4,7 @@
 cdef class ChangeQueue:
     """Durable servers with a change that is in no transaction yet, in the order of their first such change."""
     cdef list queue
+    cdef public object now_s            # returns the time of the loop
     cdef public double asked_s          # start of the open request to the store
     cdef double clock_s                 # the last result of read_clock
     cdef public double trusted_from_s   # a server that the store has not confirmed since may be stale

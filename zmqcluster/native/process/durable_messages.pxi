@@ -26,7 +26,10 @@ cpdef object copy_value(object value, bint may_be_partial=False):
 
 
 cpdef tuple copy_arguments(tuple arguments):
-    return tuple([copy_value(each) for each in arguments])
+    for each in arguments:
+        if type(each) not in (int, str, float):
+            return tuple([copy_value(each) for each in arguments])
+    return arguments
 
 
 cpdef dict copy_keywords(dict keywords):
@@ -69,8 +72,8 @@ def cast_with_receipt(dest not None, str method not None, tuple arguments, dict 
 
 
 cdef inline bint is_receipted(Call call) except -1:
-    return call.method == RECEIPTED and type(call.request) is tuple and len(<tuple>call.request) > 0 \
-        and type((<tuple>call.request)[0]) is str
+    return begins_with(call.method, "@") and call.method == RECEIPTED and type(call.request) is tuple \
+        and len(<tuple>call.request) > 0 and type((<tuple>call.request)[0]) is str
 
 
 cdef object take_durable(Process process, object message):

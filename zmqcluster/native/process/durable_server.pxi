@@ -31,7 +31,8 @@ cdef inline bint is_durable(Process process) noexcept:
 
 
 cdef inline CommitTracker state_of(object server):
-    return server._saved
+    cdef PyObject* found = zc_slot(SAVED_SLOT, server)
+    return server._saved if found == NULL else steal(found)
 
 
 cdef bint settle_result(Process process, object message, object value) except -1:
@@ -45,7 +46,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
         if state.rows is not None and state.rows.reads is not None:
             state.rows.reads.check(value)       # see otp/durable/rows/handler_reads.py
         if call is not None and call.method in process.behaviour.read_only:
-            is_held = settle_read(process, call, value)
+            is_held = settle_read(process, state, call, value)
         else:
             is_held = state.settle(process.server, call, value)
             if state.receipt is not None:
@@ -64,9 +65,8 @@ cdef bint settle_result(Process process, object message, object value) except -1
     return has_reply and (<Call>message).is_held
 
 
-cdef bint settle_read(Process process, Call call, object value) except -1:
+cdef bint settle_read(Process process, CommitTracker state, Call call, object value) except -1:
     """As ``settle``, after a method that is declared read-only. Only the test kit compares the state then."""
-    cdef CommitTracker state = state_of(process.server)
     if (process.scheduler.virtual or process.scheduler.copy_messages) and state.has_changed(process.server):
         raise UsageError(f"{process.behaviour.name}.{call.method} is declared read-only, and has changed the state: "
                          "remove read_only=True, or the change")

@@ -9,7 +9,11 @@ cdef bint is_system_message(Process process, object message) except -1:
 
 
 cdef inline bint is_system_call(Call call) except -1:
-    return call.method is not None and call.method.startswith("$")
+    return begins_with(call.method, "$")
+
+
+cdef inline bint begins_with(str method, Py_UCS4 first) except -1:
+    return method is not None and len(method) > 0 and method[0] == first
 
 
 cdef inline bint is_parent_exit(Process process, object message) except -1:

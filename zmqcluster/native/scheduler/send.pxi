@@ -196,15 +196,21 @@ cdef object copy_message(object message):
 
 # --- calls
 
-cdef Call call_to(Scheduler scheduler, object dest, object request, object timeout_s, str method, dict keywords,
-                  uint32_t number):
+cdef inline Call call_to(Scheduler scheduler, object dest, object request, object timeout_s, str method, dict keywords,
+                         uint32_t number):
     """Send a request to ``dest``; await the returned Call for the reply. Raises CallingSelf, NoProcessError."""
+    return call_at(scheduler, dest, dest, request, timeout_s, method, keywords, number)
+
+
+cdef Call call_at(Scheduler scheduler, object server, object dest, object request, object timeout_s, str method,
+                  dict keywords, uint32_t number):
+    """As ``call_to`` for a ``server`` that is known to be at ``dest``."""
     cdef Call call = new_call(scheduler)
     cdef PyObject* neighbour = NULL
     call.request = request
     call.method = method
     call.keywords = keywords
-    call.server = dest
+    call.server = server
     call.timeout_s = seconds_of(timeout_s)
     begin_counting(call, number)
     if tracer is None:

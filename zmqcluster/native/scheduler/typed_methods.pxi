@@ -104,27 +104,28 @@ cdef inline BoundCast bound_cast(object dest, str name):
 
 class Addressed:
     """Base of servers. ``_dest`` is the destination of a client handle; the state of a server has none."""
-    __slots__ = ("_dest",)
+    __slots__ = ("_dest", "_saved")  # the CommitTracker of a durable server
     _sheds_load = True              # its calls may expire, or be refused: see deadlines.pxi
 
 
 cdef object DEST_SLOT = Addressed._dest
+cdef object SAVED_SLOT = Addressed._saved
 
 cdef extern from *:
     """
-    /* ``handle._dest``, or NULL. The look-up of an attribute takes five times as long: handles have a __getattr__. */
-    static inline PyObject *zc_dest(PyObject *slot, PyObject *handle) {
-        PyObject *dest = Py_TYPE(slot)->tp_descr_get(slot, handle, (PyObject *)Py_TYPE(handle));
-        if (dest == NULL) PyErr_Clear();
-        return dest;
+    /* The value of a slot, or NULL. The look-up of an attribute takes up to five times as long. */
+    static inline PyObject *zc_slot(PyObject *slot, PyObject *instance) {
+        PyObject *value = Py_TYPE(slot)->tp_descr_get(slot, instance, (PyObject *)Py_TYPE(instance));
+        if (value == NULL) PyErr_Clear();
+        return value;
     }
     """
-    PyObject* zc_dest(object slot, object handle) noexcept
+    PyObject* zc_slot(object slot, object instance) noexcept
 
 
 cdef inline object dest_of(object handle):
     """The destination of a client handle. The state of a server has none: then the error of ``dest`` says so."""
-    cdef PyObject* found = zc_dest(DEST_SLOT, handle)
+    cdef PyObject* found = zc_slot(DEST_SLOT, handle)
     return handle.dest if found == NULL else steal(found)
 
 

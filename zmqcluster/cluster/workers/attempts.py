@@ -1,0 +1,161 @@
+"""Attempts of one call to a worker: the slow path, for a call that has failed or needs more than to be sent.
+
+    it did not run: the worker has ended, or was stale ─────────────────> repeated
+    it may have run: its node is lost, or ended the worker ──┬─> repeated, if it counts once or is read-only
+                                                             └─> else the error is raised
+
+No retry starts after the timeout of the call, or after Overloaded, because it would add to the load. Retries go through
+the route of the worker, which keeps their order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from typing import Any
+
+from zmqcluster.cluster.workers.outbox import current_outbox, gives_receipts
+from zmqcluster.cluster.workers.outbox_budget import CALL_BYTES, bytes_of
+from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S, Outgoing
+from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
+from zmqcluster.core import WorkerRequest, current_scheduler, with_this_sender
+from zmqcluster.errors import (
+    CallTimeout,
+    ClusterError,
+    NoConnectionError,
+    NoProcessError,
+    NotSaved,
+    Overloaded,
+    ServerExited,
+)
+from zmqcluster.exits import Crashed
+from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.once import TOO_LATE, TRY
+from zmqcluster.runtime.fairness import let_others_run
+
+__all__ = ["Attempts"]
+
+ENDED_PAUSE_S = 0.05
+NOT_REPEATED = "It was not retried, because the worker no longer stores replies that old: it could count twice."
+
+
+class Attempts:
+    """It continues after the first attempt of ``request``, if the core has made that."""
+
+    __slots__ = (
+        *("_arguments", "_began_s", "_ended", "_is_called", "_keywords", "_method", "_number", "_place", "_stamp"),
+        *("_starter", "_tries_count", "_unsure"),
+    )
+
+    def __init__(self, request: WorkerRequest) -> None:
+        method, keywords, outbox, began_s = request.method, request.keywords or {}, current_outbox(), request.began_s
+        if began_s is None and (step := STEP.get()) is not None:
+            method = step.counted(method, request.arguments, keywords)
+        self._starter: WorkerStarter = request.starter
+        self._method = method
+        self._arguments = request.arguments
+        self._keywords = keywords
+        self._number = next(outbox.numbers) if request.number is None else request.number
+        self._began_s = current_scheduler().loop.time() if began_s is None else began_s
+        self._stamp = 0 if method.once_key is None else outbox.next_stamp()
+        self._place: Place | None = request.place  # of the last attempt
+        self._is_called = request.place is not None  # the last attempt got as far as sending
+        self._tries_count = 0  # that have failed
+        self._ended: Place | None = None  # the instance that did not run the last attempt
+        self._unsure: ClusterError | None = None  # the error of the first attempt that may have run
+
+    async def send(self) -> Any:
+        """Send the call when the worker runs and its turn has come. Return what the caller awaits for the reply."""
+        if self._tries_count:
+            await self._pause()
+        via, outbox, self._is_called = self._method.dest, current_outbox(), False
+        place = self._place = via.whereis()
+        if self._tries_count or (outbox.routes and via in outbox.routes and not outbox.routes[via].is_open(place)):
+            with outbox.budget.waiting_call(via, self._size_bytes(), is_in_route=True):
+                self._place, call = await self._send_in_turn()
+            self._is_called = True
+            return call
+        if place is None:
+            with outbox.budget.waiting_call(via, self._size_bytes(), is_in_route=False):
+                await self._starter.start(via.key, self._method.timeout_s)
+            place = self._place = via.whereis()
+        self._is_called = True
+        return self._send_to(place)
+
+    async def may_retry(self, error: ClusterError) -> bool:
+        """Take the error of an attempt. False: the caller gets it. Raises another one if this one would mislead."""
+        via, timeout_s, scheduler, unsure = self._method.dest, self._method.timeout_s, current_scheduler(), self._unsure
+        is_ours = not self._is_called or _is_about(error, via, self._place)
+        is_not_done = not self._is_called or isinstance(error, NOT_DONE)
+        is_late = timeout_s is not None and scheduler.loop.time() >= self._began_s + timeout_s
+        if is_ours and not is_late and self._may_repeat(error):
+            self._unsure = unsure or (None if is_not_done else error)
+            self._ended = self._place if self._is_called and is_not_done else None
+            self._tries_count += 1
+            return True
+        await let_others_run(scheduler)
+        if unsure is not None and isinstance(error, CallTimeout) and error.server == TOO_LATE:
+            unsure.add_note(NOT_REPEATED)
+            raise unsure from None
+        if unsure is not None and is_ours and isinstance(error, Overloaded):
+            raise CallTimeout(via, timeout_s) from error  # an earlier try may have run
+        if unsure is not None and is_ours and is_not_done and not isinstance(error, CallTimeout):
+            raise unsure from error  # the last error would say that nothing was done
+        return False
+
+    def _may_repeat(self, error: ClusterError) -> bool:
+        """Whether a retry may succeed, and is safe."""
+        if isinstance(error, Overloaded):
+            return False
+        is_harmless = self._method.once_key is not None or self._method.read_only or not self._is_called
+        if isinstance(error, ServerExited):
+            return is_harmless and not isinstance(error.reason, Crashed)
+        return isinstance(error, NOT_DONE) or (is_harmless and isinstance(error, MAYBE_DONE))
+
+    async def _pause(self) -> None:
+        if self._ended is None:
+            await asyncio.sleep(PAUSES_S[min(self._tries_count, len(PAUSES_S)) - 1])
+        elif self._tries_count > len(PAUSES_S):  # its instances keep ending; until then it keeps its turn
+            await asyncio.sleep(ENDED_PAUSE_S)
+
+    def _size_bytes(self) -> int:
+        return CALL_BYTES + bytes_of(self._arguments, self._keywords)
+
+    def _send_to(self, place: Place | None) -> Any:
+        """Send the call, with its stamp if it has an idempotency key: see otp/durable/once.py."""
+        keywords = self._keywords
+        if self._stamp and place is not None and gives_receipts(place):
+            keywords = {**keywords, TRY: (self._stamp, self._unsure is not None)}
+        return self._method(*self._arguments, **keywords)
+
+    async def _send_in_turn(self) -> tuple[Place, Any]:
+        """Have the route send the call behind the earlier messages. Return the instance that got it, and the call."""
+        via, scheduler = self._method.dest, current_scheduler()
+        limit_s = self._starter.limit_of_wait(self._method.timeout_s)
+        left_s = None if limit_s is None else max(0.0, self._began_s + limit_s - scheduler.loop.time())
+        turn = scheduler.promise(via, left_s)
+        sent: list[tuple[Place, Any]] = []
+        as_caller = with_this_sender(lambda place: sent.append((place, self._send_to(place))))
+        route = current_outbox().route(via, self._starter.start)
+        try:
+            await route.wait_for_turn(Outgoing(self._number, as_caller, contextvars.copy_context(), turn), self._ended)
+        except BaseException as error:
+            for _, call in sent:
+                call.cancel()  # the caller was cancelled in this very turn
+            if isinstance(error, CallTimeout) and limit_s is not None:
+                error.timeout_s = limit_s
+            raise
+        return sent[0]
+
+
+def _is_about(error: ClusterError, via: WorkerVia, place: Place | None) -> bool:
+    """Whether ``error`` is about the worker that was called. If not, its method has run, and raised it as a Refusal."""
+    match error:
+        case NoProcessError(dest=server) | ServerExited(server=server) | CallTimeout(server=server):
+            return server in (via, place)
+        case NoConnectionError():
+            return place is not None and error.node == node_at(place)
+        case NotSaved():
+            return (error.kind, error.name) == (via.scope, via.key)
+    return False
