@@ -10,16 +10,15 @@ After the last heal: every acknowledged order is paid, every cheque has arrived 
 from __future__ import annotations
 
 import asyncio
-import logging
 import random
-import sys
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import Context
 from itertools import count, pairwise
 from typing import Any, TypeVar
 
 import zmqcluster as zc
+from tests.simulation.campaigns import run_command, simulated
 from tests.simulation.durable_campaign import JOIN_MS_MAX, TIMING, here
 from tests.simulation.durable_faults import FaultyStore
 from tests.simulation.faults_under_load import FaultsUnderLoad
@@ -139,6 +138,7 @@ class BankCampaign(FaultsUnderLoad):
     def __init__(self, simulation: Simulation, store: BankStore) -> None:
         super().__init__(simulation, FAULTS)
         self.store = store
+        store.note = simulation.trace.add
         self.fates = FATES | ({"poison": 0.05} if self.chance.random() < POISON_SHARE else {})
         self.orders: dict[int, Order] = {}
         self.acknowledged: set[int] = set()
@@ -148,19 +148,7 @@ class BankCampaign(FaultsUnderLoad):
 
     def run(self) -> None:
         """Run the campaign. Raises AssertionError if a promise does not hold."""
-        for name in self.simulation.names:
-            self.simulation.start(name, bank.main)
-        self.simulation.holds(self.mesh, JOIN_MS_MAX)
-        for _ in range(self.chance.randint(*FAULTS_COUNT)):
-            self.call_some()
-            self.simulation.run_ms(self.chance.choice(PAUSES_MS))
-            self.fault()
-            self.check()
-        self.call_some()
-        self.simulation.run_ms(self.chance.choice(PAUSES_MS))
-        self.crash()  # no later order makes up for the hints and timers that this node takes with it
-        self.end_faults()
-        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        self.run_faults(dict.fromkeys(self.simulation.names, bank.main))
         self.settle()  # first without calls, which would wake the accounts
         self.simulation.run_on(self.survivor, self._repeat_orders, within_ms=60_000)
         self.settle()
@@ -168,6 +156,22 @@ class BankCampaign(FaultsUnderLoad):
         self.check()
 
     # --- faults
+
+    def run_faults(self, programs: Mapping[str, Callable[[], Any]]) -> None:
+        """Start the nodes, cause faults under load, and heal the cluster.
+
+        The last fault is a kill: no later call makes up for the hints, timers and pushes that its node takes with it.
+        """
+        for name, program in programs.items():
+            self.simulation.start(name, program)
+        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        for fault in [self.fault] * self.chance.randint(*FAULTS_COUNT) + [self.crash]:
+            self.call_some()
+            self.simulation.run_ms(self.chance.choice(PAUSES_MS))
+            fault()
+            self.check()
+        self.end_faults()
+        self.simulation.holds(self.mesh, JOIN_MS_MAX)
 
     def lose_store(self) -> None:
         self.store.away = set(self.chance.sample(self.simulation.names, self.chance.randint(1, 3)))
@@ -295,32 +299,10 @@ class BankCampaign(FaultsUnderLoad):
 def run_seed(seed: int, *, prints: bool = False) -> BankStore:
     """Run one seed, and return its store. Raises AssertionError if a promise does not hold."""
     store = BankStore(random.Random(f"store {seed}"))
-    with Simulation(seed, 3, store=store, timing=TIMING) as simulation:
-        store.note = simulation.trace.add
-        try:
-            BankCampaign(simulation, store).run()
-        finally:
-            if prints:
-                print(simulation.trace.tail(100_000))
+    with simulated(seed, 3, prints=prints, store=store, timing=TIMING) as simulation:
+        BankCampaign(simulation, store).run()
     return store
 
 
-def run_seeds(seeds: range, run_seed: Callable[[int], object] = run_seed) -> int:
-    """Run all seeds, and print each that fails; return their number."""
-    logging.disable(logging.CRITICAL)
-    failed_count = 0
-    for seed in seeds:
-        try:
-            run_seed(seed)
-        except Exception as error:
-            failed_count += 1
-            print(f"seed {seed}: {type(error).__name__}: {str(error)[:400]}", flush=True)
-    print(f"{failed_count} of {len(seeds)} seeds have failed")
-    return failed_count
-
-
 if __name__ == "__main__":
-    if len(sys.argv) == 2:
-        run_seed(int(sys.argv[1]), prints=True)
-    else:
-        sys.exit(run_seeds(range(int(sys.argv[1]), int(sys.argv[2]))) > 0)
+    run_command(run_seed)

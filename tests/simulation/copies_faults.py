@@ -12,8 +12,8 @@ Of two nodes one is frozen or blocked, and never cut off: both halves of an even
 from __future__ import annotations
 
 import random
-import sys
 
+from tests.simulation.campaigns import run_command, simulated
 from tests.simulation.durable_campaign import JOIN_MS_MAX, KIND, TIMING, DurableCampaign, here
 from tests.simulation.faults_under_load import AWAY_MS
 from zmqcluster.stores.copies.protocol.rows import STATE, Key, Row, keep_latest
@@ -106,13 +106,9 @@ class Campaign(DurableCampaign):
 def run_seed(seed: int, *, prints: bool = False) -> None:
     """Run one seed. Raises AssertionError if a promise does not hold."""
     nodes_count = random.Random(f"nodes {seed}").choice(NODES_COUNTS)
-    with Simulation(seed, nodes_count, store="copies", timing=TIMING) as simulation:
-        try:
-            Campaign(simulation).run()
-        finally:
-            if prints:
-                print(simulation.trace.tail(100_000))
+    with simulated(seed, nodes_count, prints=prints, store="copies", timing=TIMING) as simulation:
+        Campaign(simulation).run()
 
 
 if __name__ == "__main__":
-    run_seed(int(sys.argv[1]), prints=True)
+    run_command(run_seed)

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeVar
 
 import zmqcluster as zc
+from tests.simulation.campaigns import run_command, simulated
 from tests.simulation.durable_campaign import JOIN_MS_MAX, KEYS, KIND, TIMING, Account, DurableCampaign
 from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.otp.durable.store_requests import RETRY_S_MAX
@@ -149,13 +149,9 @@ class Campaign(DurableCampaign):
 def run_seed(seed: int, *, prints: bool = False) -> None:
     """Run one seed. Raises AssertionError if a promise does not hold."""
     store = FaultyStore(random.Random(f"store {seed}"))
-    with Simulation(seed, 3, store=store, timing=TIMING) as simulation:
-        try:
-            Campaign(simulation, store).run()
-        finally:
-            if prints:
-                print(simulation.trace.tail(100_000))
+    with simulated(seed, 3, prints=prints, store=store, timing=TIMING) as simulation:
+        Campaign(simulation, store).run()
 
 
 if __name__ == "__main__":
-    run_seed(int(sys.argv[1]), prints=True)
+    run_command(run_seed)

@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import asyncio
 import random
-import sys
 from dataclasses import dataclass, field
 
 import zmqcluster as zc
-from tests.simulation.bank_faults import FAULTS_COUNT, KEYS, PAUSES_MS, BankCampaign, BankStore, run_seeds
-from tests.simulation.durable_campaign import JOIN_MS_MAX, TIMING
+from tests.simulation.bank_faults import KEYS, BankCampaign, BankStore
+from tests.simulation.campaigns import run_command, simulated
+from tests.simulation.durable_campaign import TIMING
 from tests.support import bank
 from tests.support.bank import ACCOUNTS, KIND, Entry
 from zmqcluster.cluster.workers.follow.follower import CHECK_S, FOLLOWERS
@@ -59,19 +59,7 @@ class FollowCampaign(BankCampaign):
         self.browsers = [Browser(self.chance.choice(KEYS), self.chance.choice(DELAYS_S)) for _ in range(READERS_COUNT)]
 
     def run(self) -> None:
-        for name in self.simulation.names:
-            self.simulation.start(name, client if name == CLIENT else bank.main)
-        self.simulation.holds(self.mesh, JOIN_MS_MAX)
-        for _ in range(self.chance.randint(*FAULTS_COUNT)):
-            self.call_some()
-            self.simulation.run_ms(self.chance.choice(PAUSES_MS))
-            self.fault()
-            self.check()
-        self.call_some()
-        self.simulation.run_ms(self.chance.choice(PAUSES_MS))
-        self.crash()  # with the pushes that it has not sent
-        self.end_faults()
-        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        self.run_faults({name: client if name == CLIENT else bank.main for name in self.simulation.names})
         self.reconnect(1.0)
         self.settle()
         slowest_ms = max(1000 * each.delay_s * len(self.store.books[each.key].entries) for each in self.browsers)
@@ -138,19 +126,11 @@ class FollowCampaign(BankCampaign):
 def run_seed(seed: int, *, prints: bool = False) -> int:
     """Run one seed; return how many items were read. Raises AssertionError if a promise does not hold."""
     store = BankStore(random.Random(f"store {seed}"))
-    with Simulation(seed, 4, store=store, timing=TIMING) as simulation:
-        store.note = simulation.trace.add
+    with simulated(seed, 4, prints=prints, store=store, timing=TIMING) as simulation:
         campaign = FollowCampaign(simulation, store)
-        try:
-            campaign.run()
-        finally:
-            if prints:
-                print(simulation.trace.tail(100_000))
+        campaign.run()
     return sum(len(browser.seen) for browser in campaign.browsers)
 
 
 if __name__ == "__main__":
-    if len(sys.argv) == 2:
-        run_seed(int(sys.argv[1]), prints=True)
-    else:
-        sys.exit(run_seeds(range(int(sys.argv[1]), int(sys.argv[2])), run_seed) > 0)
+    run_command(run_seed)

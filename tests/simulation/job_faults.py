@@ -11,15 +11,14 @@ its alarms are gone. Its outcome is the planned one, and the one that its waiter
 from __future__ import annotations
 
 import random
-import sys
 from collections.abc import Iterator
 from unittest.mock import patch
 
 import zmqcluster as zc
-from tests.simulation import bank_faults
-from tests.simulation.bank_faults import FAULTS_COUNT, PAUSES_MS, BankCampaign
-from tests.simulation.durable_campaign import JOIN_MS_MAX, TIMING
-from tests.simulation.job_workers import BUILDERS, KIND, PAYING, RESULT, Note, Plan, Step, Witness, main
+from tests.simulation.bank_faults import BankCampaign
+from tests.simulation.campaigns import run_command, simulated
+from tests.simulation.durable_campaign import TIMING
+from tests.simulation.job_workers import BUILDERS, KIND, PAYING, RESULT, Builder, Note, Plan, Step, Witness, main
 from zmqcluster.testing import Simulation
 
 __all__ = ["run_seed"]
@@ -45,16 +44,7 @@ class JobCampaign(BankCampaign):
 
     def run(self) -> None:
         """Run the campaign. Raises AssertionError if a promise does not hold."""
-        for name in self.simulation.names:
-            self.simulation.start(name, main)
-        self.simulation.holds(self.mesh, JOIN_MS_MAX)
-        for fault in [self.fault] * self.chance.randint(*FAULTS_COUNT) + [self.crash]:
-            self.call_some()
-            self.simulation.run_ms(self.chance.choice(PAUSES_MS))
-            fault()
-            self.check()
-        self.end_faults()
-        self.simulation.holds(self.mesh, JOIN_MS_MAX)
+        self.run_faults(dict.fromkeys(self.simulation.names, main))
         self.settle()
         self.simulation.run_on(self.survivor, self._compare_outcomes, within_ms=60_000)
         self.check()
@@ -127,12 +117,13 @@ class JobCampaign(BankCampaign):
         rows = (row for key, life in store.row_table.lives() for row in store.row_table.rows_of(key, life))
         schedulers = [simulation.node(name).scheduler for name in simulation.running]
         pids = {pid for scheduler in schedulers for pid in scheduler.pids()}
+        awake = simulation.pids_by_id(Builder, lambda builder: builder._saved.key)
         return [
             *(f"a row is left: {row}" for row in rows if RESULT.search(row.value)),
             *(f"a process is left: job and attempt {job}" for job, pid in store.running.items() if pid in pids),
             *(f"an alarm is left: {key.name}" for key in store.alarms if key.kind == KIND),
             *(f"a letter is left: {letter}" for letter in store.mail_table.letters()),
-            *(f"a worker does not sleep: {child}" for child in simulation.children()),
+            *(f"a worker does not sleep: {key}" for key in awake),
         ]
 
 
@@ -152,18 +143,10 @@ def run_seed(seed: int, *, prints: bool = False) -> Witness:
     store = Witness(random.Random(f"store {seed}"))
     short_sleeps = patch("zmqcluster.otp.durable.jobs.steps.AWAKE_S_MAX", AWAKE_S_MAX)
     room = patch("zmqcluster.otp.durable.jobs.server_jobs.INLINE_BYTES_MAX", INLINE_BYTES[seed % len(INLINE_BYTES)])
-    with short_sleeps, room, Simulation(seed, 3, store=store, timing=TIMING) as simulation:
-        store.note = simulation.trace.add
-        try:
-            JobCampaign(simulation, store).run()
-        finally:
-            if prints:
-                print(simulation.trace.tail(100_000))
+    with short_sleeps, room, simulated(seed, 3, prints=prints, store=store, timing=TIMING) as simulation:
+        JobCampaign(simulation, store).run()
     return store
 
 
 if __name__ == "__main__":
-    if len(sys.argv) == 2:
-        run_seed(int(sys.argv[1]), prints=True)
-    else:
-        sys.exit(bank_faults.run_seeds(range(int(sys.argv[1]), int(sys.argv[2])), run_seed) > 0)
+    run_command(run_seed)

@@ -21,7 +21,7 @@ from tests.support.bank import CLOCK_ERROR_S, now_s
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change
 
-__all__ = ["BUILDERS", "KIND", "PAYING", "Note", "Plan", "Step", "Witness", "main"]
+__all__ = ["BUILDERS", "KIND", "PAYING", "Builder", "Note", "Plan", "Step", "Witness", "main"]
 
 KIND = "test builders"
 RESULT = re.compile(rb"execution (\d+) of job (\d+), step (\d+), attempt (\d+);")

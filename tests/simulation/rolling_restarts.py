@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-import sys
 from itertools import count
 from typing import ClassVar
 
 import zmqcluster as zc
+from tests.simulation.campaigns import run_command, simulated
 from tests.simulation.durable_campaign import JOIN_MS_MAX, here
 from tests.simulation.durable_faults import FaultyStore
 from zmqcluster.testing import Simulation, checkers
@@ -131,14 +131,10 @@ def run_seed(seed: int, *, prints: bool = False) -> None:
     """Run one seed. Raises AssertionError if a promise does not hold."""
     chance = random.Random(f"store {seed}")
     store = chance.choice(["copies", FaultyStore(chance)])
-    with Simulation(seed, chance.choice(NODES_COUNTS), store=store) as simulation:
+    with simulated(seed, chance.choice(NODES_COUNTS), prints=prints, store=store) as simulation:
         simulation.trace.add("store", repr(type(store).__name__ if isinstance(store, FaultyStore) else store))
-        try:
-            Campaign(simulation).run()
-        finally:
-            if prints:
-                print(simulation.trace.tail(100_000))
+        Campaign(simulation).run()
 
 
 if __name__ == "__main__":
-    run_seed(int(sys.argv[1]), prints=True)
+    run_command(run_seed)

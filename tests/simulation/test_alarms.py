@@ -9,10 +9,14 @@ from typing import ClassVar
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts, instance_of
 from zmqcluster.cluster.workers.stalled_alarms import StalledAlarms
 from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 KIND = "test subscriptions"
 KEYS = [f"{number}" for number in range(10)]
@@ -85,7 +89,7 @@ def test_another_node_sees_the_end_after_a_failed_alarm_as_a_crash(cluster: Simu
     host = cluster.run_on("a", lambda: subscriptions["ada"].subscribe(1.0, True))
 
     async def reason() -> object:
-        zc.monitor(subscriptions.names.whereis("ada"))
+        zc.monitor(instance_of(cluster, subscriptions, "ada"))
         return (await zc.receive(zc.Down)).reason
 
     cluster.run_ms(100)
@@ -166,3 +170,21 @@ def test_stalled_alarms_are_searched_when_an_older_member_leaves(
         cluster.stop("c")
         cluster.run_ms(12_000)
         assert sorted({key for key, _, _ in rings}) == (KEYS if is_older else [])
+
+
+@pytest.mark.parametrize(("stage", "searches_count"), [(Stage.SHARED, 3), (Stage.UPGRADED, 1)])
+def test_an_upgraded_store_is_searched_for_stalled_alarms_only_once(
+    monkeypatch: pytest.MonkeyPatch, stage: Stage, searches_count: int
+) -> None:
+    store, searches = MemoryStore(), []
+    store.present_stage, states = stage, store.states
+    monkeypatch.setattr(store, "states", lambda *arguments: searches.append(arguments) or states(*arguments))
+    with Simulation(seed=1, nodes=1, store=store) as cluster:
+        cluster.start("a", member)
+        cluster.run_ms(1_000)
+        cluster.run_on("a", subscribe_all)
+        for _ in range(3):
+            cluster.run_ms(11_000)
+            cluster.stop("a")
+            cluster.restart("a")
+    assert len(searches) == searches_count

@@ -9,9 +9,12 @@ from functools import partial
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing.simulation import Machine, Simulation
+
+pytestmark = both_layouts
 
 
 class Tab(zc.GenServer, durable="tabs of clients"):
@@ -39,8 +42,9 @@ class QuorateHost(zc.Supervisor):
     children = (quorate,)
 
 
-class Web(zc.Supervisor):
-    children = (tabs.client_spec(),)
+async def client() -> None:
+    await zc.Supervisor.start_link([tabs.client_spec()])
+    await zc.forever()
 
 
 class WithClients(Simulation):
@@ -59,8 +63,8 @@ class WithClients(Simulation):
 @pytest.fixture(params=range(2))
 def web(request: pytest.FixtureRequest) -> Iterator[WithClients]:
     with WithClients(request.param, list("abcxy")) as simulation:
-        simulation.start("x", Web)
-        simulation.start("y", Web)
+        simulation.start("x", client)
+        simulation.start("y", client)
         yield simulation
 
 

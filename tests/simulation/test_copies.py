@@ -8,9 +8,12 @@ from collections.abc import Iterator
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.stores.copies.store import NAME, CopiesStore
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 KEYS = [f"d{number:02}" for number in range(40)]
 SEEDS = range(3)

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.errors import StateUnreachable
 from zmqcluster.protocol.session.handshake import VIEWS
 from zmqcluster.stores.copies.protocol import copy_transfer
@@ -26,7 +27,7 @@ TIMING = replace(zc.Timing.local(), hung_ms=GIVE_UP_MS)
 NOTICED_MS = 2 * TIMING.silence_ms
 HEALED_MS = 8_000
 
-pytestmark = pytest.mark.usefixtures("quiet")
+pytestmark = [both_layouts, pytest.mark.usefixtures("quiet")]
 
 
 class Account(zc.GenServer, durable=KIND):

@@ -11,6 +11,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.test_load_shedding import reports
+from tests.support.layouts import both_layouts
 from zmqcluster.protocol.session.handshake import DEADLINES
 from zmqcluster.runtime import node_identity
 from zmqcluster.testing import Simulation
@@ -180,6 +181,7 @@ def test_time_on_the_way_does_not_count_against_a_call(simulation: Simulation) -
 
 
 @NODES
+@both_layouts
 def test_receipted_casts_outlast_any_timeout(simulation: Simulation, node: str) -> None:
     async def main() -> None:
         await zc.Supervisor.start_link([desks])

@@ -11,10 +11,13 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable_faults import FaultyStore
+from tests.support.layouts import both_layouts
 from zmqcluster.otp.state_machine import Elapsed, Event, Next, Result, State, Timeout, Told
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 IDS = [f"d{number:02}" for number in range(30)]
 

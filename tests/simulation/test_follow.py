@@ -11,6 +11,7 @@ from typing import Any, ClassVar
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.cluster.workers.follow import follower, publisher
 from zmqcluster.cluster.workers.follow.follower import CHECK_S, FOLLOWERS
 from zmqcluster.otp.durable.state_writer import current_writer
@@ -18,6 +19,8 @@ from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 KIND = "test followed chats"
 PROMPT_MS = 100  # far less than the periodic check

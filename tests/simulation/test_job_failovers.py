@@ -7,9 +7,12 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts, node_of
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 BEGUN: list[tuple[str, int]] = []
 
@@ -90,7 +93,7 @@ def test_jobs_resume_without_a_call_and_attempts_never_interleave(fault: str) ->
         for key in KEYS[::2]:
             simulation.spawn("a", wait, key, ids[key])
         simulation.run_ms(2_500)
-        homes = simulation.at("a", lambda: {key: writers.names.via(key).whereis().node for key in KEYS})
+        homes = simulation.at("a", lambda: {key: node_of(writers, key) for key in KEYS})
         moved = {key for key in KEYS if homes[key] == simulation.full_name("c")}
         assert moved - set(KEYS[::2])
         simulation.cut({"c"}, {"a", "b"}) if fault == "cut" else getattr(simulation, fault)("c")

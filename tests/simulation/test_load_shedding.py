@@ -16,7 +16,10 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 SERVICE_S = 0.01
 begun: Counter[int] = Counter()

@@ -9,12 +9,15 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts, only_without_shards
 from zmqcluster.cluster.workers import alarm_clock
 from zmqcluster.cluster.workers.mail import bell, enqueuer, inbox_scan
 from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 KIND = "test trays"
 KEYS = [f"k{number}" for number in range(12)]
@@ -124,6 +127,7 @@ def test_a_node_that_starts_finds_the_letters(cluster: Simulation) -> None:
     wait_until_handled(cluster, 1_000)
 
 
+@only_without_shards
 def test_a_node_without_the_capability_gets_no_hint(cluster: Simulation, monkeypatch: Any, caplog: Any) -> None:
     cluster.stop("b")
     with monkeypatch.context() as patch:

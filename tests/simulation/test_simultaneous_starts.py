@@ -62,7 +62,7 @@ def have_their_names(supervisor: zc.ClusterSupervisor) -> bool:
 
 
 def ask_everywhere(
-    seed: int, supervisor: zc.ClusterSupervisor, ask: Callable[[str], Awaitable[object]]
+    seed: int, supervisor: zc.ClusterSupervisor, ask: Callable[[str], Awaitable[object]], shards: int | None = None
 ) -> list[list[object]]:
     """Start nodes, each of which asks for all children at once. Return the answers of each node."""
     Pace.chance = chance = random.Random(seed)
@@ -82,6 +82,10 @@ def ask_everywhere(
             simulation.run_ms(chance.uniform(0, 50))
         simulation.eventually(lambda: len(answers) == 2 * len(simulation.names), 3_000 * ASK_S_MAX)
         assert not [each for row in answers for each in row if isinstance(each, Exception)], f"seed {seed}"
+        if shards:
+            instances = partial(simulation.pids_by_id, Visitor, lambda visitor: visitor._saved.key)
+            simulation.holds(lambda: checkers.one_process_per_id(IDS, instances()), 15_000)
+            return answers
         ids = [f"{supervisor.scope}/{each}" for each in IDS]
         simulation.holds(lambda: checkers.one_process_per_id(ids, simulation.children()), 15_000)
         for name in simulation.names:
@@ -97,11 +101,11 @@ def test_ensure_of_children_whose_init_takes_long_then_each_runs_once(seeds: Ite
         ask_everywhere(seed, starters, ensure)
 
 
-def test_calls_of_workers_whose_states_load_unevenly_then_each_counts_once(seeds: Iterable[int]) -> None:
+def test_calls_of_workers_whose_states_load_unevenly_then_each_counts_once(seeds: Iterable[int], shards) -> None:
     def visit(key: str) -> Awaitable[object]:
         return visitors[key].visit.once(f"{Pace.chance.random()}").within(ASK_S_MAX)()
 
     for seed in list(seeds)[::2]:
-        answers = ask_everywhere(seed, visitors.supervisor, visit)
+        answers = ask_everywhere(seed, visitors.supervisor, visit, shards)
         for counts in zip(*answers, strict=True):
             assert sorted(counts) == list(range(1, len(answers) + 1)), f"seed {seed}"

@@ -13,14 +13,18 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable_faults import FaultyStore
+from tests.support.layouts import both_layouts, node_of, only_without_shards
 from zmqcluster import _core
 from zmqcluster.cluster.supervisor import waiting_starts
 from zmqcluster.cluster.workers import outbox_budget, start_slots
 from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 MIB = 1024 * 1024
 SERVER_BYTES_MAX, NODE_BYTES_MAX = 8 * MIB, 32 * MIB
@@ -77,7 +81,7 @@ class World:
         keys = [f"k{number}" for number in range(3 * count + 10)]
         self.cluster.run_on("a", lambda: carts.start_many(keys))
         self.cluster.run_ms(100)
-        return self.cluster.at("a", lambda: [key for key in keys if carts.names.whereis(key).node[0] == name])[:count]
+        return self.cluster.at("a", lambda: [key for key in keys if node_of(carts, key)[0] == name])[:count]
 
     def lose_store(self) -> None:
         self.store.away.update(self.cluster.names)
@@ -218,8 +222,13 @@ def test_a_worker_pauses_above_its_bound_until_a_slow_store_commits(world: World
 # --- starts
 
 
+def limit_late_starts(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
+    for module in (waiting_starts, local_shards):
+        monkeypatch.setattr(module, "LATE_MAX", count)
+
+
 def test_starts_that_wait_for_the_store_are_bounded(world: World, monkeypatch) -> None:
-    monkeypatch.setattr(waiting_starts, "LATE_MAX", 50)
+    limit_late_starts(monkeypatch, 50)
     world.lose_store()
     world.flood(lambda number: carts[f"new{number}"].read.within(None)(), 300, 6)
     assert world.outcomes["Overloaded"] >= 200
@@ -227,6 +236,7 @@ def test_starts_that_wait_for_the_store_are_bounded(world: World, monkeypatch) -
     assert world.outcomes.total() == 300 and world.cluster.at("a", carts.supervisor.count) <= 2 * (1 + 50)
 
 
+@only_without_shards
 def test_calls_that_wait_for_one_start_are_bounded_in_bytes(world: World) -> None:
     world.lose_store()
     world.flood(lambda _: carts["new"].add.within(None)(PAYLOAD), 1_000, 5)
@@ -237,7 +247,7 @@ def test_calls_that_wait_for_one_start_are_bounded_in_bytes(world: World) -> Non
 
 
 def test_casts_outlast_refused_starts(world: World, monkeypatch) -> None:
-    monkeypatch.setattr(waiting_starts, "LATE_MAX", 10)
+    limit_late_starts(monkeypatch, 10)
     world.lose_store()
     world.flood(lambda number: carts[f"new{number % 200}"].note((number % 200, number)), 400, 4)
     assert world.reports("a", "store_backlog")
@@ -245,6 +255,7 @@ def test_casts_outlast_refused_starts(world: World, monkeypatch) -> None:
     assert sorted(noted, key=lambda entry: entry[0]) == sorted((number % 200, number) for number in range(400))
 
 
+@only_without_shards
 def test_few_routes_ask_for_a_start_at_a_time(world: World, monkeypatch) -> None:
     monkeypatch.setattr(start_slots, "FIRST_MAX", 20)
     monkeypatch.setattr(start_slots, "RETRIES_MAX", 5)

@@ -12,6 +12,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable_faults import FaultyStore
+from tests.support.layouts import both_layouts, node_of, only_without_shards
 from tests.unit.otp.durable.slow_store import saved_fields
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
@@ -19,6 +20,8 @@ from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 KIND = "test deliveries"
 KEYS = [f"k{number}" for number in range(6)]
@@ -126,7 +129,7 @@ def home_of(cluster: Simulation, key: str = "x") -> list[str]:
     """Start the worker. Return its node, then the others."""
     cluster.run_on("a", lambda: ledgers.start(key))
     cluster.run_ms(100)
-    home = cluster.at("a", lambda: ledgers.names.whereis(key)).node.partition("@")[0]
+    home = cluster.at("a", lambda: node_of(ledgers, key)).partition("@")[0]
     return [home, *(name for name in cluster.names if name != home)]
 
 
@@ -195,6 +198,7 @@ def test_all_nodes_stop_at_once_then_handlers_that_call_other_workers_finish(clu
 
 
 @pytest.mark.parametrize("end", ["crash", "stop"])
+@only_without_shards
 def test_casts_of_a_node_that_was_killed_outlive_the_end_of_their_worker(cluster: Simulation, end: str) -> None:
     home, sender, third = home_of(cluster)
     if end == "crash":
@@ -230,6 +234,7 @@ def test_casts_that_have_waited_for_the_store_all_arrive(cluster: Simulation) ->
     assert cluster.run_on(caller, lambda: ledgers["x"].read.within(30.0)(), 40_000) == list(range(700))
 
 
+@only_without_shards
 def test_casts_to_a_node_that_is_killed_are_not_repeated_and_are_logged(cluster: Simulation, caplog) -> None:
     home, caller, _ = home_of(cluster)
     cluster.run_on(caller, lambda: [ledgers["x"].note(number) for number in range(10)])

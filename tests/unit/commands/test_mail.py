@@ -5,9 +5,12 @@ from __future__ import annotations
 import pytest
 
 from tests.support.accounts import KIND, LATER_S, accounts, balances, run_accounts
+from tests.support.layouts import both_layouts
 from tests.unit.commands.stored_business import Terminal
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key
+
+pytestmark = both_layouts
 
 
 def id_of(terminal: Terminal, status: str) -> str:

@@ -9,7 +9,10 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 names, workers, local = zc.ClusterRegistry("names"), zc.ClusterSupervisor("workers"), zc.Registry("local")
 missing, strong = zc.ClusterRegistry("missing"), zc.StrongRegistry("missing")  # they are not started

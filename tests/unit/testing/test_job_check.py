@@ -12,7 +12,10 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.testing import check_jobs
+
+pytestmark = both_layouts
 
 DAY_S = 86_400
 

@@ -2,28 +2,32 @@
 
 It polls the store every 5 s, because any node may have written to it. The in-memory store of tests reports its commits,
 so there the clock skips polls that would find nothing, and a virtual year passes quickly.
+
+A shard starts without its workers. Its node therefore looks at once, with one query for all shards that start together,
+and alone wakes its workers. A key whose shard does not run is started by any node, which starts the shard too.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
+from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.other_clusters import OtherClusters
 from zmqcluster.cluster.workers.stalled_alarms import StalledAlarms
-from zmqcluster.core import LocalMessage, current_scheduler
+from zmqcluster.core import Down, LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import Overloaded
-from zmqcluster.ids import Ref
+from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.process import cancel_timer, read_timer, send_after
+from zmqcluster.runtime.process import cancel_timer, monitor, read_timer, send_after
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.memory import MemoryStore
 
@@ -33,6 +37,7 @@ log = logging.getLogger("zmqcluster.cluster")
 
 ALARM_CHECK_S = 5.0  # polling interval: the longest delay of a sleeping worker's alarm
 BUSY_CHECK_S = 1.0  # polling interval while probing for another cluster, or searching for stalled alarms
+GATHER_S = 0.02  # from the start of a shard to the look, which covers the shards that start meanwhile
 
 
 class WorkersOfKind(Protocol):
@@ -41,11 +46,13 @@ class WorkersOfKind(Protocol):
     names: ClusterRegistry
     supervisor: ClusterSupervisor
 
-    async def start_many(self, keys: Iterable[str]) -> None: ...
-
 
 class AlarmsDue(LocalMessage):
     """It is time to look for alarms."""
+
+
+class ShardsStarted(LocalMessage):
+    """Workers that were running elsewhere, and may have jobs, alarms or letters, are now this node's to start."""
 
 
 class StoreChanged(LocalMessage):
@@ -66,18 +73,32 @@ class AlarmClock(GenServer):
         self._timer: Ref | None = send_after(ALARM_CHECK_S, current_pid(), AlarmsDue())
         self._unrepaired: list[str] = []  # workers with a stalled alarm that have not started yet
         self._is_watching = False  # whether a StoreChanged will come
+        self._pid = current_pid()
+        self._is_gathering = False  # whether a ShardsStarted will come
+        self._draining: set[Pid] = set()  # due workers of this node's shards that still run on their former node
+        self._directory = directory_of(workers.names.scope)
         if node().store is not None:
+            self._directory.on_shard_started.append(self._look_soon)
+            at_end(self._pid, AlarmClock, lambda _: self._directory.on_shard_started.remove(self._look_soon))
+            if self._directory.shards_count:
+                self._look_soon()
             writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
             writer.row_sweep.kinds.add(workers.names.scope)
 
     async def handle_info(self, message: Any) -> None:
         if isinstance(message, AlarmsDue):
             self._watch_store()
-            bell_of(self._workers.names.scope).scan.start()
-            await self._check()
+            await self._check(is_periodic=True)
             self._checked_s = current_scheduler().loop.time()
             self._timer = None
             self._plan_check()
+        elif isinstance(message, ShardsStarted):
+            self._is_gathering = False
+            await self._check(is_periodic=False)
+            self._check_in(0.0)
+        elif isinstance(message, Down):
+            self._draining.discard(message.object)
+            self._look_soon()
         elif isinstance(message, StoreChanged):
             self._is_watching = False
             self._check_in(0.0)
@@ -87,6 +108,11 @@ class AlarmClock(GenServer):
             super().handle_info(message)
 
     # --- when to check
+
+    def _look_soon(self, *_: object) -> None:
+        if not self._is_gathering:
+            self._is_gathering = True
+            send_after(GATHER_S, self._pid, ShardsStarted())
 
     def _watch_store(self) -> None:
         store, scheduler, me = node().store, current_scheduler(), current_pid()
@@ -115,11 +141,14 @@ class AlarmClock(GenServer):
 
     # --- a check
 
-    async def _check(self) -> None:
+    async def _check(self, *, is_periodic: bool) -> None:
+        bell_of(self._workers.names.scope).scan.start()
         try:
             failed = await self._wake_all()
-            if not isinstance(node().store, CopiesStore):  # which no other cluster can reach
-                await self._clusters.look()
+            if is_periodic:
+                failed += await self._start_stalled()
+                if not isinstance(node().store, CopiesStore):  # which no other cluster can reach
+                    await self._clusters.look()
             self._is_store_lost = False
         except Exception as problem:
             if not self._is_store_lost:
@@ -133,25 +162,34 @@ class AlarmClock(GenServer):
 
     async def _wake_all(self) -> list[Exception]:
         """Start the workers that sleep and have an alarm. Return the errors of those that do not start."""
-        writer, names = current_writer(), self._workers.names
+        writer = current_writer()
         failed: list[Exception] = []
         asleep: list[str] = []
-        async for key in writer.store.due(names.scope, writer.unix_ms()):
-            if names.whereis(key) is None:
+        async for key in writer.store.due(self._workers.names.scope, writer.unix_ms()):
+            if self._is_ours_to_start(key):
                 asleep.append(key)
             if len(asleep) == self._woken_max:
                 failed += await self._start(asleep)
                 asleep.clear()
                 if any(isinstance(error, Overloaded) for error in failed[-self._woken_max :]):
                     break  # the alarms stay in the store, and the next check finds them
-        failed += await self._start(asleep)
-        return [*failed, *await self._start_stalled()]
+        return [*failed, *await self._start(asleep)]
+
+    def _is_ours_to_start(self, key: str) -> bool:
+        layout = self._directory.layout
+        if layout.node_of(key) not in (None, self._pid.node):
+            return False
+        pid = layout.find(key)
+        if pid is not None and pid.node != self._pid.node and pid not in self._draining:
+            self._draining.add(pid)
+            monitor(pid)
+        return pid is None
 
     async def _start_stalled(self) -> Sequence[Exception]:
         self._unrepaired += await self._stalled.step(self._workers.supervisor.members())
         failed = await self._start(self._unrepaired)
-        names = self._workers.names
-        self._unrepaired = [key for key in dict.fromkeys(self._unrepaired) if failed and names.whereis(key) is None]
+        notes = {note for error in failed for note in error.__notes__}
+        self._unrepaired = [key for key in dict.fromkeys(self._unrepaired) if f"child {key!r}" in notes]
         return failed
 
     async def _start(self, keys: list[str]) -> Sequence[Exception]:
@@ -162,7 +200,7 @@ class AlarmClock(GenServer):
         members = self._workers.supervisor.members()
         first = len(keys) * members.index(current_scheduler().node) // len(members)
         try:
-            await self._workers.start_many(keys[first:] + keys[:first])
+            await self._directory.starter.start_many(keys[first:] + keys[:first])
         except ExceptionGroup as group:
             return group.exceptions
         return []

@@ -7,8 +7,11 @@ from pathlib import Path
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from tests.support.postgres_server import new_database
 from zmqcluster.__main__ import main as command
+
+pytestmark = both_layouts
 
 LARGEST = "x" * (1024 * 1024 - 5)  # fills a page by itself
 

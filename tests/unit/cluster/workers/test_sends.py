@@ -9,12 +9,15 @@ from typing import Any, ClassVar
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts, only_without_shards
 from zmqcluster.cluster.workers.mail import bell, enqueuer, inbox_scan
 from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.otp.durable.store_requests import RETRY_S_MAX
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key, Saved
+
+pytestmark = both_layouts
 
 SCRIPTS: list[Callable[[], Any]] = []
 
@@ -240,6 +243,7 @@ async def test_a_full_inbox_refuses_until_its_worker_starts(node: zc.Node, monke
     await gates["x"].enter.enqueue()
 
 
+@only_without_shards
 async def test_the_scan_makes_up_for_hints_beyond_the_bound(node: zc.Node, monkeypatch: Any) -> None:
     monkeypatch.setattr(bell, "HINTS_MAX", 4)
     monkeypatch.setattr(bell, "HINTS_AT_ONCE", 3)

@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts, only_without_shards
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
 from zmqcluster.cluster.workers import outbox as worker_outbox
 from zmqcluster.cluster.workers import outbox_budget
@@ -15,7 +16,7 @@ from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.state_machine import Keep, Postpone
 from zmqcluster.stores.store import Change, Key
 
-pytestmark = pytest.mark.zmqcluster(within_s=100_000.0)
+pytestmark = [both_layouts, pytest.mark.zmqcluster(within_s=100_000.0)]
 
 KIND = "test diaries"
 TOPICS = zc.PubSub("test diary topics")
@@ -182,6 +183,7 @@ async def test_casts_between_more_crashes_than_max_restarts_all_count(node, tree
     assert node.scheduler.dropped_messages == 10  # those that have raised
 
 
+@only_without_shards
 async def test_a_worker_that_crashes_before_its_first_message_gives_its_reason(node, tree, monkeypatch) -> None:
     async def load(*_: object) -> None:
         await asyncio.sleep(0.1)

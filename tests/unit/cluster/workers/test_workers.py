@@ -8,9 +8,12 @@ import logging
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts, only_without_shards
 from zmqcluster.otp.child_spec import child_specs
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 
 class Room(zc.GenServer, durable="test rooms"):
@@ -140,6 +143,7 @@ def test_iteration_and_in_raise_a_type_error_that_points_to_states() -> None:
 
 
 @pytest.mark.parametrize(("count", "words"), [(1, "1 child"), (2, "2 children")])
+@only_without_shards
 def test_failover_is_logged_with_the_right_plural(count: int, words: str, caplog: pytest.LogCaptureFixture) -> None:
     counters = zc.Workers(Counter)
 

@@ -12,11 +12,12 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.otp.state_machine import Answer, Called, Elapsed, Event, Keep, Next, Received, Result, State, Timeout
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key
 
-pytestmark = pytest.mark.zmqcluster(within_s=math.inf)
+pytestmark = [both_layouts, pytest.mark.zmqcluster(within_s=math.inf)]
 
 BERLIN = ZoneInfo("Europe/Berlin")
 DAY_S = 86_400
@@ -361,12 +362,12 @@ async def test_other_failures_of_a_handler_back_off_too(failure: Callable[[], ob
     assert await accounts["ada"].read() == (0, 31)
 
 
-async def test_max_restarts_applies_if_each_start_sets_the_failing_alarm_afresh() -> None:
+async def test_max_restarts_applies_if_each_start_sets_the_failing_alarm_afresh(shards: int | None) -> None:
     script.on_init = lambda: (zc.cancel_alarm("fee"), zc.set_alarm("fee", 0))
     script.on_ring = fail
     await accounts.start("ada")
     await asyncio.sleep(1)
-    assert len(script.alarms) == 5
+    assert len(script.alarms) == (9 if shards else 5)  # the look after the start of the shard starts it once more
 
 
 @pytest.mark.parametrize("timer", ["alarm", "timeout"])

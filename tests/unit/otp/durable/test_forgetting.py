@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from tests.unit.otp.durable.slow_store import SlowStore
 from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.pending_rows import LIFE
@@ -17,7 +18,7 @@ from zmqcluster.stores.row_store import Letter, RowChange, RowWrites
 from zmqcluster.stores.store import Change, Key, Saved
 
 KIND = "forgetting.diaries"
-pytestmark = pytest.mark.zmqcluster(within_s=5 * SWEEP_S)
+pytestmark = [both_layouts, pytest.mark.zmqcluster(within_s=5 * SWEEP_S)]
 
 
 class Diary(zc.GenServer, durable=KIND):

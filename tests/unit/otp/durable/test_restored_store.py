@@ -7,9 +7,12 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, RevisionsWentBack
+
+pytestmark = both_layouts
 
 
 class RestoredStore(MemoryStore):

@@ -7,6 +7,9 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts, node_of
+
+pytestmark = both_layouts
 
 CHANGES = {
     "assign": lambda self: setattr(self, "total", 1),
@@ -163,7 +166,7 @@ async def test_readers_are_told_when_workers_move_and_can_start_again(cluster, f
     await asyncio.sleep(2)
     for key in map(str, range(12)):
         await meters[key].add(1)
-    key = next(key for key in map(str, range(12)) if meters.names.via(key).whereis().node == cluster.full_name("b"))
+    key = next(key for key in map(str, range(12)) if node_of(meters, key) == cluster.full_name("b"))
     stream = meters[key].totals()
     assert [await anext(stream), await anext(stream)] == [key, 1]
     read = asyncio.ensure_future(anext(stream))

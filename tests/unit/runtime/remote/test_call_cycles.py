@@ -9,9 +9,12 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts, node_of
 from zmqcluster.protocol.session.handshake import ERRORS
 from zmqcluster.runtime.remote import call_cycles
 from zmqcluster.testing import Simulation
+
+pytestmark = both_layouts
 
 
 class Bank(zc.GenServer, durable="banks in a cycle"):
@@ -81,7 +84,7 @@ def worker_on(simulation: Simulation, node: str, prefix: str) -> str:
     async def find() -> str:
         keys = [f"{prefix}{number}" for number in range(20)]
         await banks.start_many(keys)
-        by_node = {(await banks.names.wait_for(key)).node: key for key in keys}
+        by_node = {node_of(banks, key): key for key in keys}
         return by_node[simulation.full_name(node)]
 
     return simulation.run_on("a", find)

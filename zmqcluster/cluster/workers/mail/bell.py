@@ -2,7 +2,7 @@
 
     a hint ──> is not due yet ──> a timer, or the scan
        ├──> the worker runs here ──> ``ring``; when it exits, its inbox is checked once more
-       ├──> it runs on another node ──> that node's bell, in one message for each turn of the event loop
+       ├──> it or its shard runs on another node ──> that node's bell, in one message for each turn of the event loop
        ├──> it sleeps ──> it is started
        └──> this node cannot start it ──> a peer that can, see relay.py
 
@@ -123,9 +123,9 @@ class Bell:
         _add(self._hints, name, due_ms)
 
     def on_forwarded(self, hints: dict[str, int]) -> None:
-        """According to the registry of another node, these workers run here."""
+        """According to the registry of another node, these workers or their shards run here."""
         for name, due_ms in hints.items():
-            if (pid := self._whereis(name)) is not None and pid.node == self._scheduler.node:
+            if self._whereis(name)[0] == self._scheduler.node:
                 self.hint(name, due_ms)
             else:
                 self._follow(name, due_ms)
@@ -138,7 +138,7 @@ class Bell:
             self.hint(name)
 
     def _own_share(self, names: list[str]) -> list[str]:
-        """Return the names for which this node is responsible, by rendezvous hashing."""
+        """Return the names for which this node is responsible: its own, and a share of those that have no node."""
         me = self._scheduler.node
         if not names or self.host is None or is_stopping():
             return []
@@ -148,6 +148,8 @@ class Bell:
             return []
 
         def is_own(name: str) -> bool:
+            if (home := self._whereis(name)[0]) is not None and (home == me or home in peers):
+                return home == me
             own = hash64(f"{me} {name}".encode())
             return all(hash64(f"{peer} {name}".encode()) <= own for peer in peers)
 
@@ -172,29 +174,35 @@ class Bell:
             self.hint(name, due_ms)
         forwarded: dict[str, dict[str, int]] = {}
         for name, due_ms in hints[:HINTS_AT_ONCE]:
-            pid = self._whereis(name)
-            if pid is None:
-                if self.host is None or is_stopping():
-                    _add(self._relay.hints, name, due_ms)
-                elif name not in self._failed:
-                    _add(self._starting if name in self._starting else self._unstarted, name, due_ms)
-            elif pid.node == self._scheduler.node:
+            home, pid = self._whereis(name)
+            if home is not None and home != self._scheduler.node:
+                if reads_mail(home):
+                    forwarded.setdefault(home, {})[name] = due_ms
+                elif node().terms(home) is not None:
+                    self._log_once(ON_OLD_NODE, name, home)
+            elif pid is not None:
                 self._ring(name, pid)
-            elif reads_mail(pid.node):
-                forwarded.setdefault(pid.node, {})[name] = due_ms
-            elif node().terms(pid.node) is not None:
-                self._log_once(ON_OLD_NODE, name, pid.node)
+            elif self.host is None or is_stopping():
+                if home is None:  # else the next node of its shard scans
+                    _add(self._relay.hints, name, due_ms)
+            elif name not in self._failed:
+                _add(self._starting if name in self._starting else self._unstarted, name, due_ms)
         for peer, part in forwarded.items():
             with suppress(LinkBusy):
                 send((PREFIX + self.kind, peer), part)
         self._relay.start()
         self._start_next()
 
-    def _whereis(self, name: str) -> Pid | None:
+    def _whereis(self, name: str) -> tuple[str | None, Pid | None]:
+        """Return the node of a worker or of its shard, and the worker if this node knows it."""
+        if self.host is None:
+            return None, None
+        layout = self.host.starter.layout
         try:
-            return None if self.host is None else self.host.names.whereis(name)
+            pid = layout.find(name)
+            return layout.node_of(name) if pid is None else pid.node, pid
         except UsageError:  # the registry restarts
-            return None
+            return None, None
 
     def _ring(self, name: str, pid: Pid) -> None:
         if at_end(pid, BELL, partial(self._on_exit, name)):
@@ -246,7 +254,8 @@ class Bell:
                 raise
             except (*NOT_DONE, *MAYBE_DONE, NoQuorum) as error:
                 problem = error
-            if self._whereis(name) is not None:
+            home, pid = self._whereis(name)
+            if pid is not None or home not in (None, self._scheduler.node):
                 return
         self._failed.add(name)
         self._log_once(NOT_STARTED, name, problem)

@@ -10,6 +10,7 @@ from itertools import pairwise
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.otp.durable.jobs import node_jobs, server_jobs, steps
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
@@ -19,6 +20,8 @@ from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Key
+
+pytestmark = both_layouts
 
 KEY = Key("job_desks", "d")
 DAY_S = 86_400

@@ -7,6 +7,9 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
+
+pytestmark = both_layouts
 
 
 class Trial(zc.GenServer, durable="job_trials"):

@@ -7,7 +7,10 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from zmqcluster.stores.row_store import Stage
+
+pytestmark = both_layouts
 
 BODIES = []
 

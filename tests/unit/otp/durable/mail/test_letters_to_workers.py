@@ -8,9 +8,12 @@ from typing import ClassVar
 import pytest
 
 import zmqcluster as zc
+from tests.support.layouts import both_layouts
 from tests.unit.otp.durable.slow_store import SlowStore
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.store import Key
+
+pytestmark = both_layouts
 
 
 class Till(zc.GenServer, durable="tills with mail"):

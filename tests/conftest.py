@@ -1,0 +1,20 @@
+"""Fixtures of all folders."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.ci_part import part
+from tests.support.layouts import SHARDS_COUNT, with_shards
+
+NUMBER, PARTS_COUNT = part()
+LAYOUTS = [None, SHARDS_COUNT][(NUMBER - 1) % 2 :: PARTS_COUNT]  # the two Pythons of CI share them
+
+
+@pytest.fixture(params=LAYOUTS, ids=lambda count: "shards" if count else "plain")
+def shards(request: pytest.FixtureRequest) -> Iterator[int | None]:
+    """The number of shards of all ``Workers`` in this test: see support/layouts.py."""
+    with with_shards(request.param):
+        yield request.param
