@@ -88,9 +88,9 @@ class PendingRows:
         return RowChange.of(change, sent.for_store(self._number, self.life))
 
     def on_saved(self) -> None:
-        sent, self._sent = self._sent, None
-        if sent is None:
+        if (sent := self._sent) is None:
             return
+        self._sent = None
         if (publish := self._state.writer.followed.get(self._state.store_key)) is not None:
             publish(self._state, sent)
         for callback in sent.callbacks:

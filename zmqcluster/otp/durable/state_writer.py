@@ -373,6 +373,8 @@ class StateWriter(ChangeQueue):
         left_count = self.queued_count
         while left_count > 0 and self.queued_count:
             count_max = min(ROWS_MAX, getattr(self.store, "batch_count", ROWS_MAX))
+            if count_max < ROWS_MAX:  # equal parts overlap best
+                count_max = math.ceil(self.queued_count / math.ceil(self.queued_count / count_max))
             states, changes, unchanged, checks = self.take_changes(count_max, SAVED_BYTES_MAX, Change)
             left_count -= len(states) + len(unchanged)
             if not await self._save_and_check(states, changes, unchanged, checks):

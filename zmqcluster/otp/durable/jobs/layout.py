@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from typing import Any, Literal, NamedTuple
 
-from zmqcluster.core import decode, encode
+from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
 
@@ -75,9 +75,6 @@ class StepRecord(NamedTuple):
     fingerprint: int  # of its arguments
     at_ms: int
     value: bytes
-
-    def encoded(self) -> bytes:
-        return encode(tuple(self))
 
     @classmethod
     def of(cls, row: bytes) -> StepRecord:

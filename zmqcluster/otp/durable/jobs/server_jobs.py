@@ -119,8 +119,8 @@ class ServerJobs:
         count = fields[COUNT] = fields.get(COUNT, 0) + 1
         job_id = f"{hash64(f'{rows.life} {count} {now_ms}'.encode()):016x}"  # a restored backup repeats the count
         table = fields.setdefault(JOBS, {})
-        table[job_id] = [function.name, "running", 1, now_ms, now_ms, 0, "", {}, INLINE_BYTES_MAX]
-        self._put_row(table, job_id, b"", arguments)
+        entry = table[job_id] = [function.name, "running", 1, now_ms, now_ms, 0, "", {}, INLINE_BYTES_MAX]
+        self._put_row(job_id, entry, len(table), b"", arguments)
         self._begin_attempt(function, job_id, 1, arguments)
         self._note_wake()
         return job_id
@@ -135,17 +135,18 @@ class ServerJobs:
     def check_current(self, job_id: str, number: int) -> None:
         """Refuse the message of an attempt whose job has ended, or has a later attempt."""
         if not self.is_current(job_id, number):
-            raise Refusal(UsageError(f"attempt {number} of the job {job_id} is over: its call did not run"))
+            raise _over(job_id, number)
 
     def is_current(self, job_id: str, number: int) -> bool:
         entry = self._state.extra_fields.get(JOBS, {}).get(job_id)
         return entry is not None and entry[STATUS] == "running" and entry[ATTEMPT] == number
 
     def save_step(self, job_id: str, number: int, name: bytes, row: bytes) -> None:
-        self.check_current(job_id, number)
-        table = self._state.extra_fields[JOBS]
-        table[job_id][LOSSES] = 0
-        self._put_row(table, job_id, name, row)
+        table = self._state.extra_fields.get(JOBS, ())
+        if job_id not in table or (entry := table[job_id])[ATTEMPT] != number or entry[STATUS] != "running":
+            raise _over(job_id, number)
+        entry[LOSSES] = 0
+        self._put_row(job_id, entry, len(table), name, row)
 
     # --- messages
 
@@ -197,13 +198,12 @@ class ServerJobs:
 
     # --- changes of a job
 
-    def _put_row(self, table: dict[str, Entry], job_id: str, name: bytes, row: bytes) -> None:
-        entry = table[job_id]
-        if name in (entry[INLINE] or ()):
+    def _put_row(self, job_id: str, entry: Entry, jobs_count: int, name: bytes, row: bytes) -> None:
+        inline, room_bytes = entry[INLINE], entry[ROOM_BYTES] - len(name) - len(row)
+        if inline and name in inline:
             return  # the attempt has repeated its call after a crash
-        room_bytes = entry[ROOM_BYTES] - len(name) - len(row)
-        if room_bytes >= 0 and len(table) <= INLINE_JOBS_MAX:
-            entry[INLINE][name], entry[ROOM_BYTES] = row, room_bytes
+        if room_bytes >= 0 and jobs_count <= INLINE_JOBS_MAX:
+            inline[name], entry[ROOM_BYTES] = row, room_bytes
         else:
             entry[ROOM_BYTES] = -1
             self._state.pending_rows().writes().put(JOBS, row_key(job_id, name), row)
@@ -298,6 +298,10 @@ class ServerJobs:
                 attempt.adopt(self._state.pid)
             else:
                 attempt.stop()
+
+
+def _over(job_id: str, number: int) -> Refusal:
+    return Refusal(UsageError(f"attempt {number} of the job {job_id} is over: its call did not run"))
 
 
 def _stop_orphans(scheduler: Scheduler, key: Key, orphans: list[Attempt]) -> None:

@@ -11,8 +11,8 @@ import math
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from functools import partial
-from types import CoroutineType, FunctionType
-from typing import Any, Literal, NamedTuple, TypeVar, TypeVarTuple, overload
+from types import FunctionType
+from typing import Any, NamedTuple, TypeVar, TypeVarTuple, overload
 
 from zmqcluster.core import BoundCall, current_scheduler, decode, encode
 from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process_exit
@@ -30,6 +30,10 @@ STEPS_MAX = 10_000  # of one job
 STEPS_BYTES_MAX = 64 * 1024 * 1024  # exceeded by the steps that run when it is reached
 NAME_LENGTH_MAX = 200
 AWAKE_S_MAX = 60.0  # a longer sleep ends the attempt
+OTHER_ARGUMENTS = (
+    "the step {0!r} has finished with other arguments than it has now. Compute what may change between attempts, such "
+    "as the time, in a step of its own; or rename the step, so that it runs again"
+)
 
 STEPS: ContextVar[Steps | None] = ContextVar("zmqcluster.steps", default=None)
 
@@ -75,30 +79,33 @@ class Steps:
         attempt, asked, cause = self.attempt, fingerprint(arguments), None
         record = self._begin(name, asked)
         try:
-            if record is None:
+            if record is not None:
+                status, value = record.status, record.value
+            else:
                 try:
                     result = await self._run(name, function, arguments, retries)
-                    value = encode_bounded(f"the result of the step {name!r}", result)
+                    status, value = "done", encode_bounded(f"the result of the step {name!r}", result)
                 except Exception as error:
                     if find_process_exit(error) is not None:
                         raise
                     attempt.check_failure()
-                    cause, value = error, encode_error(error)
-                record = self._new_record("done" if cause is None else "failed", asked, value)
-                await attempt.call(SAVE, (encode_name(name), record.encoded()))
+                    status, value, cause = "failed", encode_error(error), error
+                await self._save(name, status, asked, value)
         finally:
             del self._tasks[name]
-        if record.status == "failed":
-            raise decode_error(record.value) from cause
-        return self._decoded(name, record)
+        if status == "failed":
+            raise decode_error(value) from cause
+        return self._decoded(name, value)
 
     async def sleep(self, name: str, delay_s: float) -> None:
         attempt, record = self.attempt, self._begin(name, -1)
         try:
             if record is None:
-                record = self._new_record("sleep", -1, encode(attempt.writer.unix_ms_after(delay_s)))
-                await attempt.call(SAVE, (encode_name(name), record.encoded()))
-            wake_ms = self._decoded(name, record)
+                value = encode(attempt.writer.unix_ms_after(delay_s))
+                await self._save(name, "sleep", -1, value)
+            else:
+                value = record.value
+            wake_ms = self._decoded(name, value)
             while (left_s := (wake_ms - attempt.writer.unix_ms()) / 1000) > 0:
                 # Other tasks of the job may be at work outside of steps, unless this is its own process.
                 if left_s > AWAKE_S_MAX and list(self._tasks.values()) == [self._process]:
@@ -116,16 +123,13 @@ class Steps:
             raise UsageError(f"the step {name!r} is inside the step {outer.name!r}: make only one of them a step")
         if name in self._names:
             raise UsageError(f'this job has used the name {name!r} already: in a loop write f"{name} {{index}}"')
-        record = self._saved.pop(name, None)
-        if record is not None and record.fingerprint != asked:
-            self._saved[name] = record
-            raise UsageError(
-                f"the step {name!r} has finished with other arguments than it has now. Compute what may change between "
-                "attempts, such as the time, in a step of its own; or rename the step, so that it runs again"
-            )
-        if record is None and self._count + len(self._tasks) >= STEPS_MAX:
+        if (record := self._saved.get(name)) is not None:
+            if record.fingerprint != asked:
+                raise UsageError(OTHER_ARGUMENTS.format(name))
+            del self._saved[name]
+        elif self._count + len(self._tasks) >= STEPS_MAX:
             raise UsageError(f"a job has at most {STEPS_MAX} steps, and {name!r} did not run: continue in a new job")
-        if record is None and self._size_bytes >= STEPS_BYTES_MAX:
+        elif self._size_bytes >= STEPS_BYTES_MAX:
             raise UsageError(f"the steps of a job store at most {STEPS_BYTES_MAX} bytes, and {name!r} did not run")
         self._names.add(name)
         self._tasks[name] = asyncio.current_task(self._loop)
@@ -151,18 +155,19 @@ class Steps:
             retry += 1
             await asyncio.sleep(pause_ms(retry) / 1000)
 
-    def _new_record(self, status: Literal["done", "failed", "sleep"], asked: int, value: bytes) -> StepRecord:
+    def _save(self, name: str, status: str, asked: int, value: bytes) -> Awaitable[None]:
+        attempt = self.attempt
         self._count += 1
         self._size_bytes += len(value)
-        return tuple.__new__(StepRecord, (status, self._count, asked, self.attempt.writer.unix_ms(), value))
+        row = encode((status, self._count, asked, attempt.writer.unix_ms(), value))  # a StepRecord
+        return attempt.call(SAVE, (encode_name(name), row))
 
-    def _decoded(self, name: str, record: StepRecord) -> Any:
+    def _decoded(self, name: str, value: bytes) -> Any:
         try:
-            value = decode(record.value)
+            return decode(value)
         except DecodeError as error:
             problem = f"the result of its step {name!r} cannot be read: {error}"
             self.attempt.pause(waiting(self.attempt.writer.unix_ms(), problem))
-        return value
 
 
 async def _call(function: Any, arguments: tuple[Any, ...]) -> Any:
@@ -203,7 +208,7 @@ async def step(name: str, function: Callable[[*Ts], Any], /, *arguments: *Ts, re
         UsageError: this is no job; it has used the name already; or the step has finished with other arguments.
         EncodeError: the function has run, and its result cannot be stored.
     """
-    if type(function) is CoroutineType:
+    if inspect.iscoroutine(function):
         function.close()
         raise UsageError(f"pass the function and its arguments, not its call: zc.step({name!r}, function, *arguments)")
     steps = _own_steps("zc.step()")
