@@ -236,8 +236,10 @@ def test_starts_that_wait_for_the_store_are_bounded(world: World, monkeypatch) -
     assert world.outcomes.total() == 300 and world.cluster.at("a", carts.supervisor.count) <= 2 * (1 + 50)
 
 
-@only_without_shards
-def test_calls_that_wait_for_one_start_are_bounded_in_bytes(world: World) -> None:
+def test_calls_that_wait_for_one_start_are_bounded_in_bytes(world: World, shards: int | None) -> None:
+    """Without shards they wait at their sender. With shards they wait in the worker's mailbox, under its bound."""
+    for name in world.cluster.names if shards else ():
+        world.cluster.node(name).scheduler.mailbox_bytes_max = 32 * MIB
     world.lose_store()
     world.flood(lambda _: carts["new"].add.within(None)(PAYLOAD), 1_000, 5)
     world.cluster.run_ms(6_000)

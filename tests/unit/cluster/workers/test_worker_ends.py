@@ -183,7 +183,6 @@ async def test_casts_between_more_crashes_than_max_restarts_all_count(node, tree
     assert node.scheduler.dropped_messages == 10  # those that have raised
 
 
-@only_without_shards
 async def test_a_worker_that_crashes_before_its_first_message_gives_its_reason(node, tree, monkeypatch) -> None:
     async def load(*_: object) -> None:
         await asyncio.sleep(0.1)
