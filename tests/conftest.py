@@ -18,3 +18,10 @@ def shards(request: pytest.FixtureRequest) -> Iterator[int | None]:
     """The number of shards of all ``Workers`` in this test: see support/layouts.py."""
     with with_shards(request.param):
         yield request.param
+
+
+@pytest.fixture(autouse=True)
+def shards_first(request: pytest.FixtureRequest) -> None:
+    """Choose the layout before the automatic fixtures of a module start their ``Workers``."""
+    if "shards" in request.fixturenames:
+        request.getfixturevalue("shards")

@@ -18,10 +18,10 @@ from dataclasses import asdict
 from inspect import signature
 from typing import Any
 
-from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.workers.call import WorkerCall
 from zmqcluster.cluster.workers.mail.bell import BELLS, Host
 from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import STATE_WRITER, CallMethod, CastMethod, current_scheduler
 from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError
 from zmqcluster.monitoring.masking import masked_text
@@ -164,7 +164,7 @@ async def _call(
     """The reply is encoded with its notes, so that a caller without its classes can read it."""
     if (host := _hosts().get(key.kind)) is None:
         raise NoProcessError(f"{key.kind}/{key.name}")
-    starter, via = host.starter, RegistryVia(*key)
+    starter, via = host.starter, WorkerVia(*key)
     method = getattr(starter.server, name, None)
     if not isinstance(method, CallMethod | CastMethod):
         raise NoSuchMethod(starter.server.__name__, "call or cast", name)

@@ -4,7 +4,8 @@ It polls the store every 5 s, because any node may have written to it. The in-me
 so there the clock skips polls that would find nothing, and a virtual year passes quickly.
 
 A shard starts without its workers. Its node therefore looks at once, with one query for all shards that start together,
-and alone wakes its workers. A key whose shard does not run is started by any node, which starts the shard too.
+and alone wakes its workers, also for the alarms before the next poll: their timers have ended with them. A key whose
+shard does not run is started by any node, which starts the shard too.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.other_clusters import OtherClusters
 from zmqcluster.cluster.workers.stalled_alarms import StalledAlarms
-from zmqcluster.core import Down, LocalMessage, at_end, current_scheduler
+from zmqcluster.core import Down, LocalMessage, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import Overloaded
 from zmqcluster.ids import Pid, Ref
@@ -51,7 +52,7 @@ class AlarmsDue(LocalMessage):
     """It is time to look for alarms."""
 
 
-class ShardsStarted(LocalMessage):
+class NewKeys(LocalMessage):
     """Workers that were running elsewhere, and may have jobs, alarms or letters, are now this node's to start."""
 
 
@@ -74,12 +75,11 @@ class AlarmClock(GenServer):
         self._unrepaired: list[str] = []  # workers with a stalled alarm that have not started yet
         self._is_watching = False  # whether a StoreChanged will come
         self._pid = current_pid()
-        self._is_gathering = False  # whether a ShardsStarted will come
+        self._is_gathering = False  # whether a NewKeys will come
         self._draining: set[Pid] = set()  # due workers of this node's shards that still run on their former node
         self._directory = directory_of(workers.names.scope)
         if node().store is not None:
-            self._directory.on_shard_started.append(self._look_soon)
-            at_end(self._pid, AlarmClock, lambda _: self._directory.on_shard_started.remove(self._look_soon))
+            self._directory.on_new_keys = self._look_soon
             if self._directory.shards_count:
                 self._look_soon()
             writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
@@ -92,7 +92,7 @@ class AlarmClock(GenServer):
             self._checked_s = current_scheduler().loop.time()
             self._timer = None
             self._plan_check()
-        elif isinstance(message, ShardsStarted):
+        elif isinstance(message, NewKeys):
             self._is_gathering = False
             await self._check(is_periodic=False)
             self._check_in(0.0)
@@ -109,10 +109,10 @@ class AlarmClock(GenServer):
 
     # --- when to check
 
-    def _look_soon(self, *_: object) -> None:
-        if not self._is_gathering:
+    def _look_soon(self) -> None:
+        if not self._is_gathering and current_scheduler().is_alive(self._pid):
             self._is_gathering = True
-            send_after(GATHER_S, self._pid, ShardsStarted())
+            send_after(GATHER_S, self._pid, NewKeys())
 
     def _watch_store(self) -> None:
         store, scheduler, me = node().store, current_scheduler(), current_pid()
@@ -144,7 +144,7 @@ class AlarmClock(GenServer):
     async def _check(self, *, is_periodic: bool) -> None:
         bell_of(self._workers.names.scope).scan.start()
         try:
-            failed = await self._wake_all()
+            failed = await self._wake_all(0.0 if is_periodic else ALARM_CHECK_S)
             if is_periodic:
                 failed += await self._start_stalled()
                 if not isinstance(node().store, CopiesStore):  # which no other cluster can reach
@@ -160,12 +160,12 @@ class AlarmClock(GenServer):
                 log.warning(text, self._workers, len(failed), failed[0].__notes__[0], failed[0])
             self._failed_count = len(failed)
 
-    async def _wake_all(self) -> list[Exception]:
-        """Start the workers that sleep and have an alarm. Return the errors of those that do not start."""
+    async def _wake_all(self, ahead_s: float) -> list[Exception]:
+        """Start the workers that sleep and have an alarm within ``ahead_s``. Return the errors of those that fail."""
         writer = current_writer()
         failed: list[Exception] = []
         asleep: list[str] = []
-        async for key in writer.store.due(self._workers.names.scope, writer.unix_ms()):
+        async for key in writer.store.due(self._workers.names.scope, writer.unix_ms_after(ahead_s)):
             if self._is_ours_to_start(key):
                 asleep.append(key)
             if len(asleep) == self._woken_max:

@@ -38,7 +38,7 @@ class Directory(WorkerLookup):
         shards: the number with which this node was started; 0 for none.
         in_use: the number that is in force, and during a switch the former ones.
         layout: may be replaced at any time, so read it at each use.
-        on_shard_started: functions that get the layout and the number of each shard that starts on this node.
+        on_new_keys: called when workers that ran elsewhere are to start here: in a new shard, or in another layout.
     """
 
     def __init__(self, starter: WorkerStarter, shards: int) -> None:
@@ -46,7 +46,7 @@ class Directory(WorkerLookup):
         super().__init__(REGISTRIES[starter.kind], outbox.routes, outbox.numbers)
         self.starter = starter
         self.shards = shards
-        self.on_shard_started: list[Callable[[ShardedLayout, int], None]] = []
+        self.on_new_keys: Callable[[], None] = lambda: None
         self._scheduler = current_scheduler()
         self._sharded: dict[int, ShardedLayout] = {}  # by the number of shards
         self.in_use: tuple[int, tuple[int, ...]] = shards, ()
@@ -68,6 +68,7 @@ class Directory(WorkerLookup):
             self.in_use = shards, former
             layouts = [self.layout_for(each) for each in (*former, shards)]
             self.layout = SwitchingLayout(self.starter, layouts, holder_of) if former else layouts[-1]
+            self.on_new_keys()
 
     def follow(self, in_use: tuple[int, tuple[int, ...]], key: str) -> int:
         """Use on a client what a host uses. Return the number of shards of the layout in which ``key`` is now found."""
@@ -114,8 +115,7 @@ class Directory(WorkerLookup):
     def open_shard(self, number: int, count: int, shard: Pid) -> LocalShards:
         layout = self.sharded(count)
         layout.local.open(number, shard)
-        for function in self.on_shard_started:
-            function(layout, number)
+        self.on_new_keys()
         return layout.local
 
     def on_message(self, key: str) -> Pid | None:

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 import pytest
 
 import zmqcluster as zc
-from tests.support.layouts import both_layouts, only_without_shards
+from tests.support.layouts import both_layouts
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
 from zmqcluster.cluster.workers import outbox as worker_outbox
 from zmqcluster.cluster.workers import outbox_budget
