@@ -37,7 +37,8 @@ async def _forget(store: Store, options: Options) -> int:
     if found.state is None:
         print(f"zmqcluster: {key.kind} {key.name!r} has no saved state", file=sys.stderr)
     else:
-        print(f"{key.kind} {key.name!r} is forgotten; if it is running, it stops within {CHECK_S:g} s")
+        stops = f"it stops within {CHECK_S:g} s, or in a shard at its next message after that"
+        print(f"{key.kind} {key.name!r} is forgotten; if it is running, {stops}")
     if (rows := await row_store_of(store)) is not None and (count := sum([1 async for _ in rows.letters(*key)])):
         print(f"zmqcluster: its inbox keeps {count} message(s), which the command mail lists", file=sys.stderr)
     return FAILED if found.state is None else DONE

@@ -47,6 +47,7 @@ class Workers(Generic[S]):
         server: the class. It is started without arguments, because a worker may start at any time, on any node.
         shards: for very many workers, the number of groups in which they are placed, such as 1024. A node then knows
             only its own workers. ``names`` and ``supervisor`` list the shards.
+        max_awake: how many workers each node keeps in memory. Above it, those that have been idle longest sleep.
         supervisor: their supervisor, if it needs options: ``ClusterSupervisor("donors", redistribute=True)``.
         options: passed to ``ClusterSupervisor.ensure``, such as ``shutdown_s``. Set ``sleep_after_s`` on the class.
     """
@@ -56,6 +57,7 @@ class Workers(Generic[S]):
         server: type[S],
         *,
         shards: int | None = None,
+        max_awake: int | None = None,
         supervisor: ClusterSupervisor | None = None,
         **options: Unpack[ManyOptions],
     ) -> None:
@@ -73,6 +75,8 @@ class Workers(Generic[S]):
             )
         if unknown := options.keys() - ManyOptions.__annotations__.keys():
             raise ConfigError(_unknown_option(server, server._durable.kind, min(unknown)))
+        if max_awake is not None and (type(max_awake) is not int or max_awake < 1):
+            raise ConfigError(f"max_awake is None, or an int of at least 1, not {max_awake!r}")
         self.server = server
         self.names = WorkerNames(server._durable.kind)
         self.supervisor = supervisor or ClusterSupervisor(server._durable.kind)
@@ -80,6 +84,7 @@ class Workers(Generic[S]):
         if shards is not None:
             check_shards(shards, server, self.supervisor, options)
         self._starter = WorkerStarter(server, self.supervisor, options)
+        self._starter.max_awake = max_awake
         self._handles = handle_template(self._starter)
 
     def child_spec(self) -> ChildSpec:
@@ -136,7 +141,7 @@ def _unknown_option(server: type[GenServer], kind: str, option: str) -> str:
     elif option in signature(ClusterSupervisor).parameters:
         advice = f"Write Workers({server.__name__}, supervisor=zc.ClusterSupervisor({kind!r}, {option}=...))"
     else:
-        advice = f"Its options are shards, supervisor, {', '.join(ManyOptions.__annotations__)}"
+        advice = f"Its options are shards, max_awake, supervisor, {', '.join(ManyOptions.__annotations__)}"
     return f"Workers has no option {option}. {advice}"
 
 

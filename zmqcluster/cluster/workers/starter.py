@@ -28,6 +28,7 @@ class WorkerStarter:
         self.supervisor = supervisor
         self.options: ManyOptions = {"restart": "transient", **options}
         self.shutdown_s = options.get("shutdown_s", SHUTDOWN_S)
+        self.max_awake: int | None = None
         self.named = NamedLayout(server, supervisor, self.options)
         self.directory_key = DIRECTORIES[self.kind]
 

@@ -32,6 +32,7 @@ from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, U
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
+from zmqcluster.otp.durable.awake_limit import AwakeLimit
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.session.handshake import RECEIPTS
 from zmqcluster.runtime.current_node import node
@@ -56,6 +57,8 @@ class WorkersSupervisor(Supervisor):
         directory = self._directory = Directory(starter, shards)
         directory.open()
         at_end(current_pid(), Directory, lambda _: directory.close())
+        if starter.max_awake is not None:
+            at_end(current_pid(), AwakeLimit, AwakeLimit(kind, starter.max_awake).close)
         self._has_given_up = False  # whether a wait for its casts has failed already
         bell_of(kind).has_workers = True  # before the first worker starts
         stop = await super().init(children)

@@ -17,13 +17,19 @@ cdef inline bint needs_admission(Process process) noexcept:
     return process.scheduler.strain == STRAINED or process.flags & HAS_WORKLOAD or is_held_up(process)
 
 
+cdef inline bint is_waking(Process process) noexcept:
+    """Whether it is a worker that a message has started. That message alone is no queue, and needs no Workload."""
+    return process.phase == SLOW_PATH and process.current_message is None and is_durable(process)
+
+
 cdef bint admit(Process process, Call call) except -1:
     """Return whether ``call`` may enter the mailbox of the server ``process``. If not, it is refused."""
     if process.exiting or process.exited or not may_shed(process, call):
         return True
     cdef NodeLoad load = load_of(process.scheduler)
     cdef bint is_strained = process.scheduler.strain == STRAINED
-    cdef bint must_wait = is_held_up(process) or (is_strained and process.mailbox.used)
+    cdef bint must_wait = (is_held_up(process) or is_strained) if process.mailbox.used \
+        else is_held_up(process) and not is_waking(process)
     cdef Workload workload = ensure_workload(process) if must_wait else workload_of(process)
     cdef double now_s = clock_s(process.scheduler)
     cdef double own_s = 0, others_s = 0, loop_s = 0, service_s = 0, limit_s

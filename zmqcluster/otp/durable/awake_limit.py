@@ -48,7 +48,7 @@ class AwakeLimit:
         self._logged = RateLimit()
         self._servers.on_added = self._step_later
 
-    def close(self) -> None:
+    def close(self, _: object = None) -> None:
         self._servers.on_added = None
         if self._timer is not None:
             self._timer.cancel()

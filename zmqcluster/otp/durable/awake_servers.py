@@ -17,6 +17,7 @@ from zmqcluster.otp.durable.tracked_state import TrackedState
 __all__ = ["AWAKE", "AwakeServers", "awake_servers"]
 
 AWAKE: NodeKey[dict[str, AwakeServers]] = NodeKey("durable.awake")  # by kind
+CHECKED_ON_USE_S = 5.0  # the same bound of staleness as that of the periodic check
 COMPARED_AFTER_S = tuple(2.0**power for power in range(3, 26))  # idle times, up to a year: see idle_round.py
 
 
@@ -32,7 +33,8 @@ class AwakeServers(UseOrder):
     """A server is here from the end of its ``init`` until it exits, or the store refuses it."""
 
     def __init__(self) -> None:
-        self.check_after_s = math.inf  # the state writer checks them all periodically, unless this is finite
+        self.check_after_s = math.inf  # see ``count_shards``
+        self._shards_count = 0
         self.classes: dict[Any, None] = {}  # their DurableFields: several after ``sys.change_code``
         self.on_added: Callable[[], None] | None = None
         self.falling_asleep: dict[Pid, None] = {}
@@ -46,7 +48,12 @@ class AwakeServers(UseOrder):
 
     @property
     def is_checked_periodically(self) -> bool:
-        return self.check_after_s == math.inf
+        return not self._shards_count
+
+    def count_shards(self, change: int) -> None:
+        """While this node has a shard of the kind, its servers are checked on use instead of periodically."""
+        self._shards_count += change
+        self.check_after_s = CHECKED_ON_USE_S if self._shards_count else math.inf
 
     @property
     def sleep_after_s(self) -> float:

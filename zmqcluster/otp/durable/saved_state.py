@@ -53,14 +53,37 @@ class Forgotten(UndroppableMessage):
     """The server has forgotten itself in its last handler."""
 
 
+class StateLoad:
+    """Takes the answer of the state writer. Unlike a future, it wakes its server without a callback of the loop."""
+
+    __slots__ = ("done", "promise", "saved")
+    saved: Saved
+
+    def __init__(self) -> None:
+        self.promise = current_scheduler().promise()
+        self.done = self.promise.done
+
+    def set_result(self, saved: Saved) -> None:
+        self.saved = saved  # a test's node would copy a reply
+        self.promise.reply(None)
+
+    def set_exception(self, error: BaseException) -> None:
+        self.promise.fail(error)
+
+
 async def load_state(server: Any, name: Any) -> None:
     """Give a durable server its state, before its ``init``. ``name`` is a str, or a Via such as registry.via(key)."""
     key = getattr(name, "key", name)
     if not isinstance(key, str) or not key:
         cls = type(server).__name__
         raise UsageError(f"the state of {cls} is saved under its name: write {cls}.start(name=...), not name={name!r}")
-    server._saved = SavedState(server._durable, new_pair(Key, server._durable.kind, key), current_writer())
-    await server._saved.load(server)
+    fields, writer, load = server._durable, current_writer(), StateLoad()
+    state = server._saved = SavedState(fields, new_pair(Key, fields.kind, key), writer)
+    writer.load(state.store_key, load)
+    await load.promise
+    state.restore(server, load.saved)
+    if load.saved.state is not None and load.saved.version < fields.version:
+        await state.convert(server, load.saved)
 
 
 def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], None] | None, pid: Pid) -> None:
@@ -101,16 +124,11 @@ class SavedState(CommitTracker):
         rows: PendingRows = self.rows
         return rows
 
-    async def load(self, server: Any) -> None:
-        """Give ``server`` the state that was saved last, or its defaults."""
-        loaded: asyncio.Future[Saved] = asyncio.get_running_loop().create_future()
-        self.writer.load(self.store_key, loaded)
-        saved = await loaded
-        self.restore(server, saved)
-        if saved.state is not None and saved.version < self.fields.version:
-            self.start_from(saved.revision, saved.state)  # forces a save, which adds missing field names
-            await convert(server, self.extra_fields, saved.version)
-            self._before_init = self.fields.encoded_fields(server) if self.fields.has_init else None
+    async def convert(self, server: Any, saved: Saved) -> None:
+        """Run ``code_change`` on a state that an older version of the class has saved."""
+        self.start_from(saved.revision, saved.state or b"")  # forces a save, which adds missing field names
+        await convert(server, self.extra_fields, saved.version)
+        self._before_init = self.fields.encoded_fields(server) if self.fields.has_init else None
 
     def restore(self, server: Any, saved: Saved) -> None:
         """Set the fields of ``server`` to what was saved, or to their defaults."""

@@ -127,7 +127,7 @@ class ServerStart:
     arguments: tuple[Any, ...]
     keywords: dict[str, Any]
     name: str | Via | None
-    promise: Call
+    promise: Call | None  # None: nobody waits for the start
     parent: Pid | None
     child_id: str | None = None  # under a cluster supervisor: the name of its saved state
     is_ignored: bool = False
@@ -162,7 +162,8 @@ class ServerStart:
                 self.server._saved.begin(self.server)
             except Exception as error:
                 self._end_with_error(error)
-        self.promise.reply(current_pid())
+        if self.promise is not None:
+            self.promise.reply(current_pid())
 
     async def finish(self, result: Any, error: BaseException | None = None) -> None:
         """Act on what ``init`` returned or raised."""
@@ -201,7 +202,8 @@ class ServerStart:
             self._end(reason_of(error), error)
 
     def _end_without_name(self, holder: Pid) -> NoReturn:
-        self.promise.fail(AlreadyStarted.under(self.name, holder))
+        if self.promise is not None:
+            self.promise.fail(AlreadyStarted.under(self.name, holder))
         self._end(Normal())
 
     def _end_with_error(self, error: BaseException, cause: str | None = None) -> NoReturn:

@@ -66,6 +66,12 @@ async def awake() -> str:
     return "".join(sorted(state.store_key.name for state in awake_servers(KIND).states()))
 
 
+@pytest.mark.parametrize("wrong", [0, -1, 2.5, "10", True])
+async def test_max_awake_is_a_positive_int(wrong: object) -> None:
+    with pytest.raises(zc.ConfigError, match="max_awake is None, or an int of at least 1"):
+        zc.Workers(Lamp, max_awake=wrong)
+
+
 async def test_the_longest_idle_falls_asleep() -> None:
     first, _ = await used("a"), await used("b")
     await first.switch()

@@ -63,7 +63,7 @@ class Checks:
 @pytest.fixture
 async def checks(store: SlowStore, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Checks]:
     """The servers are checked on use, as in shards."""
-    awake_servers(KIND).check_after_s = CHECK_S
+    awake_servers(KIND).count_shards(1)
     yield Checks(store, monkeypatch)
     for state in current_writer().awake():
         zc.exit(state.pid, zc.Kill())

@@ -11,7 +11,6 @@ Invariant: a key has at most one process here, from its start until its last com
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -31,6 +30,7 @@ from zmqcluster.core import STATE_WRITER, current_scheduler, end_drain, hash64, 
 from zmqcluster.errors import AlreadyRegistered, NoProcessError, Overloaded
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.overload import report_overload
@@ -38,7 +38,7 @@ from zmqcluster.runtime.overload import report_overload
 __all__ = ["LocalShards"]
 
 GRACE_S = 0.05  # enough for a commit; the calls to all workers of the shard wait meanwhile
-STOPS_AT_ONCE = 64  # exit signals of one shard in a turn of the event loop
+STOPS_AT_ONCE = 64  # workers of one shard that wait in the run queue to exit
 
 Table = dict[str, Pid]  # by key
 
@@ -60,6 +60,7 @@ class LocalShards:
         self._registry = REGISTRIES[starter.kind]
         self._scheduler = current_scheduler()
         self._starts = Addresses.of(self._scheduler).starts
+        self._awake = awake_servers(starter.kind)
         self._restarts = WorkerRestarts(starter)
         self._leaving: dict[int, Table] = {}  # the workers of closed shards; no table is empty
         self._paused: set[str] = set()  # keys that wait for their restart
@@ -86,7 +87,7 @@ class LocalShards:
             return None
         pid = table.get(key)
         if pid is None and self._may_start(number, key):
-            start = WorkerStart(self._scheduler, self, self._starter.server, key)
+            start = WorkerStart(self, self._starter.server, key)
             pid = self._scheduler.start_server(self._behaviour, start.server, start.run(), parent=self.pids[number])
             table[key], self._starts[pid] = pid, start
         return pid
@@ -170,6 +171,7 @@ class LocalShards:
     def open(self, number: int, shard: Pid) -> None:
         self.kill(number, self.pids.get(number))  # its supervisor has crashed, and it is exiting
         self.tables[number], self.pids[number] = {}, shard
+        self._awake.count_shards(1)
 
     def kill(self, number: int, shard: Pid | None) -> None:
         """Kill the workers of a shard that has ended while it was open."""
@@ -184,6 +186,7 @@ class LocalShards:
             return {}
         self.tables[number] = None
         del self.pids[number]
+        self._awake.count_shards(-1)
         if table:
             self._leaving.setdefault(number, {}).update(table)
         return table
@@ -196,7 +199,7 @@ class LocalShards:
                 for pid in pids[:STOPS_AT_ONCE]:
                     self._scheduler.exit(shard, pid, reason)
                 del pids[:STOPS_AT_ONCE]
-                await asyncio.sleep(0)
+                await self._scheduler.spawn_task(_do_nothing())  # it runs after them; ``sleep(0)`` would overtake
             await wait_until(lambda: number not in self._leaving, min(GRACE_S, limit_s))
         finally:
             for pid in pids:  # the shard was killed
@@ -226,3 +229,7 @@ class LocalShards:
                 with suppress(AlreadyRegistered, NoProcessError):
                     registry.register_now(key, 0, pid)
             registry.flush_now()
+
+
+async def _do_nothing() -> None:
+    pass

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, NoReturn, Protocol
 
-from zmqcluster.core import Scheduler
 from zmqcluster.errors import StartFailed, StateUnreachable
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.start import ServerStart
@@ -24,12 +23,12 @@ class Owner(Protocol):
 
 
 class WorkerStart(ServerStart):
-    """Nobody awaits its promise: the calls in the mailbox get the error of a failed start."""
+    """It has no promise: the calls in the mailbox get the error of a failed start."""
 
     __slots__ = ("_is_unreachable", "_key", "_owner")
 
-    def __init__(self, scheduler: Scheduler, owner: Owner, server: type[Any], key: str) -> None:
-        ServerStart.__init__(self, object.__new__(server), (), {}, None, scheduler.promise(), None, key)
+    def __init__(self, owner: Owner, server: type[Any], key: str) -> None:
+        ServerStart.__init__(self, object.__new__(server), (), {}, None, None, None, key)
         self._owner = owner
         self._key = key
         self._is_unreachable = False
