@@ -25,6 +25,7 @@ from tests.simulation.sharded_workers import (
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.cluster.workers.shards.ids import address_prefix, count_of, shard_id, shard_of
+from zmqcluster.core import encode
 from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.testing import Simulation
 
@@ -51,6 +52,7 @@ def test_ids_and_addresses_are_frozen() -> None:
     assert shard_id(7, 1024) == "zmqcluster.shard:7/1024"
     assert [count_of(each) for each in (shard_id(7, 1024), "7/1024", "zmqcluster.shard:x")] == [1024, None, None]
     assert address_prefix("a/b%") == "zmqcluster.worker:a%2Fb%25"
+    assert encode(meters.names.via("k")) == encode(zc.ClusterRegistry(KIND).via("k"))
 
 
 def test_only_the_node_of_a_shard_knows_its_workers(cluster: Simulation) -> None:

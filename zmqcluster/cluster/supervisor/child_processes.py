@@ -108,7 +108,7 @@ class ChildProcesses:
     ) -> Pid | None:
         """Start the process of a child. ``loaded`` is the state of a durable one, unless it loads it by itself."""
         register = None
-        if type(name) is RegistryVia:
+        if isinstance(name, RegistryVia):
             name = RegistryVia(name.scope, name.key, child.rank)
             register = self._registration(name)
         pid, has_started = start_child_nowait(
