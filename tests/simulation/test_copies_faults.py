@@ -41,6 +41,7 @@ def test_a_planted_bug_is_found_by_one_of_a_few_seeds(
     plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
+    monkeypatch.setattr("tests.simulation.campaigns.SHARDS_COUNTS", [None])  # with shards it takes twice the seeds
     with pytest.raises(AssertionError, match=r"acknowledged were .* in the store is|has rung 0 times"):
         for seed in range(SEEDS_PER_BUG):
             run_seed(seed)
