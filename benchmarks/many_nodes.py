@@ -67,7 +67,8 @@ class Cluster:
         self._store = store
 
     def start(self, name: str) -> None:
-        self.processes[name] = subprocess.Popen([sys.executable, "-c", SERVE, name, str(self._store)])
+        command = [sys.executable, "-c", SERVE, name, str(self._store)]
+        self.processes[name] = subprocess.Popen(command, start_new_session=True)  # as a process manager starts it
 
     def cpu_s(self) -> list[float]:
         return [cpu_s(process.pid) for process in self.processes.values()]

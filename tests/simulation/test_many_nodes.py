@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.protocol.failure_detector.watch_list import WATCHERS, position
+from zmqcluster.protocol.failure_detector.watch_list import PING_BEATS, WATCHERS, position
 from zmqcluster.protocol.session.handshake import WATCH
 from zmqcluster.runtime import node as node_module
 from zmqcluster.runtime.node_identity import capabilities_of
@@ -27,17 +27,18 @@ TIMING = zc.Timing.lan()
 ALL_TO_ALL = dataclasses.replace(TIMING, all_to_all_max=1_000)
 T = TIMING.silence_ms
 LATE_MS = 2 * TIMING.tick_ms + 20  # a tick of the watcher, one of the node that it tells, and the network
-NODES_COUNT = 24
+NODES_COUNT = 22
 
-names, children = zc.ClusterRegistry("many names"), zc.ClusterSupervisor("many children")
+names = zc.ClusterRegistry("many names")
+children = zc.ClusterSupervisor("many children", distribution=zc.UniformQuorum())
 
 
 class Child(zc.GenServer):
     pass
 
 
-async def replicas() -> None:
-    await zc.Supervisor.start_link([names, children])
+async def replicas(started: Iterable[Any] = (names, children)) -> None:
+    await zc.Supervisor.start_link(list(started))
     await zc.forever()
 
 
@@ -152,20 +153,25 @@ def test_both_sides_of_a_partition_decide_in_time(cluster: Cluster, count: int) 
     simulation, side = cluster.simulation, cluster.ring[:count]
     simulation.cut(side, cluster.others(side))
     simulation.run_ms(TIMING.suspect_ms + LATE_MS)
-    for node in map(simulation.node, cluster.ring):
-        assert "suspect" in map(node.state, node.nodes())
+    assert all(simulation.node(name).has_suspects() for name in cluster.ring)
     simulation.run_ms(T)
     assert_in_time(cluster, across(side, cluster.others(side)))
 
 
-def test_blocked_node_is_stalled_everywhere_and_then_hung() -> None:
+def test_blocked_node_is_stalled_everywhere_and_then_hung_and_a_voter_hears_it_at_once() -> None:
+    """Its heartbeats renew its leases with the voter. The others are told late, so that overload adds no load."""
     timing = dataclasses.replace(TIMING, hung_ms=2 * T)
     with started(timing=timing) as cluster:
-        blocked = cluster.ring[0]
-        cluster.simulation.block(blocked)
-        cluster.simulation.run_ms(T // 2)
+        simulation, blocked, voter = cluster.simulation, cluster.ring[0], cluster.ring[-1]
+        gossip = simulation.node(voter).gossip
+        simulation.run_on(voter, lambda: gossip and gossip.watch_blocked(zc.self()))
+        simulation.block(blocked)
+        assert not any(kinds[Kind.WATCH] for kinds in cluster.received(T).values())
+        assert cluster.states(blocked) == {"stalled", "up"}
+        assert simulation.node(voter).state(simulation.full_name(blocked)) == "stalled"
+        assert {kinds[Kind.WATCH] for kinds in cluster.received(T * 3 // 4).values()} == {0, 1}
         assert cluster.states(blocked) == {"stalled"}
-        cluster.simulation.run_ms(timing.hung_ms + TIMING.beat_ms)
+        simulation.run_ms(timing.hung_ms + TIMING.beat_ms)
         assert cluster.downs.keys() == {(name, blocked) for name in cluster.others([blocked])}
         assert min(cluster.downs.values()) > timing.hung_ms
 
@@ -173,30 +179,30 @@ def test_blocked_node_is_stalled_everywhere_and_then_hung() -> None:
 # --- cuts between two nodes
 
 
-@pytest.mark.parametrize("one_way", [False, True])
-def test_cut_between_two_that_exchange_messages_is_noticed_by_both(cluster: Cluster, one_way: bool) -> None:
-    simulation, one, other = cluster.simulation, cluster.ring[0], cluster.ring[NODES_COUNT // 2]
-    simulation.cut([one], [other], one_way=one_way)
-    simulation.run_on(one, lambda: zc.send(("nobody", simulation.full_name(other)), "hello"))
+def test_cuts_between_two_nodes_are_noticed_by_both_and_harm_no_other(cluster: Cluster) -> None:
+    """Soon if one watches the other or sends it a message, also in a one-way cut; otherwise in their turn."""
+    simulation, ring = cluster.simulation, cluster.ring
+    both_ways, one_way, idle = ((ring[index], ring[index + NODES_COUNT // 2]) for index in (0, 3, 6))
+    for one, other in (both_ways, one_way, idle, watched := (ring[9], ring[10])):
+        simulation.cut([one], [other], one_way=(one, other) == one_way)
+    for one, other in (both_ways, one_way):
+        simulation.run_on(one, partial(zc.send, ("nobody", simulation.full_name(other)), "hello"))
     simulation.run_ms(2 * T)
-    assert_in_time(cluster, across([one], [other]), 2 * T)
-
-
-def test_cut_between_two_idle_nodes_is_noticed_in_their_turn_and_harms_no_other(cluster: Cluster) -> None:
-    one, other, watcher = cluster.ring[0], cluster.ring[NODES_COUNT // 2], cluster.ring[1]
-    cluster.simulation.cut([one], [other, watcher])
-    round_ms = NODES_COUNT * TIMING.beat_ms
-    cluster.simulation.run_ms(round_ms + 2 * T)
-    assert_in_time(cluster, across([one], [other, watcher]), round_ms + 2 * T)
+    soon = {pair for one, other in (both_ways, one_way, watched) for pair in across([one], [other])}
+    assert cluster.downs.keys() >= soon
+    round_ms = (NODES_COUNT - WATCHERS) * (PING_BEATS * TIMING.beat_ms + TIMING.tick_ms)
+    simulation.eventually(lambda: cluster.downs.keys() >= across(idle[:1], idle[1:]), round_ms, step_ms=500)
+    assert_in_time(cluster, soon | across(idle[:1], idle[1:]), round_ms + 2 * T)
 
 
 # --- traffic
 
 
-def test_idle_node_receives_eight_heartbeats_and_few_digests_and_lost_changes_are_repaired() -> None:
+def test_idle_node_receives_eight_heartbeats_and_few_digests_and_replicas_stay_right() -> None:
+    """A change whose gossip was lost is repaired, and a node that is cut off alone loses its quorum in time."""
     with started(main=replicas) as cluster:
-        simulation, seconds = cluster.simulation, 6
-        simulation.run_ms(6_000)
+        simulation, seconds = cluster.simulation, 4
+        simulation.run_ms(2_000)
         for kinds in cluster.received(seconds * 1000).values():
             assert kinds[Kind.BEAT] == WATCHERS * seconds * 1000 // TIMING.beat_ms
             assert kinds.total() / seconds < 60  # 155 among 20 nodes
@@ -208,10 +214,22 @@ def test_idle_node_receives_eight_heartbeats_and_few_digests_and_lost_changes_ar
         simulation.run_ms(3 * TIMING.digest_ms)
         assert {simulation.run_on(name, lambda: names.whereis("child")) for name in cluster.ring} == {pid}
 
-        simulation.stall(pid.node)
+        simulation.cut([pid.node], cluster.others([pid.node.partition("@")[0]]))
         simulation.run_ms(T + LATE_MS + 100)
-        (successor,) = [each for each in simulation.children()["many children/child"] if each != pid]
+        (successor,) = simulation.children()["many children/child"]
         assert successor.node != pid.node
+
+
+def test_node_that_gets_no_gossip_fetches_changes_as_often_as_in_a_small_cluster() -> None:
+    conditions = Conditions(gossip_loss=1.0)
+    with Simulation(1, [f"n{number}" for number in range(21)], conditions=conditions, timing=TIMING) as simulation:
+        for name in simulation.names:
+            simulation.start(name, partial(replicas, [names]))
+        simulation.run_ms(3 * TIMING.digest_ms)
+        pid = simulation.spawn("n0", zc.forever)
+        simulation.run_on("n0", lambda: names.register("late", pid))
+        simulation.run_ms(2 * TIMING.digest_ms)
+        assert {simulation.run_on(name, lambda: names.whereis("late")) for name in simulation.names} == {pid}
 
 
 def test_older_node_gets_all_heartbeats_and_digests_and_is_watched_by_all(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -227,16 +245,9 @@ def test_older_node_gets_all_heartbeats_and_digests_and_is_watched_by_all(monkey
         assert received["n0"][Kind.BEAT] == (NODES_COUNT - 1) * 1000 // TIMING.beat_ms
         assert received["n0"][Kind.DELTA] == (NODES_COUNT - 1) * 2 * 1000 // TIMING.digest_ms
         assert received["n1"][Kind.BEAT] == (WATCHERS + 1) * 1000 // TIMING.beat_ms
-        cluster.simulation.block("n1")
-        received = cluster.received(1000)
+        cluster.simulation.stall("n1")
+        received = cluster.received(T * 3 // 4)
         assert received["n2"][Kind.WATCH] and not received["n0"][Kind.WATCH]
-
-
-def test_voter_receives_all_heartbeats_so_that_blocked_holders_keep_their_leases(cluster: Cluster) -> None:
-    voter = cluster.simulation.node("n0")
-    cluster.simulation.run_on("n0", lambda: voter.gossip and voter.gossip.watch_blocked(zc.self()))
-    cluster.simulation.run_ms(TIMING.beat_ms)
-    assert cluster.received(1000)["n0"][Kind.BEAT] == (NODES_COUNT - 1) * 1000 // TIMING.beat_ms
 
 
 # --- random faults, compared with heartbeats from all to all

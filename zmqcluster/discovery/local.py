@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from collections.abc import Collection
 from pathlib import Path
 from typing import Unpack
@@ -15,6 +17,9 @@ from zmqcluster.discovery.node_entries import NodeEntries
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 
 __all__ = ["AnnounceOnly", "Local"]
+
+MANY_NODES = 20  # with more, the directory is read rarely: a node that starts connects to the others itself
+RARE_INTERVALS = 20
 
 
 class Local(Discovery):
@@ -32,6 +37,7 @@ class Local(Discovery):
     def __init__(self, run_dir: str | Path | None = None, **options: Unpack[DiscoveryOptions]) -> None:
         super().__init__(**options)
         self._entries = NodeEntries(Path(run_dir) if run_dir is not None else None)
+        self._has_changed = asyncio.Event()
         self._up: set[str] = set()
         self._connected_at: dict[str, Address] = {}  # the nodes whose entries were read during their present session
 
@@ -42,14 +48,23 @@ class Local(Discovery):
         self._connected_at |= {address.node: address for address in found if address.node in self._up}
         return known
 
+    async def wait(self) -> None:
+        await super().wait()
+        if len(self._up) > MANY_NODES and self._up.issuperset(self._known):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RARE_INTERVALS * self.interval_s):
+                    await self._has_changed.wait()
+        self._has_changed.clear()
+
     def _on_event(self, event: NodeUp | NodeDown) -> None:
         self._connected_at.pop(event.node, None)
         (self._up.add if isinstance(event, NodeUp) else self._up.discard)(event.node)
+        self._has_changed.set()
         super()._on_event(event)
 
     async def announce(self, host: Host) -> None:
         await self._entries.announce(host)
-        self._up, self._connected_at = {host.name}, {}
+        self._up, self._connected_at, self._has_changed = {host.name}, {}, asyncio.Event()
 
     async def withdraw(self) -> None:
         await self._entries.withdraw()

@@ -274,6 +274,23 @@ cdef int feed_message(void* socket, FrameReceiver frame_receiver, bint* is_begun
     return 1
 
 
+def receive_raw(size_t handle):
+    """Return the next frame of a SUB, without its further parts; None: its file descriptor will signal a new one."""
+    cdef void* socket = <void*>handle
+    cdef Message frame
+    library()
+    zmq.msg_init(&frame)
+    try:
+        if not receive_part(&frame, socket):
+            return None
+        content = (<const char*>zmq.msg_data(&frame))[:zmq.msg_size(&frame)]
+        while zmq.msg_more(&frame) and receive_part(&frame, socket):
+            pass
+        return content
+    finally:
+        zmq.msg_close(&frame)
+
+
 cdef int receive_part(Message* message, void* socket) except -1:
     while zmq.msg_recv(message, socket, NOBLOCK) < 0:
         if zmq.error() == EAGAIN:

@@ -375,6 +375,11 @@ class Node:
             return "up"
         return self._network.detector.state(node) if self._network else "down"
 
+    def has_suspects(self) -> bool:
+        """Return whether the state of any visible peer is ``suspect``."""
+        network = self._network
+        return network is not None and any(peer not in network.hidden for peer in network.detector.core.suspicions)
+
     def terms(self, node: str) -> Terms | None:
         """Return the protocol version and capabilities agreed on with ``node``; None: it is not connected."""
         their = self.links.up.get(node) if self.links else None

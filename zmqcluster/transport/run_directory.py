@@ -24,6 +24,7 @@ import stat
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
@@ -197,8 +198,13 @@ def socket_path(run_dir: Path, node: str, suffix: str = FRAMES_SUFFIX) -> Path:
     Raises:
         ConfigError: the path of the run directory is too long for a socket.
     """
+    return _socket_path(run_dir.absolute(), node, suffix)
+
+
+@lru_cache(maxsize=64)  # each node checks its files every second
+def _socket_path(run_dir: Path, node: str, suffix: str) -> Path:
     digest = hashlib.blake2b(node.encode(), digest_size=12).hexdigest()
-    path = run_dir.absolute() / f"{digest}{suffix}"
+    path = run_dir / f"{digest}{suffix}"
     if len(os.fsencode(path)) > IPC_PATH_BYTES_MAX:
         raise ConfigError(f"run directory {run_dir}: its path is too long for sockets, set ZMQCLUSTER_RUN_DIR")
     return path

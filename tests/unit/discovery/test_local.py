@@ -21,6 +21,7 @@ from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.node_entries import NodeEntries, NodeEntry, list_entries
 from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.ids import NodeName
+from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import joined
 from zmqcluster.testing.virtual_loop import VirtualLoop
 from zmqcluster.transport.name_lock import NameLock
@@ -217,3 +218,13 @@ def test_lock_of_an_announced_node_then_held_in_the_kernel(tmp_path: Path) -> No
     with path.open() as file, pytest.raises(BlockingIOError):
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     asyncio.run(strategy.withdraw())
+
+
+def test_entry_of_a_connected_node_is_read_again_only_after_its_session(tmp_path: Path) -> None:
+    other, local = announced(tmp_path, B), Local(tmp_path)
+    local._on_event(NodeUp(B))
+    (address,) = asyncio.run(local.find())
+    kill(tmp_path, other)
+    assert list(asyncio.run(local.find())) == [address]
+    local._on_event(NodeDown(B, "connection_closed"))
+    assert list(asyncio.run(local.find())) == []

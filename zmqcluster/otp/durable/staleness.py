@@ -63,7 +63,6 @@ class Staleness:
         return self._loop.call_later(self._pause_s / 2, self._tick, context=self._node.scheduler.context)
 
     def _tick(self) -> None:
-        node = self._node
-        if self._loop.time() > self._queue.awake_until_s or any(node.state(peer) == "suspect" for peer in node.nodes()):
+        if self._loop.time() > self._queue.awake_until_s or self._node.has_suspects():
             self.doubt()
         self._timer = self._tick_later()

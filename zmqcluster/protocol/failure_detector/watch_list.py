@@ -2,7 +2,7 @@
 
     ring of the nodes, by a hash of their names:   ... p8 ... p2 p1 [this node] ...      it always watches p1 to p8
 
-    a watcher finds its peer silent or stalled ──WATCH──> all nodes watch that peer, and decide for themselves
+    a watcher finds its peer silent, or stalled for long ──WATCH──> all nodes watch it, and decide for themselves
     a peer does not acknowledge data, or a PING, which goes to each in turn ──> this node watches it
     several peers are suspected, as in a partition ──> this node watches all
 
@@ -34,6 +34,8 @@ __all__ = ["SUSPECTS_MANY", "WATCHERS", "WatchList"]
 
 WATCHERS = 8  # of each node. Source: Akka has 9, Orleans 3 to 10
 SUSPECTS_MANY = 3  # with this many suspects, some peer may have no reachable watcher
+PING_BEATS = 4  # heartbeat intervals between two PINGs, and for an answer: a second with ``lan``, as in memberlist
+REPORTS_MAX = 2  # of one silence. Each costs a frame for every node, and overload must not cause more load
 REPORTING_PEERS_MIN = 16  # below any ``all_to_all_max``, because a peer may already see more nodes than this one
 
 assert SUSPECTS_MANY <= WATCHERS < REPORTING_PEERS_MIN
@@ -48,6 +50,7 @@ class Watching:
     heartbeat: int  # the number of the last one before it began
     heard_ms: int  # the last sign of life before it began
     is_presumed: bool = False  # whether silence from before it began is counted
+    reports_ms: tuple[int, ...] = ()  # when its silence was last reported, by any watcher
 
 
 @dataclass(slots=True)
@@ -72,8 +75,10 @@ class WatchList:
         sample: returns that many random elements of a sequence.
         unacknowledged: returns the peers with data that they have not acknowledged, and the bytes that they have.
     Attributes:
-        is_partial: whether the cluster is large; ``on_tick`` is due only then.
+        is_partial: whether the cluster is so large that some peers are not watched.
+        is_active: whether some node may have thought so, now or earlier; ``on_tick`` is due only then.
         is_changed: set when ``watched`` may have changed; the caller resets it.
+        unwatched: the peers that are not watched; never iterated.
     """
 
     def __init__(
@@ -85,8 +90,9 @@ class WatchList:
         sample: Callable[[Sequence[str], int], list[str]],
         unacknowledged: Callable[[], Mapping[str, int]],
     ) -> None:
-        self.is_partial = False
+        self.is_partial = self.is_active = False
         self.is_changed = False
+        self.unwatched: set[str] = set()
         self._name, self._incarnation = name, incarnation
         self._detector = detector
         self._limits = limits
@@ -98,10 +104,11 @@ class WatchList:
         self._assigned: list[str] = []  # those that this node always watches, and reports on
         self._watching: dict[str, Watching] = {}
         self._awaited: dict[str, Awaited] = {}
-        self._pinged: dict[str, int] = {}  # by peer, the time of a PING that it has not answered
+        self._stalled_ms: dict[str, int] = {}  # by peer, when its stall began; until it is reported
+        self._pinged_ms = 0
         self._suspects: frozenset[str] = frozenset()  # at the last tick
         self._many_ms: int | None = None  # since when this node watches all, because it suspects several
-        self._next_review_ms = 0
+        self._next_review_ms = self._ticked_ms = 0
 
     @property
     def peers_count(self) -> int:
@@ -130,13 +137,15 @@ class WatchList:
         """Remove a peer, if it is on the ring."""
         if peer in self._members:
             del self._members[peer], self._ring[bisect_left(self._ring, position(peer))]
-            for by_peer in (self._watching, self._awaited, self._pinged):
+            self.unwatched.discard(peer)
+            for by_peer in (self._watching, self._awaited, self._stalled_ms):
                 by_peer.pop(peer, None)
             self._on_ring_changed(now_ms)
 
     def _on_ring_changed(self, now_ms: int) -> None:
         was_partial, self.is_partial = self.is_partial, len(self._ring) > self._limits.all_to_all_max
         self.is_changed = self.is_changed or was_partial or self.is_partial
+        self.is_active = self.is_active or len(self._members) >= REPORTING_PEERS_MIN
         self._assigned = self._neighbours(self._own, -1)
         for peer in self._assigned if self.is_partial or not was_partial else self._members:
             self.watch(peer, now_ms)
@@ -156,6 +165,7 @@ class WatchList:
         elif peer in self._members and (known := self._detector.peers.get(peer)):
             self._watching[peer] = Watching(now_ms, until_ms, known.heartbeat, known.seen_ms)
             self._detector.watch(peer, now_ms)
+            self.unwatched.discard(peer)
             self.is_changed = True
 
     def _is_unheard(self, peer: str) -> bool:
@@ -175,14 +185,43 @@ class WatchList:
             if self._detector.peers[peer].heartbeat > watching.heartbeat:
                 del self._watching[peer]
                 self._detector.unwatch(peer)
+                self.unwatched.add(peer)
                 self.is_changed = True
 
     # --- reports
 
-    def report(self, peer: str, *, is_silent: bool) -> list[Effect]:
-        """``peer`` is suspected or stalled: tell all others, if this node is one of its watchers."""
+    def on_suspected(self, peer: str) -> list[Effect]:
+        """Report ``peer`` if this node is one of its watchers, unless enough of the others have just done so."""
+        if peer not in self._assigned or (watching := self._watching.get(peer)) is None:
+            return []
+        if sum(self._ticked_ms - at_ms < self._limits.suspect_ms for at_ms in watching.reports_ms) >= REPORTS_MAX:
+            return []
+        return self._report(peer, is_silent=True)
+
+    def on_stalled(self, peer: str) -> None:
+        """The event loop of ``peer`` is blocked."""
+        if self.is_active and peer in self._members:
+            self._stalled_ms[peer] = self._ticked_ms
+
+    def on_resumed(self, peer: str) -> None:
+        """The event loop of ``peer`` has resumed."""
+        self._stalled_ms.pop(peer, None)
+
+    def _report_stalls(self, now_ms: int) -> list[Effect]:
+        """Report a stall that may become a hang: the first watcher after ``silence_ms``, the next one if it did not."""
+        effects: list[Effect] = []
+        for peer, since_ms in list(self._stalled_ms.items()):
+            if (
+                peer in self._assigned
+                and now_ms - since_ms > (1 + self._assigned.index(peer)) * self._limits.silence_ms
+            ):
+                del self._stalled_ms[peer]
+                effects += self._report(peer, is_silent=False)
+        return effects
+
+    def _report(self, peer: str, *, is_silent: bool) -> list[Effect]:
         known = self._detector.peers.get(peer)
-        if known is None or len(self._members) < REPORTING_PEERS_MIN or peer not in self._assigned:
+        if known is None or not self.is_active:
             return []
         return [Send(to, Watch(to, peer, known.incarnation, is_silent)) for to in self._members if to != peer]
 
@@ -191,28 +230,36 @@ class WatchList:
         if request.to != self._name:
             return [Send(request.to, request)] if request.target == peer and request.to in self._members else []
         known = self._detector.peers.get(request.target)
-        if known is not None and known.incarnation == request.incarnation:
-            self.watch(request.target, now_ms)
-            if request.is_silent:
-                self._presume_silent(request.target, now_ms - self._limits.suspect_ms)
+        if known is None or known.incarnation != request.incarnation or request.target not in self._members:
+            return []
+        self.watch(request.target, now_ms)
+        watching = self._watching[request.target]
+        if not request.is_silent:
+            self._stalled_ms.pop(request.target, None)
+            return []
+        self._presume_silent(request.target, now_ms - self._limits.suspect_ms)
+        watching.reports_ms = (*watching.reports_ms, now_ms)[-REPORTS_MAX:]
         return []
 
     def on_lost(self, peer: str, target: str) -> None:
         """``peer`` has ended its session with ``target``, so it will report nothing about it."""
         if self.is_partial and target in self._members and peer in self._neighbours(position(target), 1):
-            self.watch(target, self._detector.health.ticked_ms or 0)
+            self.watch(target, self._ticked_ms)
 
     # --- time
 
     def on_tick(self, now_ms: int) -> list[Effect]:
         """Begin and end watches. Call it before the tick of the detector."""
+        self._ticked_ms = now_ms
         if self._detector.suspicions or self._suspects:
             self._check_partition(now_ms)
-        if now_ms < self._next_review_ms or not self.is_partial:
+        if now_ms < self._next_review_ms:
             return []
-        self._next_review_ms = now_ms + self._limits.beat_ms
+        self._next_review_ms = now_ms + self._limits.beat_ms - self._limits.tick_ms // 2
+        if not self.is_partial:
+            return self._report_stalls(now_ms)
         self._release(now_ms)
-        return [*self._check_acknowledgements(now_ms), *self._ping_next(now_ms)]
+        return [*self._report_stalls(now_ms), *self._check_acknowledgements(now_ms), *self._ping_next(now_ms)]
 
     def _check_partition(self, now_ms: int) -> None:
         """Watch all peers while several have been suspected for a tick, which a wrong report does not last."""
@@ -261,16 +308,15 @@ class WatchList:
 
     def _ping_next(self, now_ms: int) -> list[Effect]:
         """Watch a peer that has not answered its PING, and ping the next one: this finds a cut between idle nodes."""
-        pinged, self._pinged = self._pinged, {}
-        for peer, pinged_ms in pinged.items():
-            if (known := self._detector.peers.get(peer)) and known.frame_ms < pinged_ms:
-                if now_ms - pinged_ms < self._limits.suspect_ms // 2:
-                    self._pinged[peer] = pinged_ms
-                else:
-                    self.watch(peer, now_ms)
-        self._turn = self._ring[bisect_right(self._ring, self._turn) % len(self._ring)]
-        peer = self._turn[1]
-        if peer == self._name or peer in self._watching:
+        if now_ms - self._pinged_ms < PING_BEATS * self._limits.beat_ms:
             return []
-        self._pinged[peer] = now_ms
-        return [Send(peer, Ping(now_ms))]
+        peer = self._turn[1]
+        if (known := self._detector.peers.get(peer)) and not known.is_watched and known.frame_ms < self._pinged_ms:
+            self.watch(peer, now_ms)
+        self._pinged_ms = now_ms
+        for _ in self._ring:
+            self._turn = self._ring[bisect_right(self._ring, self._turn) % len(self._ring)]
+            if self._turn != self._own and self._turn[1] not in self._watching:
+                return [Send(self._turn[1], Ping(now_ms))]
+        self._turn = self._own
+        return []

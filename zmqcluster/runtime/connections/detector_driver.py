@@ -213,7 +213,7 @@ class DetectorDriver:
             self._check_received_data(now_ms)
             self._probe_suspects_by_udp(now_ms)
         watch_list = self.watch_list
-        if watch_list.is_partial or self.core.suspicions:
+        if watch_list.is_active:
             self.perform(watch_list.on_tick(now_ms))
         if effects := self.core.on_tick(now_ms):
             self.perform(effects)
@@ -267,15 +267,16 @@ class DetectorDriver:
 
     def _on_stalled(self, event: PeerStalled) -> None:
         self._report("stalled", "the event loop of %s has been blocked for %d ms", peer=event.peer, lag_ms=event.lag_ms)
-        self.perform(self.watch_list.report(event.peer, is_silent=False))
+        self.watch_list.on_stalled(event.peer)
 
     def _on_resumed(self, event: PeerResumed) -> None:
         self._report("resumed", "the event loop of %s has resumed", peer=event.peer)
+        self.watch_list.on_resumed(event.peer)
 
     def _on_suspected(self, event: PeerSuspected) -> None:
         text = "nothing from %s for %d ms; asked: %s"
         self._report("suspect", text, peer=event.peer, silent_ms=event.silent_ms, helpers=event.helpers)
-        self.perform(self.watch_list.report(event.peer, is_silent=True))
+        self.perform(self.watch_list.on_suspected(event.peer))
 
     def _on_refuted(self, event: PeerRefuted) -> None:
         self._report("refuted", "%s is alive", peer=event.peer)

@@ -114,10 +114,10 @@ class GossipChannel:
         self._transport.publish(delta_frame(self._name, self._incarnation, topic, encoded))
 
     def pace(self, digests: DigestSchedule) -> None:
-        """Slow ``digests`` down in a large cluster, so that an idle replica receives one per interval in total."""
+        """Slow ``digests`` down in a large cluster, so that an idle replica receives one in two intervals in total."""
         watch_list = self._detector.watch_list
         is_slow = watch_list.is_partial and not self._eager
-        digests.intervals_max = watch_list.peers_count if is_slow else 1
+        digests.intervals_max = 2 * watch_list.peers_count if is_slow else 1
         digests.unheard = watch_list.without_heartbeat() if is_slow else ()
 
     # --- heartbeats of blocked loops

@@ -15,7 +15,7 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import partial
 from math import inf
 from random import Random
@@ -225,6 +225,9 @@ class Network:
 
     def has_heartbeat(self, peer: str) -> bool:
         return self.detector.has_heartbeat(peer, self.connections.now_ms())
+
+    def unwatched(self) -> Container[str]:
+        return self.detector.watch_list.unwatched
 
     def on_probe(self, peer: str, probe: Probe) -> None:
         self.detector.on_probe(peer, probe, self.connections.now_ms())

@@ -268,8 +268,11 @@ class PeerConnections:
 
     def unacknowledged(self) -> dict[str, int]:
         """Return the peers that have not acknowledged all data, and how many bytes each has acknowledged."""
-        connections = [peer.connection for peer in self.peers.all()]
-        return {each.node: each.acked_bytes for each in connections if each and each.acked_bytes != each.sent_bytes}
+        return {
+            peer.name: connection.acked_bytes
+            for peer in self.peers.all()
+            if (connection := peer.connection) is not None and connection.unacked_count
+        }
 
     def epoch_of(self, peer: str) -> int | None:
         """Return the epoch of the session with ``peer``; None until both halves are known."""
@@ -373,21 +376,15 @@ class PeerConnections:
     def on_tick(self, now_ms: int) -> int:
         """Call the sessions whose deadline has passed; return when to check again, as no deadline is urgent.
 
-        In a large cluster the sessions that are up are verified in turn, one at each call.
+        A session is verified only while its peer is watched. One that the peer has lost causes that: a PING or data
+        gets no answer.
         """
-        is_large, overdue, overdue_ms = len(self.up) >= self._timing.all_to_all_max, None, now_ms + 1
-        for peer in self.peers.all():
+        for peer in self.peers.except_for(self._observer.unwatched()):
             if peer.awaited_ms is not None:
                 self._drop_waiting(peer, now_ms)
             deadline_ms = peer.session.deadline_ms()
-            if deadline_ms is None or now_ms < deadline_ms:
-                continue
-            if not is_large or peer.name not in self.up:
+            if deadline_ms is not None and now_ms >= deadline_ms:
                 self._driver.perform(peer, peer.session.on_tick(now_ms))
-            elif deadline_ms < overdue_ms:
-                overdue, overdue_ms = peer, deadline_ms
-        if overdue is not None:
-            self._driver.perform(overdue, overdue.session.on_tick(now_ms))
         return now_ms + self._timing.beat_ms
 
 

@@ -11,7 +11,7 @@ Invariant: a peer that never made a valid offer leaves no record, so it costs no
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from zmqcluster.core import PeerConnection
 from zmqcluster.protocol.session.session import Session, State
@@ -72,6 +72,10 @@ class PeerRecords:
     def all(self) -> list[PeerRecord]:
         """Return all records, the oldest first."""
         return list(self._by_name.values())
+
+    def except_for(self, names: Container[str]) -> list[PeerRecord]:
+        """Return the records of all other nodes, the oldest first."""
+        return [peer for name, peer in self._by_name.items() if name not in names]
 
     def get(self, name: str) -> PeerRecord | None:
         """Return the record of a node."""

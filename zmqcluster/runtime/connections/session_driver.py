@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -80,6 +80,10 @@ class SessionObserver(Protocol):
 
     def has_heartbeat(self, peer: str) -> bool:
         """Return whether ``peer`` was heard just now."""
+        ...
+
+    def unwatched(self) -> Container[str]:
+        """Return the peers whose heartbeats this node does not expect; there are none in a small cluster."""
         ...
 
 

@@ -228,7 +228,14 @@ class TransportBuilder:
             (subscriber.subscribe if is_wanted else subscriber.unsubscribe)(prefix)
 
         gossip = GossipSockets(
-            self.loop, queue, frame_socket, subscriptions, heartbeats, self._handler.on_gossip, filter_prefix
+            self.loop,
+            queue,
+            frame_socket,
+            subscriptions,
+            heartbeats,
+            self._handler.on_gossip,
+            filter_prefix,
+            is_raw=self._is_raw,
         )
         self.resources.callback(gossip.close)
         acks = HeartbeatAcks(self.loop, self.sockets, heartbeats, self._security.client_credentials)

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Set
+from functools import partial
 from typing import Any, Protocol
 
 from zmqcluster.errors import FrameTooLarge
+from zmqcluster.native.frame_io import receive_raw
 from zmqcluster.native.lease_table import LeaseTable
 from zmqcluster.transport.interface import GOSSIP_BYTES_MAX
 from zmqcluster.transport.zeromq.gossip_subscriptions import GossipSubscriptions
@@ -41,6 +43,7 @@ class GossipSockets:
         queue: the PAIR to the heartbeat thread.
         subscriber: the SUB that receives the gossip of all peers, and has subscribed to all frames.
         filter_prefix: subscribes that SUB to a prefix of frames, or unsubscribes it.
+        is_raw: whether frames are received by libzmq's own functions.
     """
 
     def __init__(
@@ -52,12 +55,15 @@ class GossipSockets:
         heartbeats: HeartbeatPublisher,
         on_gossip: Callable[[bytes], None],
         filter_prefix: Callable[[bytes, bool], None],
+        *,
+        is_raw: bool = False,
     ) -> None:
         self.turned = heartbeats.turned
         self.start_heartbeats = heartbeats.start_heartbeats
         self._loop = loop
         self._queue = queue
         self._subscriber = subscriber
+        self._receive = partial(receive_raw, subscriber.handle) if is_raw else subscriber.receive
         self._subscriptions = subscriptions
         self._heartbeats = heartbeats
         self._on_gossip = on_gossip
@@ -108,7 +114,7 @@ class GossipSockets:
         is_empty, read_bytes = False, 0
         try:
             for _ in range(READ_FRAMES_MAX):
-                frame = None if self._is_closed else self._subscriber.receive()
+                frame = None if self._is_closed else self._receive()
                 if frame is None:
                     is_empty = True
                     return
