@@ -1,6 +1,6 @@
 """The upgrade from 0.1.0 on OS processes, under load: a rolling upgrade, a rollback, and the command that ends it.
 
-RELEASED_PYTHON is the interpreter of a built 0.1.0. Without it, only the command is tested.
+RELEASED_PYTHON is the interpreter of a built 0.1.0. Without it, only the command and the switch to shards are tested.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database
 from tests.support.running import run_real
+from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.row_store import Stage
@@ -48,14 +49,16 @@ class Site:
     def run(self, main) -> None:
         run_real(main, name=self.web, cookie=COOKIE, topologies=[zc.Static(self.names)], store=self.store)
 
-    async def restart(self, name: str, python: str) -> None:
+    async def restart(self, name: str, python: str, shards: int = 0) -> None:
         members = self.client.supervisor.members
         if name in self.processes:
             self.processes[name].terminate()
             await asyncio.to_thread(self.processes[name].wait, WITHIN_S)
             await until(lambda: name not in members())
         command = [python, "-Bc", SERVE, self.store, COOKIE, name, self.web, *self.names]
-        self.processes[name] = subprocess.Popen(command, cwd=self.folder)
+        self.processes[name] = subprocess.Popen(
+            command, cwd=self.folder, env={**os.environ, "ACCOUNT_SHARDS": str(shards)}
+        )
         await until(lambda: name in members())
 
     async def upgrade(self, *options: str) -> subprocess.CompletedProcess[str]:
@@ -79,10 +82,21 @@ class Site:
             await self.add(key, str(max(0, number - 20)))
             await asyncio.sleep(0.05)
 
-    async def restart_under_load(self, name: str, python: str) -> None:
-        await self.restart(name, python)
+    async def restart_under_load(self, name: str, python: str, shards: int = 0) -> None:
+        await self.restart(name, python, shards)
+        await self.wait_for_replies()
+
+    async def wait_for_layout(self, shards: int) -> None:
+        await until(lambda: directory_of(KIND).in_use == (shards, ()))
+        await self.wait_for_replies()
+
+    async def wait_for_replies(self) -> None:
         count = len(self.replies)
         await until(lambda: len(self.replies) > count + 5 * len(KEYS))
+
+
+def sharded_client(shards: int) -> zc.Workers[upgrade_node.Account]:
+    return zc.Workers(upgrade_node.Account, shards=shards, supervisor=zc.ClusterSupervisor(KIND, hosts=False))
 
 
 async def until(is_true) -> None:
@@ -198,3 +212,60 @@ def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site) -> None:
     site.run(main)
     refused = subprocess.run(states, cwd=site.folder, check=False, capture_output=True, text=True)
     assert refused.returncode != 0 and "later" in refused.stderr, refused.stderr
+
+
+@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
+def test_a_rolling_deploy_of_shards_fails_no_call_and_keeps_the_order(site: Site) -> None:
+    client = sharded_client(16)
+
+    async def load(key: str, is_over: asyncio.Event) -> None:
+        number = 0
+        while not is_over.is_set():
+            number += 1
+            client[key].count(number)
+            site.replies[key, str(number)] = await client[key].add.within(WITHIN_S)()
+            assert site.replies[key, str(number)] == number == await client[key].read_counted.within(WITHIN_S)()
+            await asyncio.sleep(0.01)
+
+    async def main() -> None:
+        before = await zc.Supervisor.start_link([site.client])
+        await asyncio.gather(*(site.restart(name, NEW) for name in site.names))
+        await zc.stop(before)
+        await zc.Supervisor.start_link([client])
+        await until(lambda: directory_of(KIND).in_use == (0, ()))
+        is_over = asyncio.Event()
+        async with asyncio.TaskGroup() as group:
+            for key in KEYS:
+                group.create_task(load(key, is_over))
+            for name in site.names:
+                await site.restart_under_load(name, NEW, 16)
+            await site.wait_for_layout(16)
+            is_over.set()
+        assert all(child.startswith("zmqcluster.shard:") for child, _, _ in client.supervisor.which_children())
+
+    site.run(main)
+
+
+@needs_release
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
+def test_shards_come_with_the_upgrade_and_go_with_a_rollback(site: Site) -> None:
+    client = site.client = sharded_client(16)
+
+    async def main() -> None:
+        await zc.Supervisor.start_link([client])
+        await asyncio.gather(*(site.restart(name, OLD) for name in site.names))
+        is_over = asyncio.Event()
+        load = asyncio.gather(*(site.load(key, is_over) for key in KEYS))
+        for python, shards in ((NEW, 16), (OLD, 0)):
+            for name in site.names:
+                await site.restart_under_load(name, python, shards)
+            await site.wait_for_layout(shards)
+        is_over.set()
+        await load
+        assert [child for child, _, _ in client.supervisor.which_children() if child not in (*KEYS, "fund")] == []
+        for key in KEYS:
+            total, _, _ = await client[key].read()
+            assert sorted(reply for (each, _), reply in site.replies.items() if each == key) == [*range(1, total + 1)]
+
+    site.run(main)

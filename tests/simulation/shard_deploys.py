@@ -15,33 +15,39 @@ from __future__ import annotations
 import asyncio
 import random
 import sys
+from collections.abc import Iterable
 from functools import partial
 from itertools import count
 from typing import Any, ClassVar
+from unittest import mock
 
 import zmqcluster as zc
 from tests.simulation.durable_campaign import JOIN_MS_MAX, here
 from tests.simulation.durable_faults import FaultyStore
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.shards.ids import count_of
+from zmqcluster.cluster.workers.switch import former_children
 from zmqcluster.cluster.workers.switch.protocol.agreement import LOST_MS
 from zmqcluster.core import current_scheduler
 from zmqcluster.protocol.session.handshake import CLIENT
-from zmqcluster.testing import Simulation, checkers
+from zmqcluster.testing import Conditions, Simulation, checkers
 from zmqcluster.testing.simulation import Machine, note
 
 __all__ = ["run_seed"]
 
 KIND = "test shard deploys"
 KEYS = [f"ledger {number}" for number in range(8)]
-COUNTS = (0, 2, 5)
+COUNTS = (0, 3, 8)
+ENDING_MAX = (1, 1, former_children.ENDING_MAX)  # with 1, a switch of a few workers takes many steps
 WEB = "x"
 PAUSES_MS = (0, 5, 100, 600)
 CUT_MS = (50, 1_500, 4_000)
 SEND_S_MAX = 0.4  # between two messages of a sender
-SWITCHING_SEND_S_MAX = 0.01
+BURST_COUNT, BURST_S_MAX = 12, 0.01  # messages of one more sender on each node, when a switch begins
+TERMINATE_S = (0.0, 0.02, 0.1)  # by key
 HANDLER_S = (0.0, 0.0, 0.005, 0.1)
-KINDS = ("cast", "cast", "cast", "call", "call", "read", "read", "relay", "alarm", "job")
+KINDS = ("cast", "cast", "cast", "call", "call", "read", "read", "relay", "alarm", "mail", "job")
+CONDITIONS = (Conditions(), Conditions(latency_ms=(0.2, 30.0), gossip_ms=(0.2, 60.0), gossip_loss=0.2))
 SWITCH_MS_MAX = LOST_MS + 20_000
 EFFECTS_MS_MAX = 30_000
 
@@ -60,6 +66,9 @@ class Ledger(zc.GenServer, durable=KIND):
         self.doubles.extend(f"{key} has two live instances: {pid} and {zc.self()}" for _, pid in others)
         self.instances[key] = [*others, (current_scheduler(), zc.self())]
         note(f"{key} starts")
+
+    async def terminate(self, reason: Any) -> None:
+        await asyncio.sleep(TERMINATE_S[int(zc.own_key()[-1]) % len(TERMINATE_S)])
 
     @zc.cast
     async def post(self, entry: Entry, handler_s: float) -> None:
@@ -158,6 +167,8 @@ class Campaign:
             simulation.start(name, partial(self._main, new))
             self._wait_for_mesh()
         simulation.eventually(partial(self._other_layouts, old), SWITCH_MS_MAX, step_ms=5)
+        for name in simulation.running:
+            simulation.spawn(name, self._send_all, f"{name} at {new}", range(BURST_COUNT), BURST_S_MAX)
         simulation.run_ms(self.chance.choice([0, 1, 20]))
         if self.has_faults:
             self.chance.choice([self._kill, self._cut])(self.chance.choice(self.hosts))
@@ -196,22 +207,23 @@ class Campaign:
         workers = WORKERS[shards]
         await zc.joined(1, 10.0)
         await zc.Supervisor.start_link([workers.client_spec() if here() == WEB else workers])
-        sender = f"{here()}{zc.self().incarnation}"
-        for number in count():
-            is_switching = directory_of(KIND).layout.shards < 0
-            await asyncio.sleep(self.chance.uniform(0.0, SWITCHING_SEND_S_MAX if is_switching else SEND_S_MAX))
+        await self._send_all(f"{here()}{zc.self().incarnation}", count(), SEND_S_MAX)
+        await zc.forever()
+
+    async def _send_all(self, sender: str, numbers: Iterable[int], pause_s_max: float) -> None:
+        for number in numbers:
+            await asyncio.sleep(self.chance.uniform(0.0, pause_s_max))
             if not self._is_sending:
                 break
             kind, key = self.chance.choice(KINDS), self.chance.choice(KEYS)
             note(f"{kind} {number} to {key}")
             try:
-                await self._send(workers[key], kind, key, (sender, number))
+                await self._send(WORKERS[0][key], kind, key, (sender, number))
             except zc.ClusterError as error:
                 note(f"{kind} {number} has failed: {error!r}")
                 self.problems += (
                     [] if self.has_faults else [f"{key}: {kind} {number} of {sender} has failed: {error!r}"]
                 )
-        await zc.forever()
 
     async def _send(self, ledger: Ledger, kind: str, key: str, entry: Entry) -> None:
         handler_s, name = self.chance.choice(HANDLER_S), f"{kind} {entry}"
@@ -268,7 +280,10 @@ def run_seed(seed: int, *, prints: bool = False) -> None:
     """Run one seed. Raises AssertionError if a promise does not hold."""
     chance = random.Random(f"store {seed}")
     names = [*"abcd"[: chance.randint(2, 4)], WEB]
-    with WithClient(seed, names, store=FaultyStore(chance)) as simulation:
+    with (
+        mock.patch.object(former_children, "ENDING_MAX", chance.choice(ENDING_MAX)),
+        WithClient(seed, names, store=FaultyStore(chance), conditions=chance.choice(CONDITIONS)) as simulation,
+    ):
         try:
             Campaign(simulation, has_faults=seed % 2 == 1).run()
         finally:

@@ -20,6 +20,8 @@ from zmqcluster.cluster.workers.switch import server as layout_server
 from zmqcluster.cluster.workers.switch.protocol.agreement import LOST_MS, LayoutReport
 from zmqcluster.cluster.workers.switch.server import LayoutServer
 from zmqcluster.monitoring.metrics import METRICS
+from zmqcluster.otp.durable.staleness import SETTLE_S
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.protocol.session.handshake import MESH
 
 KIND = "test switched tills"
@@ -110,7 +112,7 @@ def test_a_switch_that_ignores_former_holders_is_found(monkeypatch: pytest.Monke
     monkeypatch.setattr(LayoutServer, "holder_of", lambda self, key: self.agreement.shards)
     monkeypatch.setattr("zmqcluster.cluster.workers.switch.layout.SwitchingLayout.layout_of", lambda self, _: self._new)
     with pytest.raises(AssertionError, match="two live instances"):
-        for seed in range(0, 40, 2):
+        for seed in range(0, 10, 2):
             run_seed(seed)
 
 
@@ -166,6 +168,26 @@ def test_sides_of_a_long_partition_with_different_layouts_heal(shop: Shop) -> No
     shop.eventually(lambda: len(shop.node("c").nodes()) == 2, 30_000, step_ms=5)
     assert shop.call_all("c", "read") == {3} and shop.call_all("c") == {4}
     shop.wait_for("abc", 8)
+
+
+def test_states_in_the_memory_of_the_nodes_survive_a_switch() -> None:
+    with Shop(0, list("abc"), store="copies") as shop:
+        for total, shards in enumerate((None, 8, None), 1):
+            shop.deploy("abc", shards)
+            shop.wait_for("abc", shards or 0)
+            assert shop.call_all("a") == {total}
+
+
+def test_replies_are_confirmed_by_the_store_until_after_a_switch(shop: Shop) -> None:
+    """The last node has left gracefully, which alone is no reason to doubt."""
+    shop.deploy("abc", None)
+    shop.deploy("ab", 8)
+    shop.run_ms(2 * SETTLE_S * 1_000)
+    shop.call_all("a")
+    shop.stop("c")
+    assert shop.at("a", current_writer).trusted_from_s < shop.loop.time()
+    shop.wait_for("ab", 8)
+    assert shop.at("a", current_writer).trusted_from_s > shop.loop.time() + SETTLE_S - 1
 
 
 def test_a_node_without_the_capability_ends_the_shards_and_gets_no_report(

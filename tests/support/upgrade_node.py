@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 
 import zmqcluster as zc
@@ -14,6 +15,7 @@ class Account(zc.GenServer, durable="test upgrade accounts"):
     total: int = 0
     sent: int = 0
     received: int = 0
+    counted: int = 0  # -1 after a cast that was lost, repeated or overtaken
     if HAS_MAIL:
         history: zc.Log[int]
 
@@ -30,6 +32,14 @@ class Account(zc.GenServer, durable="test upgrade accounts"):
     def receive(self) -> None:
         self.received += 1
 
+    @zc.cast
+    def count(self, number: int) -> None:
+        self.counted = number if number == self.counted + 1 else -1
+
+    @zc.call
+    def read_counted(self) -> int:
+        return self.counted
+
     @zc.call
     def read(self) -> tuple[int, int, int]:
         return self.total, self.sent, self.received
@@ -43,7 +53,8 @@ class Account(zc.GenServer, durable="test upgrade accounts"):
         return await zc.forget("test upgrade accounts", key)
 
 
-accounts = zc.Workers(Account)
+SHARDS = int(os.environ.get("ACCOUNT_SHARDS", "0"))
+accounts = zc.Workers(Account, shards=SHARDS) if SHARDS else zc.Workers(Account)
 
 
 async def serve() -> None:

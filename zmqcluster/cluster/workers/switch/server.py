@@ -38,7 +38,7 @@ __all__ = ["LayoutServer"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
-OUTGROWN_COUNT = 20_000  # awake workers without shards, for which each node of the cluster needs about 20 MB
+OUTGROWN_COUNT = 50_000  # awake workers without shards, for which each node of the cluster needs about 50 MB
 OUTGROWN = (
     "Workers of %r: %d are awake, and every node keeps a record of each. With zc.Workers(%s, shards=1024) a node "
     "knows only its own. A rolling deploy can make this change"
