@@ -13,6 +13,8 @@ import zmqcluster as zc
 from tests.simulation.sharded_workers import KEYS, KIND, SHARDS, Meter, meters, running
 from zmqcluster.cluster.registry.server import RegistryServer
 from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.idle_round import ASLEEP
+from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change
 
@@ -95,3 +97,33 @@ def test_max_awake_bounds_each_node_and_loses_nothing(shards: int | None) -> Non
         assert cluster.run_on("a", use, 120_000) == [[0, 0, 1, -1]] * len(KEYS)
         cluster.run_ms(2_000)
         assert [cluster.at(name, lambda: awake_servers(KIND).count) for name in "abc"] == [3, 3, 3]
+
+
+def test_terminate_runs_when_a_worker_is_evicted_and_when_its_node_stops() -> None:
+    ended: dict[str, object] = {}
+
+    class Valve(zc.GenServer, durable="test valves that close"):
+        is_open: bool = True
+
+        def init(self) -> None:
+            zc.trap_exits(True)
+
+        @zc.call
+        def read(self) -> bool:
+            return self.is_open
+
+        def terminate(self, reason: object) -> None:
+            ended[zc.own_key()], self.is_open = reason, False
+
+    valves = zc.Workers(Valve, shards=2, max_awake=2)
+
+    async def main() -> None:
+        await zc.Supervisor.start_link([valves])
+        for key in "abc":
+            await valves[key].read()
+        await wait_until(lambda: "a" in ended, 10.0)
+
+    store = MemoryStore()
+    zc.run(main, store=store)
+    assert {key: reason == ASLEEP for key, reason in ended.items()} == {"a": True, "b": False, "c": False}
+    assert [zc.decode(saved.state) for _, saved in store.rows.values()] == [{"is_open": False}] * 3

@@ -442,6 +442,11 @@ cdef class Scheduler(FrameReceiver):
         """The pids of the live processes, in the order of their slots."""
         return [(<Process>process).pid() for process in table_list(&self.table)]
 
+    def busy_pids(self):
+        """Those of them that have a coroutine, unlike a server that waits for a message."""
+        cdef Process process
+        return [process.pid() for process in table_list(&self.table) if process.coroutine is not None]
+
     def children_of(self, Pid parent not None):
         """The live servers that were started by ``parent``, in the order of their slots."""
         return [(<Process>process).pid() for process in table_list(&self.table) if is_child(process, parent)]

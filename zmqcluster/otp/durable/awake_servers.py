@@ -17,6 +17,7 @@ from zmqcluster.otp.durable.tracked_state import TrackedState
 __all__ = ["AWAKE", "AwakeServers", "awake_servers"]
 
 AWAKE: NodeKey[dict[str, AwakeServers]] = NodeKey("durable.awake")  # by kind
+PARTS = 64  # of the table of keys: one dict with 250,000 holds the loop for 20 ms when it grows
 CHECKED_ON_USE_S = 5.0  # the same bound of staleness as that of the periodic check
 COMPARED_AFTER_S = tuple(2.0**power for power in range(3, 26))  # idle times, up to a year: see idle_round.py
 
@@ -43,8 +44,9 @@ class AwakeServers(UseOrder):
         self.recent = self.new_cursor()  # those behind it have had a message since the last idle round
         self.idle = [(idle_s, self.new_cursor()) for idle_s in COMPARED_AFTER_S]
         self._scheduler = current_scheduler()
-        self._pids: dict[str, Pid] = {}  # of the latest instances; rarely two have one key
-        hide_from_collector(self._pids)
+        self._pids: list[dict[str, Pid]] = [{} for _ in range(PARTS)]  # of the latest instance of each key, by its hash
+        for part in self._pids:
+            hide_from_collector(part)
 
     @property
     def is_checked_periodically(self) -> bool:
@@ -62,21 +64,25 @@ class AwakeServers(UseOrder):
 
     def add(self, state: TrackedState) -> None:
         self.append(state)
-        self._pids[state.store_key.name] = state.pid
+        name = state.store_key.name
+        self._pids[hash(name) % PARTS][name] = state.pid
         self.classes[state.fields] = None
         if self.on_added is not None:
             self.on_added()
 
     def remove(self, state: TrackedState) -> None:
         self.unlink(state)
-        self.falling_asleep.pop(state.pid, None)
-        self.with_garbage.pop(state, None)
-        if self._pids.get(state.store_key.name) is state.pid:
-            del self._pids[state.store_key.name]
+        if self.falling_asleep or self.with_garbage:
+            self.falling_asleep.pop(state.pid, None)
+            self.with_garbage.pop(state, None)
+        name = state.store_key.name
+        part = self._pids[hash(name) % PARTS]
+        if part.get(name) is state.pid:  # rarely two instances have one key
+            del part[name]
 
     def find(self, name: str) -> TrackedState | None:
         """Return the latest instance with this key."""
-        pid = self._pids.get(name)
+        pid = self._pids[hash(name) % PARTS].get(name)
         server = None if pid is None else self._scheduler.server_of(pid)
         return None if server is None else server._saved
 

@@ -76,6 +76,7 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
         if state.jobs is not None and not is_duplicate and reason != NO_QUORUM:  # a change would make the other stale
             state.jobs.on_shutdown()
         state.settle(server, None, None)
-    await state.wait()
+    if state.has_unsaved():
+        await state.wait()
     if is_duplicate:
         state.writer.on_duplicate_ended()

@@ -40,9 +40,7 @@ __all__ = ["ASLEEP", "IdleRound"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-ASLEEP = Shutdown(
-    "asleep"
-)  # the exit reason after ``sleep_after_s``, or above ``max_awake``
+ASLEEP = Shutdown("asleep")  # the exit reason after ``sleep_after_s``, or above ``max_awake``
 OWN_ENTRIES = (STATE_WRITER, "otp.via", "zmqcluster.registry:")  # keys of ``at_end``: of its inbox and of its name
 CHANGED_OUTSIDE = (
     "%s.%s was changed outside of a handler, for example by a task. Such a change is saved seconds later, and lost if "

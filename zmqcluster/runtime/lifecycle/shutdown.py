@@ -116,10 +116,10 @@ async def end_processes(scheduler: Scheduler, time: ShutdownTime) -> None:
     scheduler.exit_all()
 
     def left() -> list[str]:
-        return _named_or_counted(scheduler, _processes(scheduler, scheduler.pids()))
+        return _named_or_counted(scheduler, _processes(scheduler, scheduler.busy_pids()))
 
     if time.left_s > 0 and not await time.wait_until(lambda: scheduler.process_count == 0, left, time.limit_s):
-        _log_left_behind(_processes(scheduler, scheduler.pids()), "ended by force")
+        _log_left_behind(_processes(scheduler, scheduler.busy_pids()), "ended by force")
     scheduler.close()
 
 
@@ -130,11 +130,10 @@ def _named_or_counted(scheduler: Scheduler, names: list[str]) -> list[str]:
 
 def _busy_processes(scheduler: Scheduler) -> list[str]:
     """The servers that run a handler, such as ``terminate``, but not their supervisors; else the other processes."""
-    servers = {pid: server for pid in scheduler.pids() if (server := scheduler.server_of(pid)) is not None}
+    busy = scheduler.busy_pids()
+    servers = {pid: server for pid in busy if (server := scheduler.server_of(pid)) is not None}
     workers = [pid for pid, server in servers.items() if not getattr(server, "is_supervisor", False)]
-    return _processes(scheduler, workers) or _processes(
-        scheduler, [pid for pid in scheduler.pids() if pid not in servers]
-    )
+    return _processes(scheduler, workers) or _processes(scheduler, [pid for pid in busy if pid not in servers])
 
 
 def _processes(scheduler: Scheduler, pids: list[Pid]) -> list[str]:
