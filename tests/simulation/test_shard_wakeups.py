@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from typing import Any
 
 import pytest
 
 import zmqcluster as zc
+from tests.simulation.durable_faults import FaultyStore
 from tests.support.layouts import node_of
 from zmqcluster.cluster.workers import alarm_clock
 from zmqcluster.cluster.workers.directory import directory_of
@@ -18,6 +20,7 @@ from zmqcluster.cluster.workers.mail import inbox_scan
 from zmqcluster.cluster.workers.shards.ids import shard_id
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.monitoring import worker_requests
+from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
@@ -39,6 +42,10 @@ class Kiln(zc.GenServer, durable=KIND):
     @zc.call
     def light(self) -> None:
         self.burn.start()
+
+    @zc.call
+    def extinguish(self) -> None:
+        self.burn.cancel()
 
     @zc.job
     async def burn(kiln: Kiln) -> None:
@@ -199,3 +206,38 @@ def test_the_command_call_reaches_a_worker_in_a_shard(cluster: Simulation) -> No
         read = partial(worker_requests._call, Key(KIND, "x"), "read", (), {}, False, 5.0)
         assert "reply" in cluster.run_on(name, read)
     assert cluster.run_on("a", kilns["x"].read) == 2
+
+
+class AwayStore(FaultyStore):
+    """The nodes ``away`` cannot list the due alarms either."""
+
+    async def due(self, kind: str, until_ms: int) -> AsyncIterator[str]:
+        await self._travel()
+        async for key in super().due(kind, until_ms):
+            yield key
+
+
+@pytest.mark.parametrize("shards", [None, SHARDS])
+def test_a_stale_idle_instance_ends_for_the_alarms_and_jobs_of_a_later_one(shards: int | None) -> None:
+    attempts.clear()
+    rung.clear()
+    with Simulation(1, 2, store=AwayStore(random.Random(1))) as cluster:
+        for name in "ab":
+            cluster.start(name, partial(member, zc.Workers(Kiln, shards=shards)))
+        cluster.run_ms(1_000)
+        call_all(cluster, "read")
+        one, other, third, *_ = [key for key, home in homes(cluster).items() if home == cluster.full_name("a")]
+        cluster.run_on("a", kilns[third].light)
+        cluster.run_ms(6_000)
+        cluster.cut("a", "b")
+        cluster.store.away = {"a"}
+        cluster.run_ms(15_000)
+        cluster.run_on("b", partial(kilns[one].remind, 3.0))
+        cluster.run_on("b", kilns[other].light)
+        cluster.run_on("b", kilns[third].extinguish)
+        cluster.run_ms(100)
+        cluster.crash("b")
+        cluster.store.away = set()
+        cluster.run_ms(3_000 + 2 * alarm_clock.ALARM_CHECK_S * 1000)
+        assert (rung, attempts[other]) == ([one], (2, cluster.full_name("a")))
+        assert cluster.at("a", lambda: node_jobs().running.total()) == 1

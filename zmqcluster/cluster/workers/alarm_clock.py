@@ -25,7 +25,10 @@ from zmqcluster.core import Down, LocalMessage, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import Overloaded
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.jobs.layout import JOBS
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import cancel_timer, monitor, read_timer, send_after
@@ -77,6 +80,7 @@ class AlarmClock(GenServer):
         self._pid = current_pid()
         self._is_gathering = False  # whether a NewKeys will come
         self._draining: set[Pid] = set()  # due workers of this node's shards that still run on their former node
+        self._with_jobs: dict[str, None] = {}  # the workers in this node's shards that had a due job at the last look
         self._directory = directory_of(workers.names.scope)
         if node().store is not None:
             self._directory.on_new_keys = self._look_soon
@@ -162,17 +166,26 @@ class AlarmClock(GenServer):
 
     async def _wake_all(self, ahead_s: float) -> list[Exception]:
         """Start the workers that sleep and have an alarm within ``ahead_s``. Return the errors of those that fail."""
-        writer = current_writer()
+        writer, awake = current_writer(), awake_servers(self._workers.names.scope)
         failed: list[Exception] = []
         asleep: list[str] = []
+        with_jobs: dict[str, None] = {}
         async for key in writer.store.due(self._workers.names.scope, writer.unix_ms_after(ahead_s)):
             if self._is_ours_to_start(key):
                 asleep.append(key)
+            elif not awake.is_checked_periodically and (state := awake.find(key)) is not None:
+                _check_if_idle(state)
+                if JOBS in state.extra_fields:
+                    with_jobs[key] = None
             if len(asleep) == self._woken_max:
                 failed += await self._start(asleep)
                 asleep.clear()
                 if any(isinstance(error, Overloaded) for error in failed[-self._woken_max :]):
                     break  # the alarms stay in the store, and the next check finds them
+        before, self._with_jobs = self._with_jobs, with_jobs
+        for key in before:
+            if key not in with_jobs and (state := awake.find(key)) is not None and JOBS in state.extra_fields:
+                _check_if_idle(state)  # another instance may have ended the job that this one still runs
         return [*failed, *await self._start(asleep)]
 
     def _is_ours_to_start(self, key: str) -> bool:
@@ -204,6 +217,14 @@ class AlarmClock(GenServer):
         except ExceptionGroup as group:
             return group.exceptions
         return []
+
+
+def _check_if_idle(state: TrackedState) -> None:
+    """A stale instance does not know the alarm or job of a later one. The check ends it, and its shard restarts it."""
+    if state.writer.now_s() - state.used_s >= ALARM_CHECK_S:
+        confirmed = current_scheduler().promise()
+        confirmed.add_done_callback(lambda done: done.cancelled() or done.exception())
+        state.confirm(confirmed)
 
 
 def _first_due_ms(store: MemoryStore, kind: str) -> int | None:
