@@ -31,8 +31,8 @@ CHURN_PER_S = 30  # workers that start and end in the cluster
 JOIN_STEP_MS = 500  # between two looks, which cost n² for n nodes
 JOIN_MS_MAX = 120_000
 MEASURED_MS = 5_000
-QUIET_MS = 20_000  # digests back off after a change: in a cluster of 256 nodes, each sends them 16 s apart by then
-IDLE_MS = 20_000  # includes the next digest of each
+QUIET_MS = 20_000  # in a large cluster the digests follow 16 s and 32 s after a change, and then ever more rarely
+IDLE_MS = 20_000  # includes one digest of each replica, which is more than a longer rest would
 
 names, workers = ClusterRegistry("names"), ClusterSupervisor("workers")
 
@@ -119,7 +119,7 @@ def rows(nodes_count: int, is_idle: bool) -> Iterator[tuple[str, float, float]]:
             step_ms=JOIN_STEP_MS,
         )
         for name in node_names:
-            simulation.run_on(name, partial(ensure, name, range(WORKERS_COUNT)))
+            simulation.run_on(name, partial(ensure, name, range(1 if is_idle else WORKERS_COUNT)))
         if is_idle:
             simulation.run_on(node_names[0], lambda: asyncio.gather(*(tallies[name].add() for name in node_names)))
         simulation.run_ms(QUIET_MS)

@@ -49,7 +49,7 @@ class Watching:
     until_ms: int  # it lasts at least until then
     heartbeat: int  # the number of the last one before it began
     heard_ms: int  # the last sign of life before it began
-    is_presumed: bool = False  # whether silence from before it began is counted
+    is_refuted: bool = False  # whether a suspicion has ended, for which a datagram is enough
     reports_ms: tuple[int, ...] = ()  # when its silence was last reported, by any watcher
 
 
@@ -65,6 +65,12 @@ class Awaited:
 def position(name: str) -> tuple[bytes, str]:
     """Return the place of a node on the ring. The hash separates the nodes of one host; all releases use the same."""
     return blake2b(name.encode(), digest_size=8).digest(), name
+
+
+def neighbours(ring: Sequence[tuple[bytes, str]], name: str, step: int) -> list[str]:
+    """Return the nodes that ``name`` watches, with a ``step`` of -1, or its watchers, with 1."""
+    index = bisect_left(ring, position(name))
+    return [ring[(index + step * count) % len(ring)][1] for count in range(1, min(WATCHERS + 1, len(ring)))]
 
 
 class WatchList:
@@ -105,6 +111,7 @@ class WatchList:
         self._watching: dict[str, Watching] = {}
         self._awaited: dict[str, Awaited] = {}
         self._stalled_ms: dict[str, int] = {}  # by peer, when its stall began; until it is reported
+        self._lost_ms: dict[str, int] = {}  # when peers left the ring, within about ``silence_ms``
         self._pinged_ms = 0
         self._suspects: frozenset[str] = frozenset()  # at the last tick
         self._many_ms: int | None = None  # since when this node watches all, because it suspects several
@@ -137,6 +144,7 @@ class WatchList:
         """Remove a peer, if it is on the ring."""
         if peer in self._members:
             del self._members[peer], self._ring[bisect_left(self._ring, position(peer))]
+            self._lost_ms = {**self._recently_lost(now_ms), peer: now_ms}
             self.unwatched.discard(peer)
             for by_peer in (self._watching, self._awaited, self._stalled_ms):
                 by_peer.pop(peer, None)
@@ -146,14 +154,12 @@ class WatchList:
         was_partial, self.is_partial = self.is_partial, len(self._ring) > self._limits.all_to_all_max
         self.is_changed = self.is_changed or was_partial or self.is_partial
         self.is_active = self.is_active or len(self._members) >= REPORTING_PEERS_MIN
-        self._assigned = self._neighbours(self._own, -1)
+        self._assigned = neighbours(self._ring, self._name, -1)
         for peer in self._assigned if self.is_partial or not was_partial else self._members:
             self.watch(peer, now_ms)
 
-    def _neighbours(self, place: tuple[bytes, str], step: int) -> list[str]:
-        """Return the nodes that the one at ``place`` watches, with a ``step`` of -1, or its watchers, with 1."""
-        ring, index = self._ring, bisect_left(self._ring, place)
-        return [ring[(index + step * count) % len(ring)][1] for count in range(1, min(WATCHERS + 1, len(ring)))]
+    def _recently_lost(self, now_ms: int) -> dict[str, int]:
+        return {peer: at_ms for peer, at_ms in self._lost_ms.items() if now_ms - at_ms < self._limits.silence_ms}
 
     # --- watching
 
@@ -169,14 +175,15 @@ class WatchList:
             self.is_changed = True
 
     def _is_unheard(self, peer: str) -> bool:
-        """Whether no frame of ``peer`` has arrived since its watch began."""
+        """Whether no sign of life of ``peer`` has arrived since its watch began."""
         watching, known = self._watching.get(peer), self._detector.peers.get(peer)
-        return watching is not None and known is not None and known.frame_ms <= watching.began_ms
+        if watching is None or known is None:
+            return False
+        return known.frame_ms <= watching.began_ms and not watching.is_refuted
 
     def _presume_silent(self, peer: str, since_ms: int) -> None:
-        if self._is_unheard(peer) and not (watching := self._watching[peer]).is_presumed:
-            watching.is_presumed = True
-            self._detector.presume_silent(peer, max(since_ms, watching.heard_ms))
+        if self._is_unheard(peer):
+            self._detector.presume_silent(peer, max(since_ms, self._watching[peer].heard_ms))
 
     def _release(self, now_ms: int) -> None:
         for peer, watching in list(self._watching.items()):
@@ -197,6 +204,11 @@ class WatchList:
         if sum(self._ticked_ms - at_ms < self._limits.suspect_ms for at_ms in watching.reports_ms) >= REPORTS_MAX:
             return []
         return self._report(peer, is_silent=True)
+
+    def on_refuted(self, peer: str) -> None:
+        """A sign of life of the suspected ``peer`` has arrived."""
+        if watching := self._watching.get(peer):
+            watching.is_refuted = True
 
     def on_stalled(self, peer: str) -> None:
         """The event loop of ``peer`` is blocked."""
@@ -243,7 +255,7 @@ class WatchList:
 
     def on_lost(self, peer: str, target: str) -> None:
         """``peer`` has ended its session with ``target``, so it will report nothing about it."""
-        if self.is_partial and target in self._members and peer in self._neighbours(position(target), 1):
+        if self.is_partial and target in self._members and peer in neighbours(self._ring, target, 1):
             self.watch(target, self._ticked_ms)
 
     # --- time
@@ -275,8 +287,10 @@ class WatchList:
         if now_ms - self._many_ms > self._limits.beat_ms:  # the heartbeats of those that can be reached have arrived
             since_ms = sorted(self._detector.peers[peer].seen_ms for peer in suspects)[SUSPECTS_MANY - 1]
             since_ms = max(since_ms, self._many_ms - self._limits.suspect_ms - 2 * self._limits.tick_ms)
+            # The successor of a lost watcher has only just begun to count, so its report would be late.
+            ring = sorted({*self._ring, *map(position, self._recently_lost(now_ms))})
             for peer in self._members:
-                if self._is_unheard(peer) and not any(map(self._can_report, self._neighbours(position(peer), 1))):
+                if self._is_unheard(peer) and not any(map(self._can_report, neighbours(ring, peer, 1))):
                     self._presume_silent(peer, since_ms)
 
     def _can_report(self, watcher: str) -> bool:

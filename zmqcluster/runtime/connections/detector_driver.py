@@ -280,6 +280,7 @@ class DetectorDriver:
 
     def _on_refuted(self, event: PeerRefuted) -> None:
         self._report("refuted", "%s is alive", peer=event.peer)
+        self.watch_list.on_refuted(event.peer)
 
     def _report(self, event: str, text: str, **fields: object) -> None:
         """Log ``text`` with the values of ``fields``, and emit the event with them."""
