@@ -86,11 +86,23 @@ __all__ = [
 ]
 
 
+WORKER_PREFIX = "zmqcluster.worker:"  # of the address of a worker in a shard: see cluster/workers/shards/ids.py
+
 # These need no process: an asyncio Task can use them, if a node runs on its event loop.
 NEEDS_NODE_ONLY = (
     *("current_scheduler()", "get_node_local()", "lookup()", "send()", "spawn()"),
     *("a call", "a cast", "call()", "cast()"),
 )
+
+
+def _name_worker(text: str, field: Any) -> str:
+    """Replace the address of a worker in a shard by the name that it has without shards, and its node."""
+    match field:
+        case (str(address), str(node)) if address.startswith(WORKER_PREFIX):
+            kind, _, key = address.removeprefix(WORKER_PREFIX).partition("/")
+            kind = kind.replace("%2F", "/").replace("%25", "%")
+            return text.replace(repr(field), f"ClusterRegistry({kind!r}).via({key!r}) on {node}")
+    return text
 
 
 class ClusterError(Exception):
@@ -112,7 +124,10 @@ class ClusterError(Exception):
     def __str__(self) -> str:
         if not self.FIELDS or not self.__doc__:
             return super().__str__()
-        return self.__doc__.split("\n", 1)[0].format(self)
+        text = self.__doc__.split("\n", 1)[0].format(self)
+        for field in self.FIELDS:
+            text = _name_worker(text, getattr(self, field, None))
+        return text
 
     def __reduce__(self) -> tuple[Any, ...]:
         details = {name: value for name, value in vars(self).items() if name not in self.FIELDS}

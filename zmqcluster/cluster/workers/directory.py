@@ -97,8 +97,8 @@ class Directory(WorkerLookup):
 
     @property
     def shards_count(self) -> int:
-        """The shards that run on this node."""
-        return sum(len(layout.numbers_here()) for layout in self._sharded.values())
+        """The shards that run on this node. Any thread may read it."""
+        return sum(len(layout.local.pids) for layout in tuple(self._sharded.values()))
 
     @property
     def workers_count(self) -> int:

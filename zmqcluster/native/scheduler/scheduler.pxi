@@ -438,9 +438,16 @@ cdef class Scheduler(FrameReceiver):
         """The ``count`` processes with the most messages in their mailboxes, as (messages, Pid), the longest first."""
         return find_longest_queues(self, count)
 
-    def pids(self):
-        """The pids of the live processes, in the order of their slots."""
-        return [(<Process>process).pid() for process in table_list(&self.table)]
+    def pids(self, tuple skipped=()):
+        """The pids of the live processes, in the order of their slots; without servers of the Behaviours ``skipped``."""
+        cdef uint32_t slot
+        cdef PyObject* process
+        cdef list found = []
+        for slot in range(1, self.table.capacity):
+            process = table_at(&self.table, slot)
+            if process != NULL and (<Process>process).behaviour not in skipped:
+                found.append((<Process>process).pid())
+        return found
 
     def busy_pids(self):
         """Those of them that have a coroutine, unlike a server that waits for a message."""

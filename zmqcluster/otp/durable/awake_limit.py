@@ -73,6 +73,7 @@ class AwakeLimit:
         states = servers.advance(self._cursor, math.inf, wanted)
         for state in states:
             if _has_had_its_turn(state, now_s) and idle_round.sleep_if_idle(state):
+                servers.evicted_count += 1
                 self._busy_since_s = math.inf
         if len(states) < wanted:
             self._on_all_busy(now_s)

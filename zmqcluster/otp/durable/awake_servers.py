@@ -39,6 +39,7 @@ class AwakeServers(UseOrder):
         self.classes: dict[Any, None] = {}  # their DurableFields: several after ``sys.change_code``
         self.on_added: Callable[[], None] | None = None
         self.falling_asleep: dict[Pid, None] = {}
+        self.evicted_count = 0  # by ``max_awake``
         self.with_garbage: dict[TrackedState, None] = {}
         self.warned: set[str] = set()  # the problems that were logged
         self.recent = self.new_cursor()  # those behind it have had a message since the last idle round

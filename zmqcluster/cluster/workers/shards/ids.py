@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
 from zmqcluster.core import hash64
+from zmqcluster.errors import WORKER_PREFIX
 
 __all__ = ["address_prefix", "count_of", "shard_id", "shard_of"]
 
@@ -25,4 +26,4 @@ def count_of(child_id: str) -> int | None:
 
 def address_prefix(kind: str) -> str:
     """The address of a worker is this prefix, a slash, and its key. The prefix has no slash."""
-    return "zmqcluster.worker:" + kind.replace("%", "%25").replace("/", "%2F")
+    return WORKER_PREFIX + kind.replace("%", "%25").replace("/", "%2F")

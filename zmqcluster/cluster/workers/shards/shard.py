@@ -51,6 +51,10 @@ class Shard(GenServer):
             return NoReply()
         return pid, pid is not None and self._local.is_starting(pid)
 
+    def unlisted_count(self) -> int:
+        """Return the number of its workers, which a supervision tree shows in place of them."""
+        return len(self._local.tables[self._number] or ())
+
     def child_id_of(self, pid: Pid) -> str | None:
         """Return the key of a worker, for its crash report."""
         state = getattr(current_scheduler().server_of(pid), "_saved", None)
