@@ -188,6 +188,8 @@ cdef extern from "Python.h":
     Py_ssize_t PyTuple_GET_SIZE(object)
     PyObject** PySequence_Fast_ITEMS(object)
     bint PyCoro_CheckExact(object)
+    bint PyObject_TypeCheck(object, PyTypeObject*)
+    int PySet_Contains(object, object) except -1
     bint PyFunction_Check(object)
     PyObject* PyFunction_GET_CODE(object)
     ctypedef struct PyCodeObject:

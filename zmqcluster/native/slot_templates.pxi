@@ -51,10 +51,7 @@ cdef class SlotTemplate:
         self.last = zc_copy_slots(original)
         self.offset = offset_of_slot(cls, name)
 
-    def __deepcopy__(self, memo):
-        return self
-
-    cpdef object copy_with(self, value):
+    cdef inline object copy_with(self, value):
         copy = self.last if Py_REFCNT(<PyObject*>self.last) == 1 else zc_copy_slots(self.original)
         self.last = copy
         zc_set_slot(copy, self.offset, value)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 from inspect import signature
-from typing import Any, Generic, NoReturn, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
 
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.workers.alarm_clock import AlarmClock
@@ -28,6 +28,7 @@ from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
 from zmqcluster.cluster.workers.switch.server import LayoutServer
 from zmqcluster.cluster.workers.via import WorkerNames
+from zmqcluster.core import HandleSource
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
@@ -40,7 +41,7 @@ WOKEN_MAX = 1_000  # maximum number of workers that the alarm clock starts in on
 CLASS_SETTINGS = ("sleep_after_s", "once_window_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
 
 
-class Workers(Generic[S]):
+class Workers(HandleSource, Generic[S]):
     """The workers of a durable server class, by key.
 
     Args:
@@ -85,7 +86,7 @@ class Workers(Generic[S]):
             check_shards(shards, server, self.supervisor, options)
         self._starter = WorkerStarter(server, self.supervisor, options)
         self._starter.max_awake = max_awake
-        self._handles = handle_template(self._starter)
+        super().__init__(handle_template(self._starter))
 
     def child_spec(self) -> ChildSpec:
         host = Host(self.names, self.supervisor, self._starter)
@@ -103,12 +104,11 @@ class Workers(Generic[S]):
         arguments = (children, self._starter, self.shards or 0)
         return ChildSpec(f"workers:{self.names.scope}", WorkersSupervisor, arguments)
 
-    def __getitem__(self, key: str) -> S:
-        """Return a handle to the worker ``key``. Calls and casts start the worker if it is not running."""
-        if not isinstance(key, str) or not key:
-            advice = "" if key is None or key == "" else ": write workers[str(key)]"
-            raise ConfigError(f"a worker is named by a non-empty string, not {key!r}{advice}")
-        return self._handles.copy_with(key)  # type: ignore[return-value]
+    if TYPE_CHECKING:  # it is in the core
+
+        def __getitem__(self, key: str, /) -> S:
+            """Return a handle to the worker ``key``. Calls and casts start the worker if it is not running."""
+            ...
 
     def __iter__(self) -> NoReturn:
         raise self._not_a_collection()

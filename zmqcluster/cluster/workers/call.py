@@ -7,6 +7,7 @@ from typing import Any
 from zmqcluster.cluster.workers.attempts import Attempts
 from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import BoundCall, WorkerRequest, request_of, speed_up_calls
 from zmqcluster.errors import ClusterError
 from zmqcluster.otp.durable.jobs.running_step import STEP
@@ -65,4 +66,4 @@ async def call_worker(request: WorkerRequest) -> Any:
 
 
 call_worker.__qualname__ = "WorkerCall.__call__"  # in warnings, and see running_step.py
-speed_up_calls(WorkerCall, call_worker, STEP)
+speed_up_calls(WorkerCall, call_worker, WorkerVia, STEP)

@@ -68,7 +68,7 @@ class WorkerCast(partial[None]):
         return new_pair(Key, handle._starter.kind, handle._key), method
 
 
-def handle_template(starter: WorkerStarter) -> SlotTemplate[WorkerHandle]:
+def handle_template(starter: WorkerStarter) -> SlotTemplate:
     """Return what makes the handle for a key. Its class has each typed method, because ``__getattr__`` is slow."""
     server = starter.server
     cls = type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **log_properties(server)})
@@ -79,7 +79,7 @@ def handle_template(starter: WorkerStarter) -> SlotTemplate[WorkerHandle]:
     return handles
 
 
-def _descriptor(starter: WorkerStarter, handles: SlotTemplate[WorkerHandle], method: TypedMethod) -> object:
+def _descriptor(starter: WorkerStarter, handles: SlotTemplate, method: TypedMethod) -> object:
     if not isinstance(method, CallMethod):
         return property(_binder(method))
     via = WorkerVia(starter.kind, "")

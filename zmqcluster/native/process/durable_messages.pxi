@@ -9,14 +9,18 @@
 cdef str RECEIPTED = "@cast"
 
 
+cdef inline bint is_scalar(object value) noexcept:
+    return (value is None or type(value) is int or type(value) is str or type(value) is bool or type(value) is float
+            or type(value) is bytes)
+
+
 cpdef object copy_value(object value, bint may_be_partial=False):
     """Return a copy of ``value``; the value itself if it cannot change, or cannot be encoded, as a callback.
 
     Args:
         may_be_partial: the copy may lack an attribute that cannot be encoded, as it would on another node.
     """
-    if value is None or type(value) in (int, str, bool, float, bytes, Pid, Call, Exit, Down) \
-            or isinstance(value, LocalMessage):
+    if is_scalar(value) or type(value) in (Pid, Call, Exit, Down) or isinstance(value, LocalMessage):
         return value
     try:
         encoded = encode(value)
@@ -27,7 +31,7 @@ cpdef object copy_value(object value, bint may_be_partial=False):
 
 cpdef tuple copy_arguments(tuple arguments):
     for each in arguments:
-        if type(each) not in (int, str, float):
+        if not is_scalar(each):
             return tuple([copy_value(each) for each in arguments])
     return arguments
 

@@ -18,7 +18,7 @@ STATE_WRITER = "durable.state_writer"       # its key in ``node_local``
 
 cdef object reply_of_now(object value):
     """Return a copy of a reply, which may be a part of the state: it must show no change that may still be lost."""
-    if value is None or type(value) in (int, str, bool, float, bytes) or isinstance(value, ServerAction):
+    if is_scalar(value) or isinstance(value, ServerAction):
         return value
     try:
         return copy_message(value)
@@ -31,21 +31,22 @@ cdef inline bint is_durable(Process process) noexcept:
 
 
 cdef inline CommitTracker state_of(object server):
-    cdef PyObject* found = zc_slot(SAVED_SLOT, server)
-    return server._saved if found == NULL else steal(found)
+    cdef PyObject* found = slot_of_server(server, SAVED_OFFSET)
+    return server._saved if found == NULL else <object>found
 
 
 cdef bint settle_result(Process process, object message, object value) except -1:
     """Save what the handler of ``message`` has changed. Returns whether nothing is left to do for its result."""
     cdef Call call = None
     cdef CommitTracker state = state_of(process.server)
-    cdef bint has_reply = type(message) is Call and not isinstance(value, ServerAction) and not is_action_class(value)
+    cdef bint has_reply = type(message) is Call and (
+        is_scalar(value) or not (isinstance(value, ServerAction) or is_action_class(value)))
     if has_reply and (<Call>message).state == OPEN and not (<Call>message).is_held:
         call = message
     try:
         if state.rows is not None and state.rows.reads is not None:
             state.rows.reads.check(value)       # see otp/durable/rows/handler_reads.py
-        if call is not None and call.method in process.behaviour.read_only:
+        if call is not None and PySet_Contains(process.behaviour.read_only, call.method):
             is_held = settle_read(process, state, call, value)
         else:
             is_held = state.settle(process.server, call, value)

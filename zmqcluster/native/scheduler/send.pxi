@@ -286,7 +286,8 @@ cdef inline int call_local(Process process, Call call) except -1:
         call.keywords = copy_message(call.keywords)
     elif process.mailbox_rules & TAKES_COPIES and not is_system_call(call):
         call.request = copy_request(call.method, call.request)
-        call.keywords = copy_keywords(call.keywords)
+        if call.keywords is not None:
+            call.keywords = copy_keywords(call.keywords)
     return deliver_call(process, call)
 
 

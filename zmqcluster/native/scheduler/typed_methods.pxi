@@ -12,7 +12,7 @@ cdef object coroutine_marker():
 
 
 @cython.final
-@cython.freelist(64)
+@cython.freelist(1024)             # a call to a worker holds one until its reply
 cdef class BoundCall:
     """A call method of one server. Call it, or use ``within`` for another timeout."""
     # The marks of a coroutine function, so that a web framework awaits it, and does not call it in a thread.
@@ -108,25 +108,19 @@ class Addressed:
     _sheds_load = True              # its calls may expire, or be refused: see deadlines.pxi
 
 
-cdef object DEST_SLOT = Addressed._dest
-cdef object SAVED_SLOT = Addressed._saved
+cdef object ADDRESSED = Addressed
+cdef Py_ssize_t DEST_OFFSET = offset_of_slot(Addressed, "_dest"), SAVED_OFFSET = offset_of_slot(Addressed, "_saved")
 
-cdef extern from *:
-    """
-    /* The value of a slot, or NULL. The look-up of an attribute takes up to five times as long. */
-    static inline PyObject *zc_slot(PyObject *slot, PyObject *instance) {
-        PyObject *value = Py_TYPE(slot)->tp_descr_get(slot, instance, (PyObject *)Py_TYPE(instance));
-        if (value == NULL) PyErr_Clear();
-        return value;
-    }
-    """
-    PyObject* zc_slot(object slot, object instance) noexcept
+
+cdef inline PyObject* slot_of_server(object server, Py_ssize_t offset) noexcept:
+    """A slot of an Addressed, borrowed, or NULL. The look-up of an attribute takes many times as long."""
+    return zc_slot_at(server, offset) if PyObject_TypeCheck(server, <PyTypeObject*>ADDRESSED) else NULL
 
 
 cdef inline object dest_of(object handle):
     """The destination of a client handle. The state of a server has none: then the error of ``dest`` says so."""
-    cdef PyObject* found = zc_slot(DEST_SLOT, handle)
-    return handle.dest if found == NULL else steal(found)
+    cdef PyObject* found = slot_of_server(handle, DEST_OFFSET)
+    return handle.dest if found == NULL else <object>found
 
 
 @cython.final

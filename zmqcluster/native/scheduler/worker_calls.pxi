@@ -4,7 +4,30 @@
 #                                                  ├─> its worker or shard is known, and nothing waits for it ──> Call
 #                                                  └─> else, and after any failure: cluster/workers/attempts.py
 #
-# Nothing is remembered between two calls, so a worker that moves, or another layout, needs no invalidation.
+# No place is remembered between two calls, so a worker that moves, or another layout, needs no invalidation.
+
+cdef class HandleSource:
+    """Base class of ``Workers``. ``handles`` is the template of its handles, by key."""
+    cdef SlotTemplate handles
+
+    def __init__(self, SlotTemplate handles not None):
+        self.handles = handles
+
+    def __getitem__(self, key):
+        if not isinstance(key, str) or not len(key):
+            advice = "" if key is None or key == "" else ": write workers[str(key)]"
+            raise ConfigError(f"a worker is named by a non-empty string, not {key!r}{advice}")
+        if self.handles is None:
+            raise UsageError(f"{type(self).__name__}.__init__ has not called that of its base class")
+        return self.handles.copy_with(key)
+
+    # It stands for the same workers wherever it is copied to, for example as the default of a field.
+    def __copy__(self):
+        return self
+
+    def __deepcopy__(self, memo):
+        return self
+
 
 @cython.final
 cdef class WorkerMethod:
@@ -42,6 +65,8 @@ cdef class WorkerLookup:
         routes, numbers: those of the node's outbox.
     """
     cdef object names_key
+    cdef object names               # that registry when it was last used; it is replaced when it restarts
+    cdef dict view                  # its entries by key
     cdef dict routes
     cdef object numbers
     cdef object current_layout
@@ -65,7 +90,9 @@ cdef class WorkerLookup:
         """As ``layout.whereis``, but None in place of an error."""
         if self.is_named:
             names = scheduler.node_local.get(self.names_key)
-            entry = None if names is None else (<dict?>names.view).get(key)
+            if names is not self.names:
+                self.view, self.names = None if names is None else names.view, names
+            entry = None if names is None else self.view.get(key)
             if entry is None:
                 return None
             pid = <Pid?>entry[1]
@@ -81,7 +108,7 @@ cdef class WorkerLookup:
 
 
 @cython.final
-@cython.freelist(256)
+@cython.freelist(1024)
 cdef class WorkerRequest:
     """One call to a worker. Awaiting it, after ``find_worker``, sends the first attempt."""
     cdef readonly object starter
@@ -92,25 +119,37 @@ cdef class WorkerRequest:
     cdef readonly object place      # of the first attempt: a Pid, or the address and the node of a shard; or None
     cdef readonly object number     # of the first attempt, in the order of the node's messages to workers
     cdef Scheduler scheduler
-    cdef double clock_s             # of the loop if that is virtual; else of monotonic_ns, which is faster to read
+    cdef double clock_s             # when the worker was found: see ``start_clock``
 
     def find_worker(self):
         """Return whether the first attempt can be sent at once, as it is."""
         cdef Scheduler scheduler = require_scheduler("current_scheduler()")
         cdef WorkerLookup lookup = scheduler.node_local.get(self.lookup_key)
-        key = self.method.dest.key
-        if lookup is None or self.method.once_key is not None or type(key) is not str or get_value(STEP) is not None:
+        if (lookup is None or self.method.once_key is not None or type(self.method.dest) is not via_class
+                or get_value(STEP) is not None):
             return False
-        place = lookup.whereis(scheduler, <str>key)
+        key = slot_at(self.method.dest, key_offset)
+        place = lookup.whereis(scheduler, <str>key) if type(key) is str else None
         if place is None:
             return False
-        if lookup.routes and (route := lookup.routes.get(self.method.dest)) is not None and not route.is_open(place):
+        route = lookup.routes.get(self.method.dest) if lookup.routes else None
+        if route is not None and not route.is_open(place):
             return False
         self.scheduler = scheduler
         self.place = place
         self.number = next(lookup.numbers)
-        self.clock_s = <double>scheduler.loop.time() if scheduler.virtual else monotonic_ns() * 1e-9
+        self.start_clock()
         return True
+
+    cdef inline int start_clock(self) except -1:
+        """Read the clock that the timer of the call will read, which is faster than that of the loop: see ``arm``."""
+        if self.scheduler.virtual:
+            self.clock_s = self.scheduler.loop.time()
+        elif self.method.timeout_s is DEFAULT_TIMEOUT:
+            self.clock_s = (coarse_ns() + COARSE_CLOCK_LAG_NS_MAX) * 1e-9
+        else:
+            self.clock_s = monotonic_ns() * 1e-9
+        return 0
 
     def __await__(self):
         if self.place is None:
@@ -130,20 +169,21 @@ cdef class WorkerRequest:
 
 # --- calling a WorkerCall. Its ``__call__`` in Python would be looked up, and make a tuple and a dict of its own.
 
-cdef object call_class = None, run_request = None, STEP = None
-cdef Py_ssize_t starter_offset, method_offset, lookup_key_offset
+cdef object call_class = None, via_class = None, run_request = None, STEP = None
+cdef Py_ssize_t starter_offset, method_offset, lookup_key_offset, key_offset
 
 
-def speed_up_calls(type cls not None, run, step):
+def speed_up_calls(type cls not None, run, type via not None, step):
     """Let a call of a ``cls`` return ``run(request)`` directly, until its ``__call__`` is replaced.
 
     Args:
+        via: the class of the destinations of workers.
         step: the context variable of a job's step, whose calls take the slow path.
     """
-    global call_class, run_request, STEP, starter_offset, method_offset, lookup_key_offset
+    global call_class, via_class, run_request, STEP, starter_offset, method_offset, lookup_key_offset, key_offset
     starter_offset, method_offset = offset_of_slot(cls, "_starter"), offset_of_slot(cls, "_method")
-    lookup_key_offset = offset_of_slot(cls, "_lookup_key")
-    call_class, run_request, STEP = cls, run, step
+    lookup_key_offset, key_offset = offset_of_slot(cls, "_lookup_key"), offset_of_slot(via, "key")
+    call_class, via_class, run_request, STEP = cls, via, run, step
     zc_replace_call(<PyTypeObject*>cls, <ternaryfunc>fast_worker_call)
 
 

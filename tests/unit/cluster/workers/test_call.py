@@ -67,7 +67,7 @@ async def test_it_works_wherever_a_coroutine_does(tills: zc.Workers[Till]) -> No
         assert await first == 1
         assert await asyncio.create_task(add(amount=1)) == 2
         assert await asyncio.Task(add()) == 3
-        assert await asyncio.gather(add(), add.within(1.0)()) == [4, 5]
+        assert list(await asyncio.gather(add(), add.within(1.0)())) == [4, 5]
         assert await asyncio.wait_for(add(), 1.0) == 6
         async with asyncio.TaskGroup() as group:
             group.create_task(add())
