@@ -480,4 +480,4 @@ def _full_names(nodes: int | Sequence[str]) -> dict[str, str]:
     names = LETTERS[:nodes] if isinstance(nodes, int) else nodes
     if isinstance(nodes, int) and not 1 <= nodes <= len(LETTERS):
         raise ConfigError(f"a simulation has 1 to {len(LETTERS)} nodes, or give their names; not {nodes}")
-    return {name: f"{name}@10.0.0.{index}:7100" for index, name in enumerate(names, 1)}
+    return {name: f"{name}@10.0.{index // 256}.{index % 256}:7100" for index, name in enumerate(names, 1)}

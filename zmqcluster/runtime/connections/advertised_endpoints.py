@@ -8,8 +8,9 @@ a@box1 listens at 0.0.0.0:7100, and box1 is 127.0.1.1 here
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import lru_cache
 
-from zmqcluster.protocol.session.handshake import Control, Hello, Neighbours, Welcome
+from zmqcluster.protocol.session.handshake import Control, Hello, Neighbour, Neighbours, Welcome
 from zmqcluster.transport.addresses import is_loopback, source_address, tcp_address, tcp_endpoint
 
 __all__ = ["as_seen_from"]
@@ -29,12 +30,18 @@ def as_seen_from(peer_endpoint: str, message: Control, *, is_everywhere: bool) -
     if theirs is None or is_loopback(theirs[0]) or (address := source_address(theirs)) is None:
         return message
     if isinstance(message, Neighbours):
-        nodes = tuple(replace(each, endpoints=_moved(each.endpoints, address)) for each in message.nodes)
+        nodes = tuple(_moved_neighbour(each, address) for each in message.nodes)
         return replace(message, nodes=nodes)
     assert isinstance(message, Hello | Welcome)
     node = message.node
     moved = replace(node, endpoints=_moved(node.endpoints, address), gossip=_moved(node.gossip, address))
     return replace(message, node=moved)
+
+
+@lru_cache(maxsize=1_024)
+def _moved_neighbour(neighbour: Neighbour, address: str) -> Neighbour:
+    """Cached, because every new peer is sent all others."""
+    return replace(neighbour, endpoints=_moved(neighbour.endpoints, address))
 
 
 def _moved(endpoints: tuple[str, ...], address: str) -> tuple[str, ...]:
