@@ -164,6 +164,5 @@ async def _read(value: Any) -> Any:
 
 
 def _without_hosting(workers: Workers[Any]) -> Workers[Any]:
-    callers, supervisor = copy.copy(workers), workers.supervisor
-    callers.supervisor = ClusterSupervisor(supervisor.scope, distribution=supervisor.distribution, hosts=False)
-    return callers
+    supervisor = ClusterSupervisor(workers.supervisor.scope, distribution=workers.supervisor.distribution, hosts=False)
+    return Workers(workers.server, shards=workers.shards, supervisor=supervisor, **workers._starter.options)
