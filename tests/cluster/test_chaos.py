@@ -83,3 +83,12 @@ async def test_cut_nodes_give_each_other_up_and_meet_again(
     cut(cluster, "")
     while not await a.connect(b.name):  # an attempt that began during the cut may have to end first
         pass
+
+
+def test_workers_in_shards_lose_no_change(tmp_path: Path) -> None:
+    with command_host(tmp_path) as host:
+        result = host.run(
+            "chaos", "--nodes", "2", "--seed", "15", "--minutes", "0.001", "--only", "kill", "--shards", "8"
+        )
+        assert (result.code, result.err) == (0, ""), result.out
+        assert re.search(r"^shards      8, each once: \d on a, \d on b$", result.out, re.MULTILINE)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, takewhile
 
-from zmqcluster.chaos.checks import problems
+from zmqcluster.chaos.checks import census, problems
 from zmqcluster.chaos.faults import KILL, UPGRADE, Fault
 from zmqcluster.chaos.flood import CALLS_PER_S, flood_problems
 from zmqcluster.chaos.node_process import JsonLine, NodeProcess, Unresponsive
@@ -36,9 +36,13 @@ class MergedJournal:
 
     def __init__(self) -> None:
         self.children: dict[str, bool | None] = {}
+        self.problems: list[str] = []  # that the load has found
         self._lines: dict[str, deque[str]] = {}
 
     def add(self, line: JsonLine) -> None:
+        if "problem" in line:
+            self.problems.append(line["problem"])
+            return
         child, runs = line["child"], line["runs"]
         self.children[child] = runs
         step = {None: "requested a change", True: "saw it running", False: "saw it terminated"}[runs]
@@ -58,6 +62,7 @@ class Report:
     failures: Counter[str] = field(default_factory=Counter)  # calls that failed, by error
     flooded: Counter[str] = field(default_factory=Counter)  # calls of floods, by outcome
     workers_count: int = 0
+    shards: dict[str, int] = field(default_factory=dict)  # how many run on each node
     settled_s: list[float] = field(default_factory=list)  # from each repair until all guarantees held
     problems: list[str] = field(default_factory=list)
 
@@ -162,6 +167,7 @@ class Campaign:
         """Pause the load, and wait until all guarantees hold."""
         began_s = time.monotonic()
         await self._order_all("pause")
+        self.report.problems += self._journal.problems[:LINES_MAX]
         while found := [*problems(snapshots := await self._take_snapshots(), self._journal.children)]:
             if time.monotonic() - began_s > SETTLE_S_MAX:
                 self.report.problems += found
@@ -169,9 +175,9 @@ class Campaign:
                 return
             await asyncio.sleep(CHECK_S)
         self.report.settled_s.append(time.monotonic() - began_s)
-        self.report.workers_count = sum(
-            len(each) for snapshot in snapshots.values() for each in snapshot["processes"].values()
-        )
+        counts = {name: census(snapshot) for name, snapshot in snapshots.items()}
+        self.report.workers_count = sum(workers for workers, _ in counts.values())
+        self.report.shards = {name: shards for name, (_, shards) in counts.items()}
         self._check_memory(snapshots)
 
     async def _explain(self, found: list[str]) -> None:

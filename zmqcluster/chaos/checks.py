@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from typing import Any
 
 from zmqcluster.chaos.snapshot import Snapshot
+from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
 from zmqcluster.monitoring.text_table import listed
 
-__all__ = ["problems"]
+__all__ = ["census", "problems"]
 
 NAMES_MAX = 6  # a longer list is abbreviated
 
@@ -32,16 +34,10 @@ def problems(snapshots: Mapping[str, Snapshot], journal: Expectations) -> Iterat
             yield f"{node} has names of processes that have ended: {listed(snapshot['ended'], NAMES_MAX)}"
     yield from _differences(snapshots, "children")
     yield from _differences(snapshots, "names")
-    running = Counter(
-        child for snapshot in snapshots.values() for found in snapshot["processes"].values() for child in found
-    )
-    known = {
-        child: state
-        for snapshot in snapshots.values()
-        for found in snapshot["children"].values()
-        for child, state in found.items()
-    }
-    if twice := [child for child, count in running.items() if count > 1]:
+    running = Counter(child for snapshot in snapshots.values() for child, _ in _children(snapshot, "processes"))
+    known = {child: state for snapshot in snapshots.values() for child, state in _children(snapshot, "children")}
+    in_shards = Counter(worker for snapshot in snapshots.values() for worker in snapshot.get("in_shards", ()))
+    if twice := [child for child, count in (running + in_shards).items() if count > 1]:
         yield f"workers that run more than once: {listed(twice, NAMES_MAX)}"
     if strays := sorted(running.keys() - known.keys()):
         yield f"workers that run, but are in no list of children: {listed(strays, NAMES_MAX)}"
@@ -53,6 +49,20 @@ def problems(snapshots: Mapping[str, Snapshot], journal: Expectations) -> Iterat
         yield f"acknowledged workers that do not run: {listed(lost, NAMES_MAX)}"
     if revived := [child for child, must_run in journal.items() if must_run is False and running[child]]:
         yield f"terminated workers that run: {listed(revived, NAMES_MAX)}"
+
+
+def census(snapshot: Snapshot) -> tuple[int, int]:
+    """Return how many workers and how many shards run on a node."""
+    children = [child for found in snapshot["processes"].values() for child in found]
+    shards_count = sum(child.startswith(SHARD_PREFIX) for child in children)
+    return len(children) - shards_count + len(snapshot.get("in_shards", ())), shards_count
+
+
+def _children(snapshot: Snapshot, what: str) -> Iterator[tuple[str, Any]]:
+    """Yield ids and values. That of a shard gets its scope, because the shards of all kinds have the same ids."""
+    for scope, found in snapshot[what].items():
+        for child, value in found.items():
+            yield f"{scope}/{child}" if child.startswith(SHARD_PREFIX) else child, value
 
 
 def _differences(snapshots: Mapping[str, Snapshot], what: str) -> Iterator[str]:

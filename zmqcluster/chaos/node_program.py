@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import os
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -46,6 +47,9 @@ class NodeJournal:
 
     def done(self, child: str, *, runs: bool) -> None:
         say("journal", child=child, runs=runs)
+
+    def violated(self, problem: str) -> None:
+        say("journal", problem=problem)
 
 
 Load = Callable[[NodeJournal], Awaitable[object]]
@@ -130,6 +134,7 @@ def main() -> None:
     """Run the node whose settings the parent sends first."""
     settings = json.loads(sys.stdin.readline())
     logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    os.environ.update(settings.get("environment", {}))
     Node.transport_type = CuttableTransport
     run(
         load(settings["app"]),

@@ -9,8 +9,10 @@ from typing import Any
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
+from zmqcluster.cluster.workers.directory import Directory
 from zmqcluster.core import current_scheduler
 from zmqcluster.ids import Pid
+from zmqcluster.monitoring.worker_counts import directories
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import is_alive
 
@@ -25,6 +27,7 @@ def take_snapshot() -> Snapshot:
     children:   id -> node and state, as this node knows them
     processes:  id -> pid, of the children that run here
     names:      key -> pid, as this node knows them
+    in_shards:  ``kind/key`` of the workers that are awake in the shards of this node
     ended:      the names whose process was on this node and has ended
     """
     node_local = current_scheduler().node_local
@@ -34,6 +37,7 @@ def take_snapshot() -> Snapshot:
         "children": {scope: _children(scope) for scope, _ in SUPERVISORS.items(node_local)},
         "processes": {scope: _processes(core) for scope, core in SUPERVISORS.items(node_local)},
         "names": {scope: {key: repr(pid) for key, pid in found.items()} for scope, found in names.items()},
+        "in_shards": [key for directory in directories(current_scheduler()) for key in _in_shards(directory)],
         "ended": [
             f"{scope}: {key}"
             for scope, found in names.items()
@@ -57,6 +61,10 @@ def _children(scope: str) -> dict[str, tuple[str, str]]:
 def _processes(core: Any) -> dict[str, str]:
     pids = {child_id: run.record.pid for child_id, run in core.reconciler.runs.by_id.items()}
     return {child_id: repr(pid) for child_id, pid in pids.items() if pid is not None and is_alive(pid)}
+
+
+def _in_shards(directory: Directory) -> list[str]:
+    return [f"{directory.starter.kind}/{key}" for table in directory.layout.tables or () for key in table or ()]
 
 
 def _names(scope: str) -> dict[str, Pid]:

@@ -14,7 +14,7 @@ import asyncio
 
 from zmqcluster.commands.command import Command, Options, print_text
 from zmqcluster.errors import ConfigError
-from zmqcluster.lab.programs import PROGRAMS, Program
+from zmqcluster.lab.programs import PROGRAMS, SHARDED, Program
 from zmqcluster.lab.script import NODES_MAX
 from zmqcluster.program.load import check_module, search_current_folder
 from zmqcluster.runtime.extras import needs_extra
@@ -27,6 +27,7 @@ NODES = 5
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("program", nargs="?", metavar="MODULE:NAME", help="what each node runs, as for `node --app`")
     options.add_argument("--nodes", type=int, metavar="N", help=f"number of nodes, 2 to {NODES_MAX}; default: {NODES}")
+    options.add_argument("--shards", action="store_true", help="run a demo of durable workers in shards")
     options.add_argument("--port", type=int, help="default: 8571, or a free port if that is in use")
 
 
@@ -34,6 +35,10 @@ def _perform(options: Options) -> None:
     programs, nodes = dict(PROGRAMS), NODES if options.nodes is None else options.nodes
     if options.program is None and options.nodes is not None:
         raise ConfigError("--nodes is for your own program: lab module:main --nodes 3")
+    if options.shards:
+        if options.program is not None:
+            raise ConfigError("--shards is for the demo. In your own program, write zc.Workers(Order, shards=24)")
+        programs = {"own": Program(SHARDED, SHARDED, "shards")}
     if not 2 <= nodes <= NODES_MAX:
         raise ConfigError(f"the lab has 2 to {NODES_MAX} nodes, not {nodes}")
     if options.program is not None:

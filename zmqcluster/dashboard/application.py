@@ -25,7 +25,7 @@ from starlette.routing import Route
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.dashboard.watch import ANSWER_S_MAX, Watch
-from zmqcluster.dashboard.workers import saved_keys, worker_page
+from zmqcluster.dashboard.workers import STORE_S_MAX, saved_keys, worker_page
 from zmqcluster.errors import ClusterError, ConnectionFailed, UsageError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.inspect import Branch, ProcessInfo
@@ -96,17 +96,19 @@ async def _details(watch: Watch, name: str) -> dict[str, Any]:
     if name not in watch.members():
         raise ConnectionFailed(name, "it is down, or not a node of this cluster")
     inspector = inspect.at(name)
-    node, trees, processes, overload = await asyncio.gather(
+    node, trees, processes, overload, workers = await asyncio.gather(
         inspector.node(),
         inspector.tree(CHILDREN_SHOWN),
         inspector.processes("queued", QUEUES_SHOWN),
         inspect.overload_at(name),
+        inspect.ask_about_workers(name, ("store",), STORE_S_MAX),
     )
     return {
         "os_pid": node.os_pid,
         "dropped_messages": node.dropped_messages,
         "counters": node.counters,
         "overload": list(map(asdict, overload)),
+        "kinds": workers.get("kinds", []),
         "trees": list(map(_branch, trees)),
         "processes": list(map(_process, processes)),
     }
@@ -123,7 +125,9 @@ async def _find(watch: Watch, text: str) -> list[dict[str, str]]:
     for kind, key, scope in keys:
         place = await worker_page(watch.members(), kind, key, reads_store=False)
         nodes = ", ".join(each["node"] for each in place.get("instances", ()))
-        named.append({"scope": scope, "id": key, "node": nodes, "state": "running" if nodes else "asleep"})
+        is_unknown = (place.get("shard") or {}).get("node") in place.get("unasked", ())
+        state = "running" if nodes else "unknown" if is_unknown else "asleep"
+        named.append({"scope": scope, "id": key, "node": nodes, "state": state})
     try:
         children = await _find_children(watch, text)
     except ClusterError:

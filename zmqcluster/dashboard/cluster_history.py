@@ -18,6 +18,7 @@ from itertools import combinations
 from typing import Any
 
 from zmqcluster.dashboard.call_history import CallHistory
+from zmqcluster.dashboard.kind_history import KindHistory
 from zmqcluster.dashboard.merged_events import MergedEvents, join_nodes, out_of_reach
 from zmqcluster.dashboard.sentences import sentences
 from zmqcluster.dashboard.view import EventRow, NodeRow, QueueRow, StoreRow, View
@@ -66,6 +67,7 @@ class ClusterHistory:
         self._nodes: dict[str, _Node] = {}
         self._queues: dict[Pid, deque[int]] = {}
         self._calls = CallHistory()
+        self._kinds = KindHistory()
         self._events = MergedEvents()
         self._unconnected: set[str] = set()  # nodes that only others see
         self._short: dict[str, str] = {}  # the name of each node on the page
@@ -99,6 +101,7 @@ class ClusterHistory:
                 node.add_sample("down" if is_lost else node.state)
         self._add_queues([process for report in answers for process in report.queues])
         self._calls.add(clock_ms, {(each.overview.node, each.overview.incarnation): each.calls for each in answers})
+        self._kinds.add(clock_ms, self._stores)
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
         """Add what the nodes have said of their stores in the last poll: see monitoring/worker_requests.py."""
@@ -118,11 +121,10 @@ class ClusterHistory:
             replace(each, about=self._shorten(each.about), by=[*map(self._shorten, each.by)])
             for each in self._events.overloads_since(self._clock_ms - OVERLOAD_GAP_MS)
         ]
-        stores = self._store_rows()
-        said = sentences(nodes, edges, queues, calls, crashes, overloads, self._clock_ms, stores)
+        stores, kinds = self._store_rows(), self._kinds.rows(lambda name: self._short.get(name, name))
+        said = sentences(nodes, edges, queues, calls, crashes, overloads, self._clock_ms, stores, kinds)
         reported = [out_of_reach(each) if self._has_survived(each) else each for each in newest]
         events = [replace(each, about=self._shorten(each.about), text=self._shorten(each.text)) for each in reported]
-        kinds = {each["kind"]: each for answer in self._stores.values() for each in answer["kinds"]}
         return View(
             self._clock_ms,
             said,
@@ -133,7 +135,7 @@ class ClusterHistory:
             join_nodes(events),
             self._cluster,
             stores,
-            [*kinds.values()],
+            kinds,
         )
 
     # --- reports

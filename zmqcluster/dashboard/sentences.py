@@ -6,8 +6,9 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 
-from zmqcluster.dashboard.view import NAMES_MAX, CallRow, EventRow, NodeRow, QueueRow, Sentence, StoreRow
+from zmqcluster.dashboard.view import NAMES_MAX, CallRow, EventRow, KindRow, NodeRow, QueueRow, Sentence, StoreRow
 from zmqcluster.monitoring.text_table import listed
+from zmqcluster.monitoring.worker_counts import shards_setting
 from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.web.edge import Edge
 
@@ -39,6 +40,7 @@ def sentences(
     overloads: Sequence[EventRow],
     clock_ms: int,
     stores: Sequence[StoreRow] = (),
+    kinds: Sequence[KindRow] = (),
 ) -> list[Sentence]:
     """Return the summary at the top of the page.
 
@@ -59,6 +61,7 @@ def sentences(
         *_of_nodes(nodes),
         *_of_cuts(nodes, edges),
         *_of_stores(stores),
+        *_of_kinds(kinds),
         *_of_overloads(overloads, clock_ms),
         *_of_calls(calls),
         *_of_crashes(crashes),
@@ -160,6 +163,21 @@ def _of_stores(stores: Sequence[StoreRow]) -> Iterator[Sentence]:
     elif slow := {each.node: each.median_s for each in stores if each.median_s and each.median_s > SLOW_COMMIT_S}:
         more = f"a commit takes {max(slow.values()):.1f} s on {listed([*slow], NAMES_MAX)}."
         yield Sentence("look", "The store is slow:", more)
+
+
+def _of_kinds(kinds: Sequence[KindRow]) -> Iterator[Sentence]:
+    for kind in kinds:
+        nodes: dict[int, list[str]] = {}
+        for node, shards in kind.configured.items():
+            nodes.setdefault(shards, []).append(node)
+        *former, in_use = map(shards_setting, kind.in_use)
+        if former:
+            more = f"from {listed(former)} to {in_use}. Its workers stop gracefully, and start again when needed."
+            yield Sentence("look", f"{_brief(kind.kind)} is switching", more)
+        elif len(nodes) > 1:
+            settings = "; ".join(f"{shards_setting(n)} on {listed(names, NAMES_MAX)}" for n, names in nodes.items())
+            more = f"{settings}. Until all agree, {in_use} stays in use."
+            yield Sentence("look", f"Nodes differ in the shards of {_brief(kind.kind)}:", more)
 
 
 def _of_overloads(overloads: Sequence[EventRow], clock_ms: int) -> Iterator[Sentence]:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from zmqcluster.monitoring.recent_events import Level
 from zmqcluster.web.edge import Edge
 
-__all__ = ["NAMES_MAX", "CallRow", "EventRow", "NodeRow", "QueueRow", "Sentence", "StoreRow", "View"]
+__all__ = ["NAMES_MAX", "CallRow", "EventRow", "KindRow", "NodeRow", "QueueRow", "Sentence", "StoreRow", "View"]
 
 NAMES_MAX = 4  # a longer list of names is abbreviated
 
@@ -90,6 +90,30 @@ class StoreRow:
     slowest_s: float | None
 
 
+@dataclass(frozen=True, slots=True)
+class KindRow:
+    """The ``Workers`` of one kind on the nodes that answer. A number of shards is 0 for workers without shards.
+
+    Attributes:
+        scope, server: the scope of their supervisor, and the name of their class.
+        in_use: the numbers of shards that are in force: several during a switch.
+        configured: by node, the number with which it was started. It includes the nodes of release 0.1.0.
+        shards, awake: by node, those that run there.
+        max_awake: the settings of the nodes that have one.
+        evicted_per_s: how many workers ``max_awake`` has put to sleep, in the last ten seconds.
+    """
+
+    kind: str
+    scope: str
+    server: str
+    in_use: list[int]
+    configured: dict[str, int]
+    shards: dict[str, int]
+    awake: dict[str, int]
+    max_awake: list[int]
+    evicted_per_s: float
+
+
 @dataclass(slots=True)
 class EventRow:
     """An event that the nodes ``by`` reported; ``times`` counts its repetitions."""
@@ -106,10 +130,7 @@ class EventRow:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """All that the page shows. ``sentences`` begin with the worst, ``events`` with the newest.
-
-    ``kinds`` are the ``Workers`` of the nodes, each with its ``kind``, its supervisor's ``scope`` and its ``server``.
-    """
+    """All that the page shows. ``sentences`` begin with the worst, ``events`` with the newest."""
 
     clock_ms: int
     sentences: list[Sentence]
@@ -120,4 +141,4 @@ class View:
     events: list[EventRow]
     cluster: str = ""
     stores: list[StoreRow] = field(default_factory=list)
-    kinds: list[dict[str, str]] = field(default_factory=list)
+    kinds: list[KindRow] = field(default_factory=list)

@@ -11,7 +11,7 @@ from zmqcluster.dashboard.watch import ANSWER_S_MAX
 from zmqcluster.errors import ClusterError
 from zmqcluster.monitoring import inspect
 
-__all__ = ["saved_keys", "worker_page"]
+__all__ = ["STORE_S_MAX", "saved_keys", "worker_page"]
 
 Fields = dict[str, Any]
 STORE_S_MAX = 4.0  # longer than a node waits for its store
@@ -36,6 +36,7 @@ async def worker_page(members: Sequence[str], kind: str, key: str, *, reads_stor
         "server": hosts[reader]["server"],
         "clock_ms": time.time_ns() // 1_000_000,
         "instances": [{"node": name, "process": process} for name, process in running.items()],
+        "shard": next((hosts[name]["shard"] for name in (*running, reader) if name in hosts), None),
         "unasked": unasked,
         "crash": max(crashes, key=lambda crash: crash["clock_ms"], default=None),
         "saved": saved,
@@ -53,6 +54,10 @@ async def saved_keys(members: Sequence[str], text: str) -> tuple[list[tuple[str,
         *(f"{n} is silent." for n in unasked),
     ]
     keys = {(kind, key) for each in found.values() for kind, key in each.get("found", ()) if kind in readers}
+    sharded = {each["kind"] for answer in answers.values() for each in answer["kinds"] if each["shards"]}
+    for kind in sorted(sharded - {kind for kind, key in keys if key == text}):  # it may be awake without a saved state
+        instances, _ = await _ask_all(list(answers), "instance", kind, text)
+        keys |= {(kind, text) for each in instances.values() if each["process"]}
     return [(kind, key, readers[kind][1]) for kind, key in sorted(keys)], next(iter(problems), "")
 
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from zmqcluster.lab.frame import noun_for
 from zmqcluster.lab.pytest_file import pytest_file
-from zmqcluster.lab.sentences import describe, describe_store
+from zmqcluster.lab.sentences import describe, describe_shards, describe_store
 from zmqcluster.lab.simulated_run import SimulatedRun
 from zmqcluster.lab.story import story
 
@@ -48,10 +49,12 @@ def _frames(run: SimulatedRun) -> Iterator[dict[str, Any]]:
             "edges": [{"one": edge.one, "other": edge.other, "state": edge.state} for edge in frame.edges],
             "cuts": frame.cuts,
             "workers": frame.workers,
+            "noun": noun_for(known),
             "sentences": {
                 "workers": sentences.workers,
                 "reason": error or sentences.reason,
                 "names": sentences.names,
+                "shards": describe_shards(frame),
                 "store": describe_store(frame, run.store.refused[: frame.refused_count], is_used=run.store.is_used),
             },
         }

@@ -10,21 +10,23 @@ A lookup of a name reads the memory of one node, so during a partition two nodes
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
 from itertools import combinations
 
 from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
 from zmqcluster.cluster.replica_keys import REGISTRIES, STRONG_REGISTRIES
 from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
+from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
 from zmqcluster.ids import Pid
 from zmqcluster.lab.script import DOWN, UP, Faults
+from zmqcluster.monitoring.worker_counts import kind_counts
 from zmqcluster.protocol.replication.entries import PID
 from zmqcluster.protocol.replication.keys import decode_key
 from zmqcluster.testing.simulation import Simulation
 from zmqcluster.web.edge import Edge
 
-__all__ = ["LabFrame", "read_frame"]
+__all__ = ["LabFrame", "noun_for", "read_frame"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,7 @@ class LabFrame:
         names: by name, the result of a lookup on each running node: the node of the process.
         ended: the running nodes on which the program has ended.
         refused_count: the requests that the store has refused so far.
+        sharded: by kind and node, the shards that run there and their awake workers.
     """
 
     nodes: Mapping[str, str]
@@ -47,6 +50,7 @@ class LabFrame:
     names: Mapping[str, Mapping[str, str]]
     ended: tuple[str, ...] = ()
     refused_count: int = 0
+    sharded: Mapping[str, Mapping[str, tuple[int, int]]] = field(default_factory=dict)
 
     def running(self, worker: str) -> list[str]:
         """Return the nodes on which the worker runs and can answer."""
@@ -76,7 +80,22 @@ def read_frame(simulation: Simulation, faults: Faults) -> LabFrame:
         {child: tuple(map(_short, pids)) for child, pids in sorted(simulation.children().items())},
         _names(simulation),
         tuple(name for name in running if not simulation.has_program(name)),
+        sharded=_sharded(simulation),
     )
+
+
+def noun_for(children: Collection[str]) -> str:
+    """Return what these keys of ``LabFrame.workers`` are called."""
+    return "shard" if children and all(f"/{SHARD_PREFIX}" in child for child in children) else "worker"
+
+
+def _sharded(simulation: Simulation) -> dict[str, dict[str, tuple[int, int]]]:
+    found: dict[str, dict[str, tuple[int, int]]] = {}
+    for node in simulation.running:
+        for each in kind_counts(simulation.node(node).scheduler):
+            if each.in_use:
+                found.setdefault(each.kind, {})[node] = each.shards, each.awake
+    return found
 
 
 def _edges(simulation: Simulation) -> list[Edge]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-__all__ = ["PROGRAMS", "Program"]
+__all__ = ["PROGRAMS", "SHARDED", "Program"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,3 +22,4 @@ PROGRAMS: Mapping[str, Program] = {
     "unique": Program("zmqcluster.demo.partition.unique:main", "Never twice", "StrongRegistry"),
     "majority": Program("zmqcluster.demo.partition.majority:main", "Only the larger side", "UniformQuorum"),
 }
+SHARDED = "zmqcluster.demo.partition.sharded:main"

@@ -9,12 +9,12 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from zmqcluster.lab.frame import LabFrame
+from zmqcluster.lab.frame import LabFrame, noun_for
 from zmqcluster.lab.recording_store import Refused
 from zmqcluster.lab.script import DOWN, FROZEN, HANGS, UP
 from zmqcluster.monitoring.text_table import listed
 
-__all__ = ["Sentences", "describe", "describe_store"]
+__all__ = ["Sentences", "describe", "describe_shards", "describe_store"]
 
 FIRST_STEP = "Draw a line through the picture to cut the network. Click a node to kill or freeze it."
 NO_WORKERS = "The lab shows the children of a ClusterSupervisor, and this program has started none."
@@ -47,7 +47,17 @@ def describe(frame: LabFrame, known: Sequence[str], *, is_first: bool = False) -
         has_ended = set(_in_state(frame, UP)) <= {*frame.ended}
         return Sentences("No worker runs.", ENDED if has_ended else NO_WORKERS, "")
     reason = FIRST_STEP if is_first else _reason(frame, known)
-    return Sentences(_workers(frame, known), reason, _names(frame))
+    workers, reason = (text.replace("worker", noun_for(known)) for text in (_workers(frame, known), reason))
+    return Sentences(workers, reason, _names(frame))
+
+
+def describe_shards(frame: LabFrame) -> str:
+    """Return how many workers are awake in the shards of each node; "" if there are no shards."""
+    said = []
+    for kind, nodes in frame.sharded.items():
+        places = [f"{node} has {awake:,} in {shards:,}" for node, (shards, awake) in nodes.items()]
+        said.append(f"Awake workers of {kind}: {', '.join(places)} shards.")
+    return " ".join(said)
 
 
 def describe_store(frame: LabFrame, refused: Sequence[Refused], *, is_used: bool) -> str:

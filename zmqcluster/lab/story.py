@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import NamedTuple
 
-from zmqcluster.lab.frame import LabFrame
+from zmqcluster.lab.frame import LabFrame, noun_for
 from zmqcluster.lab.recording_store import Refused
 from zmqcluster.lab.simulated_run import Line, SimulatedRun
 from zmqcluster.monitoring.text_table import listed
@@ -123,11 +123,12 @@ def _workers(frames: list[tuple[int, LabFrame]]) -> Iterator[StoryEntry]:
 
 def _changes(at_ms: int, before: LabFrame, after: LabFrame) -> Iterator[StoryEntry]:
     old, new = _instances(before), _instances(after)
+    noun = noun_for([worker for worker, _ in old ^ new])
     for side in after.sides():
         for verb, instances in (("start", new - old), ("stop", old - new)):
             where = Counter(node for _, node in instances if node in side)
             if where:
-                what = f"1 worker {verb}s" if where.total() == 1 else f"{where.total()} workers {verb}"
+                what = f"1 {noun} {verb}s" if where.total() == 1 else f"{where.total()} {noun}s {verb}"
                 yield StoryEntry(at_ms, "workers", f"{what} on {listed(sorted(where))}")
 
 

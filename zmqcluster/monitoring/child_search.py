@@ -27,12 +27,18 @@ class ChildPlace:
 
 
 async def find_children(text: str, count: int) -> list[ChildPlace]:
-    """Return the first ``count`` children, by scope and id, whose ids contain ``text``, ignoring case."""
+    """Return the first ``count`` children, by scope and id, whose ids contain ``text``, ignoring case.
+
+    Shards are left out, and their workers are not children.
+    """
     found: list[ChildPlace] = []
     for scope, supervisor in SUPERVISORS.items(current_scheduler().node_local):
+        from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX  # slow, unless a supervisor runs
+
         child_ids = supervisor.requests.child_ids()
         for first in range(0, len(child_ids), CHUNK):
             matching = [each for each in child_ids[first : first + CHUNK] if text.lower() in each.lower()]
+            matching = [each for each in matching if not each.startswith(SHARD_PREFIX)]
             found += [ChildPlace(scope, *row) for row in map(supervisor.requests.find, matching) if row is not None]
             found = heapq.nsmallest(count, found, key=attrgetter("scope", "id"))
             await asyncio.sleep(0)

@@ -40,6 +40,7 @@ from zmqcluster.monitoring.node_overview import Overview, PeerOverview, children
 from zmqcluster.monitoring.recent_events import RECENT_EVENTS, Event, RecentEvents
 from zmqcluster.monitoring.supervision_tree import Branch, label_text, tree, tree_with_pauses
 from zmqcluster.monitoring.voters_diagnosis import voter_problems
+from zmqcluster.monitoring.worker_counts import listed_pids
 from zmqcluster.otp.gen_server import call, reply
 from zmqcluster.otp.registry import Registry
 from zmqcluster.otp.registry_table import TABLES
@@ -300,7 +301,7 @@ def process(pid: Pid) -> ProcessInfo | None:
 
 
 def processes(order: Order = "pid", count: int | None = None) -> list[ProcessInfo]:
-    """Return the processes of this node.
+    """Return the processes of this node. Workers in shards are listed only by ``queued`` with a ``count``.
 
     Args:
         order: ``pid``, oldest slot first; ``queued`` or ``memory_bytes``, the largest first.
@@ -314,7 +315,7 @@ def processes(order: Order = "pid", count: int | None = None) -> list[ProcessInf
     scheduler = current_scheduler()
     if order == "queued" and count is not None:
         return list(filter(None, (process(pid) for _, pid in scheduler.longest_queues(count))))
-    found = (process(pid) for pid in scheduler.pids())
+    found = (process(pid) for pid in listed_pids(scheduler))
     return _ordered(list(filter(None, found)), order, count)
 
 
@@ -373,7 +374,7 @@ class Inspector(SystemServer):
         if order == "queued" and count is not None:
             return processes(order, count)
         found: list[ProcessInfo] = []
-        pids = current_scheduler().pids()[: count if order == "pid" else None]
+        pids = listed_pids(current_scheduler())[: count if order == "pid" else None]
         for first in range(0, len(pids), CHUNK):
             found += filter(None, map(process, pids[first : first + CHUNK]))
             if count is not None:

@@ -26,8 +26,8 @@ from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.mail.bell import BELLS, Bell
-from zmqcluster.cluster.workers.switch.server import LayoutServer
 from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, PeerConnection
+from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.registry_table import TABLES
@@ -189,13 +189,14 @@ def _moved(node: Node) -> Iterable[Sample]:
     return [Sample((scope, way), server.moved[way]) for scope, server in _replicas(node) for way in ways]
 
 
-def _per_layout(name: str, help: str, read: Callable[[LayoutServer], int]) -> Metric:
-    """Return a metric of the number of shards of each kind of worker."""
+def _of_workers(name: str, help: str, read: Callable[[KindCounts], int | None]) -> Metric:
+    """Return a metric of each kind of worker that this node hosts; ``read`` returns None if it does not apply."""
 
     def samples(node: Node) -> Iterable[Sample]:
-        return [Sample((each.kind,), read(each)) for _, each in _replicas(node) if isinstance(each, LayoutServer)]
+        values = [(each.kind, read(each)) for each in kind_counts(node.scheduler)]
+        return [Sample((kind,), value) for kind, value in values if value is not None]
 
-    return Metric(name, "gauge", ("kind",), help, samples)
+    return Metric(name, _kind(name), ("kind",), help, samples)
 
 
 # --- letters
@@ -338,15 +339,24 @@ METRICS: tuple[Metric, ...] = (
         "Children of a cluster supervisor taken over in a failover, or handed off to other nodes.",
         _moved,
     ),
-    _per_layout(
+    _of_workers("zmqcluster_workers_awake", "Workers that are awake on this node.", lambda each: each.awake),
+    _of_workers("zmqcluster_workers_max_awake", "The setting max_awake, if there is one.", lambda each: each.max_awake),
+    _of_workers(
+        "zmqcluster_workers_evicted_total", "Workers that max_awake has put to sleep.", lambda each: each.evicted
+    ),
+    _of_workers("zmqcluster_shards", "Shards that run on this node.", lambda each: each.shards),
+    _of_workers(
+        "zmqcluster_shards_configured", "The setting shards of this node; 0 for none.", lambda each: each.configured
+    ),
+    _of_workers(
         "zmqcluster_shards_in_use",
         "The number of shards that this node uses for a kind of worker; 0 for none.",
-        lambda server: server.agreement.shards,
+        lambda each: each.in_use,
     ),
-    _per_layout(
+    _of_workers(
         "zmqcluster_shards_differing_nodes",
         "Nodes that have another setting of shards than this one. The number in use changes only when there are none.",
-        lambda server: len(server.differing),
+        lambda each: len(each.differing),
     ),
     _per_kind(
         "zmqcluster_letters_sent_total",

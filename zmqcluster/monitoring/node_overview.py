@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import current_scheduler, message
+from zmqcluster.monitoring.worker_counts import directories
 from zmqcluster.runtime.current_node import node as own_node
 
 __all__ = ["Overview", "PeerOverview", "children_counts", "overview"]
@@ -26,7 +27,10 @@ class PeerOverview:
 @message(tag="inspect.overview")
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """A node. ``workers`` are the children of cluster supervisors that run on it; ``clock_ms`` is its Unix time."""
+    """A node. ``clock_ms`` is its Unix time.
+
+    ``workers`` are the children of cluster supervisors that run on it. A shard counts as its awake workers.
+    """
 
     node: str
     incarnation: int
@@ -39,12 +43,13 @@ class Overview:
 def overview() -> Overview:
     """Return the overview of the running node."""
     scheduler = current_scheduler()
+    instead_of_shards = sum(each.workers_count - each.shards_count for each in directories(scheduler))
     return Overview(
         scheduler.node,
         scheduler.incarnation,
         time.time_ns() // 1_000_000,
         scheduler.process_count,
-        sum(children_counts().values()),
+        sum(children_counts().values()) + instead_of_shards,
         tuple(map(_peer, own_node().nodes("connected"))),
     )
 

@@ -21,6 +21,7 @@ from zmqcluster import telemetry
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.exits import Crashed
 from zmqcluster.monitoring.masking import masked_text
+from zmqcluster.monitoring.worker_counts import directories
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.runtime.overload import REASONS, describe_overload
@@ -131,8 +132,10 @@ def _server(fields: Fields) -> str:
     return f"{fields['server']} {which}" if which else fields["server"]
 
 
-def _workers(count: int) -> str:
-    return "one worker" if count == 1 else f"{count:,} workers"
+def _children(fields: Fields, count: int) -> str:
+    sharded = [each.starter.supervisor.scope for each in directories(current_scheduler()) if each.in_use[0]]
+    noun = "shard" if fields["scope"] in sharded else "worker"
+    return f"one {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
 FORMATS = {
@@ -155,12 +158,12 @@ FORMATS = {
         "bad", lambda f: f"{f['kind']}/{f['key']}", lambda f: f"failed in the job {f['job']}: {_reason(f)}", _trace
     ),
     "supervisor.taken": EventFormat(
-        "look", lambda f: f["scope"], lambda f: f"starts {_workers(f['count'])} of {f['lost']} on {f['node']}"
+        "look", lambda f: f["scope"], lambda f: f"starts {_children(f, f['count'])} of {f['lost']} on {f['node']}"
     ),
     "supervisor.given": EventFormat(
         "good",
         lambda f: f["scope"],
-        lambda f: f"has moved {_workers(sum(f['counts'].values()))} from {f['node']}: {f['why']}",
+        lambda f: f"has moved {_children(f, sum(f['counts'].values()))} from {f['node']}: {f['why']}",
     ),
     "mailbox.long": EventFormat("look", lambda f: f["pid"], lambda f: f"has {f['queued']:,} messages waiting"),
     "mailbox.full": EventFormat("bad", lambda f: f["pid"], lambda f: f"has a full mailbox of {f['bound']:,} messages"),

@@ -16,6 +16,7 @@ from typing import Any
 
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.ids import Pid
+from zmqcluster.monitoring.worker_counts import listed_pids
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.supervision.child_table import ChildInfo
 from zmqcluster.otp.supervisor import Supervisor
@@ -28,7 +29,7 @@ CHUNK = 2_000  # processes read in one turn of the event loop: a millisecond or 
 @message(tag="inspect.branch")
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """A supervised process and its children; ``left_out`` counts those above the limit.
+    """A supervised process and its children; ``left_out`` counts those above the limit, or all workers of a shard.
 
     ``id`` is its child id, None for a root and for a process that no supervisor lists. ``state`` is running, restarting
     or stopped.
@@ -49,17 +50,17 @@ def tree(children_max: int | None = None) -> list[Branch]:
 
     Args:
         children_max: maximum number of children of each supervisor in the result.
-    Cost: a microsecond for each process of the node, and some for each branch.
+    Cost: a microsecond for each process of the node that is not in a shard, and some for each branch.
     """
     builder = TreeBuilder(children_max)
-    builder.read(current_scheduler().pids())
+    builder.read(listed_pids(current_scheduler()))
     return builder.trees()
 
 
 async def tree_with_pauses(children_max: int | None = None) -> list[Branch]:
     """As ``tree``, while other processes run."""
     builder = TreeBuilder(children_max)
-    pids = current_scheduler().pids()
+    pids = listed_pids(current_scheduler())
     for first in range(0, len(pids), CHUNK):
         builder.read(pids[first : first + CHUNK])
         await asyncio.sleep(0)
@@ -118,6 +119,8 @@ class TreeBuilder:
                 return list(islice(server.listed(), self._children_max)), server.size()
             except AttributeError:  # its init has not finished
                 return [], 0
+        if hasattr(server, "unlisted_count"):  # a shard
+            return [], server.unlisted_count()
         started = self._started.get(pid, [])
         id_of = getattr(server, "child_id_of", lambda _: None)  # of a cluster supervisor
         return [ChildInfo(id_of(each) or "", each, "running", "") for each in started[: self._children_max]], len(

@@ -18,7 +18,8 @@ from zmqcluster.ids import NodeName
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
 from zmqcluster.monitoring.inspect import Branch, Event, NodeInfo, Order, OverloadInfo, ProcessInfo
-from zmqcluster.monitoring.text_table import columns, size
+from zmqcluster.monitoring.text_table import columns, listed, size
+from zmqcluster.monitoring.worker_counts import KindCounts, shards_setting
 
 __all__ = [
     "PROCESS_COLUMNS",
@@ -36,6 +37,8 @@ PROCESSES_SHOWN = 20
 CHILDREN_SHOWN = 10
 EVENTS_SHOWN = 5
 OVERLOAD_SHOWN = 5
+NAMES_MAX = 4
+ANSWER_S_MAX = 5.0
 CHARACTERS_MAX = 60  # of a label
 NEW_LINE = "\n"
 PROCESS_COLUMNS = ("PROCESS", "NAME", "STATUS", "QUEUED", "MEMORY", "LINKS", "CURRENT")
@@ -49,6 +52,7 @@ class NodeSnapshot(NamedTuple):
     processes: Sequence[ProcessInfo]
     events: Sequence[Event] = ()  # the oldest first
     overload: Sequence[OverloadInfo] = ()  # the largest count first
+    kinds: Sequence[KindCounts] = ()
 
 
 TakeSnapshot = Callable[[Order], Awaitable[NodeSnapshot]]  # with the processes in this order
@@ -98,16 +102,18 @@ async def _connect_and_show(show: Callable[[TakeSnapshot], Awaitable[None]], tar
 
     async def take_snapshot(order: Order) -> NodeSnapshot:
         try:
-            node, trees, processes, report, overload = await asyncio.gather(
+            node, trees, processes, report, overload, workers = await asyncio.gather(
                 inspector.node(),
                 inspector.tree(CHILDREN_SHOWN),
                 inspector.processes(order, PROCESSES_SHOWN),
                 inspector.report(),
                 inspect.overload_at(target),
+                inspect.ask_about_workers(target, ("store",), ANSWER_S_MAX),
             )
         except NoProcessError:
             raise NoProcessError(f"{target}: it runs no inspector, start it with zc.run") from None
-        return NodeSnapshot(node, trees, processes, report.events, overload)
+        kinds = [KindCounts._make(each[name] for name in KindCounts._fields) for each in workers.get("kinds", ())]
+        return NodeSnapshot(node, trees, processes, report.events, overload, kinds)
 
     await show(take_snapshot)
 
@@ -118,9 +124,10 @@ def screen(
     processes: Sequence[ProcessInfo],
     events: Sequence[Event] = (),
     overload: Sequence[OverloadInfo] = (),
+    kinds: Sequence[KindCounts] = (),
 ) -> Iterator[str]:
     """Yield the lines of one screen."""
-    yield from summary(node, events, overload)
+    yield from summary(node, events, overload, kinds)
     yield ""
     for branch in trees:
         yield from _branch(branch, "")
@@ -130,7 +137,12 @@ def screen(
         yield f"... and {node.processes - len(processes)} more with equal or shorter queues"
 
 
-def summary(node: NodeInfo, events: Sequence[Event] = (), overload: Sequence[OverloadInfo] = ()) -> Iterator[str]:
+def summary(
+    node: NodeInfo,
+    events: Sequence[Event] = (),
+    overload: Sequence[OverloadInfo] = (),
+    kinds: Sequence[KindCounts] = (),
+) -> Iterator[str]:
     """Yield the lines about the node as a whole, with the last of its events."""
     yield f"{node.name}  os pid {node.os_pid}  {node.processes} processes  {node.dropped_messages} dropped messages"
     errors = ", ".join(f"{count} {name}" for name, count in sorted(node.counters.items()) if count)
@@ -143,6 +155,8 @@ def summary(node: NodeInfo, events: Sequence[Event] = (), overload: Sequence[Ove
     for peer in node.peers:
         traffic = f"sent {size(peer.sent_bytes)}, received {size(peer.received_bytes)}"
         yield f"  connected to {peer.node}: {traffic}, waiting {size(peer.buffered_bytes)}"
+    for kind in kinds:
+        yield from _kind_lines(kind)
     for registry in node.registries:
         yield f"  registry {registry.name} ({registry.kind}): {registry.count}"
     for event in events[-EVENTS_SHOWN:]:
@@ -150,18 +164,30 @@ def summary(node: NodeInfo, events: Sequence[Event] = (), overload: Sequence[Ove
         yield f"  {at:%H:%M:%S} {event.about} {event.text.partition(NEW_LINE)[0]}"
 
 
+def _kind_lines(kind: KindCounts) -> Iterator[str]:
+    shards = f" in {kind.shards:,} of {kind.in_use:,} shards" if kind.in_use and not kind.former else ""
+    limit = "" if kind.max_awake is None else f", max_awake {kind.max_awake:,}, {kind.evicted:,} evicted"
+    yield f"  workers {kind.kind}: {kind.awake:,} awake{shards}{limit}"
+    if kind.former:
+        yield f"    switching from {listed([*map(shards_setting, kind.former)])} to {shards_setting(kind.in_use)}"
+    if kind.differing or kind.configured != kind.in_use:
+        others = f", unlike {listed(sorted(kind.differing), NAMES_MAX)}" if kind.differing else ""
+        yield f"    {shards_setting(kind.in_use)} is in use; this node has {shards_setting(kind.configured)}{others}"
+
+
 def branch_title(branch: Branch) -> str:
     """Return the line of a supervised process."""
     title = " ".join(dict.fromkeys(filter(None, (branch.id, *branch.names))))
     state = "" if branch.state == "running" else f"  {branch.state}"
-    return f"{branch.label or '-'}{f' ({title})' if title else ''}{state}"
+    unlisted = f"  {branch.left_out:,} awake" if branch.left_out and not branch.children else ""  # in a shard
+    return f"{branch.label or '-'}{f' ({title})' if title else ''}{state}{unlisted}"
 
 
 def _branch(branch: Branch, indent: str) -> Iterator[str]:
     yield f"{indent}{branch_title(branch)}"
     for child in branch.children:
         yield from _branch(child, indent + "  ")
-    if branch.left_out:
+    if branch.left_out and branch.children:
         yield f"{indent}  ... and {branch.left_out} more"
 
 

@@ -131,7 +131,8 @@ class TopScreen(App[None]):
     def show(self, snapshot: NodeSnapshot) -> None:
         """Replace the content of the screen."""
         paused = "  paused" if self._is_paused else ""
-        lines = [*summary(snapshot.node, snapshot.events, snapshot.overload), f"processes by {self._order}{paused}"]
+        lines = [*summary(snapshot.node, snapshot.events, snapshot.overload, snapshot.kinds)]
+        lines.append(f"processes by {self._order}{paused}")
         self.query_one("#summary", Static).update("\n".join(lines))
         trees = self.query_one("#trees", Tree)
         trees.clear()
@@ -145,7 +146,7 @@ class TopScreen(App[None]):
 
 
 def _add_branch(parent: TreeNode[None], branch: Branch) -> None:
-    if not branch.children and not branch.left_out:
+    if not branch.children:
         parent.add_leaf(branch_title(branch))
         return
     node = parent.add(branch_title(branch), expand=True)

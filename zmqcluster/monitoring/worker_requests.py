@@ -1,7 +1,7 @@
 """Answers of an inspector to requests about workers, from the dashboard and the command ``call``.
 
-    ("store",)                      the node's commits and backlog, and the kinds of workers that it hosts
-    ("instance", kind, key)         whether the worker runs here, and its last crash here
+    ("store",)                      the node's commits and backlog, and its KindCounts: see worker_counts.py
+    ("instance", kind, key)         whether the worker runs here, its shard, and its last crash here
     ("saved", kind, key)            see saved_worker.py
     ("find", text)                  the saved workers with this key, or KIND/KEY
     ("call", kind, key, ...)        calls the worker, as a handle of ``Workers`` does
@@ -21,13 +21,16 @@ from typing import Any
 from zmqcluster.cluster.workers.call import WorkerCall
 from zmqcluster.cluster.workers.mail.bell import BELLS, Host
 from zmqcluster.cluster.workers.outbox import current_outbox
-from zmqcluster.cluster.workers.via import WorkerVia
+from zmqcluster.cluster.workers.shards.layout import ShardedLayout
+from zmqcluster.cluster.workers.switch.layout import SwitchingLayout
+from zmqcluster.cluster.workers.via import Layout, WorkerVia
 from zmqcluster.core import STATE_WRITER, CallMethod, CastMethod, current_scheduler
 from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError
 from zmqcluster.monitoring.masking import masked_text
 from zmqcluster.monitoring.recent_events import RECENT_EVENTS
 from zmqcluster.monitoring.saved_worker import load_saved, saved_worker
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
+from zmqcluster.monitoring.worker_counts import kind_counts
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.runtime.current_node import node
@@ -81,10 +84,8 @@ def _writer() -> StateWriter | None:
 
 
 def _store() -> Fields:
-    kinds = [
-        {"kind": kind, "scope": host.supervisor.scope, "server": host.starter.server.__name__}
-        for kind, host in _hosts().items()
-    ]
+    hosts = _hosts()
+    kinds = [each._asdict() for each in kind_counts(current_scheduler()) if each.kind in hosts]
     if (writer := _writer()) is None:
         return {"kinds": kinds, "store": None}
     store = writer.store
@@ -118,9 +119,19 @@ def _instance(key: Key) -> Fields:
         "server": None if server is None else server.__name__,
         "allows_values": node().inspect_values,
         "found_on": None if pid is None else str(pid.node),
+        "shard": None if host is None else _shard(host.starter.layout, key.name),
         "process": process and {name: process[name] for name in ("status", "queued", "current")},
         "crash": crash and asdict(crash),
     }
+
+
+def _shard(layout: Layout, key: str) -> Fields | None:
+    """``node`` is None if the shard does not run."""
+    layout = layout.layout_of(key) if isinstance(layout, SwitchingLayout) else layout
+    if not isinstance(layout, ShardedLayout):
+        return None
+    node_name = layout.node_of(key)
+    return {"number": layout.shard_of(key), "count": layout.shards, "node": node_name and str(node_name)}
 
 
 async def _read(read: Callable[[], Awaitable[Fields]]) -> Fields:

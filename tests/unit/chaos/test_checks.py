@@ -52,3 +52,12 @@ def test_what_callers_were_told_is_compared_with_what_runs() -> None:
 def test_long_lists_are_shortened() -> None:
     journal = {str(number): True for number in range(1005)}
     assert [*problems(healthy(), journal)] == ["acknowledged workers that do not run: 0, 1, 2, 3, 4 and 1,000 more"]
+
+
+def test_kinds_may_have_shards_of_one_id_but_no_worker_twice() -> None:
+    shard, snapshots = "zmqcluster.shard:0/1", healthy()
+    for (node, snapshot), scope in zip(snapshots.items(), ("carts", "orders"), strict=True):
+        snapshot["children"][scope] = {shard: [node, "running"]}
+        snapshot["processes"][scope] = {shard: PID_A}
+        snapshot["in_shards"] = ["carts/aisha"]
+    assert [*problems(snapshots, {})] == ["workers that run more than once: carts/aisha"]

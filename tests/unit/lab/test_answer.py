@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import subprocess
 import sys
 from contextlib import suppress
@@ -14,7 +15,7 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.lab.answer import answer
 from zmqcluster.lab.output import LINES_MAX, collect_output
-from zmqcluster.lab.programs import PROGRAMS
+from zmqcluster.lab.programs import PROGRAMS, SHARDED
 from zmqcluster.lab.script import parse_script
 from zmqcluster.lab.simulated_run import SimulatedRun, run_script
 from zmqcluster.program.load import load
@@ -132,3 +133,12 @@ def test_endless_output_is_truncated_with_a_note() -> None:
         str(LINES_MAX - 2),
         f"… the lab shows the first {LINES_MAX} lines",
     ]
+
+
+def test_shards_are_called_shards_and_their_workers_are_counted() -> None:
+    script = {"program": "own", "seed": 1, "until_ms": 1_000, "actions": [{"at_ms": 100, "do": "crash", "node": "b"}]}
+    found = answered(SHARDED, script, 3)
+    assert sentences(found)[0] == sentences(found)[-1] == "All 24 shards run once."
+    assert any(" shards start on " in entry.text for entry in found["story"])
+    counts = re.findall(r"has (\d+) in (\d+)", found["frames"][0]["sentences"]["shards"])
+    assert [sum(map(int, column)) for column in zip(*counts, strict=True)] == [120, 24]

@@ -4,7 +4,7 @@ import { byId, element } from "./shared/element.js"
 import { Picture } from "./shared/picture.js"
 import { showFound, showNode } from "./details.js"
 import { labelLink, setKinds } from "./links.js"
-import { table, trend } from "./table.js"
+import { shardsText, table, trend } from "./table.js"
 import { showWorker } from "./worker.js"
 import { Workers } from "./workers.js"
 
@@ -59,7 +59,8 @@ function show(view) {
   byId("sentences").replaceChildren(...view.sentences.map(({ level, what, more }) =>
     element("li", { class: level }, element("span", {}, element("b", {}, what), ` ${more}`))))
   showPicture(view)
-  showNodes(view.nodes)
+  showNodes(view.nodes, view.kinds)
+  showKinds(view.kinds)
   showQueues(view.queues)
   showCalls(view.calls)
   showStores(view.stores)
@@ -74,19 +75,40 @@ function showPicture({ nodes, edges }) {
   if (!isDrawn) return
   const { places, each } = workers.place(nodes)
   picture.draw({ nodes, edges, workers: places })
-  byId("scale").textContent = each === 1 ? "a worker" : `${each} workers`
+  byId("scale").textContent = each === 1 ? "a worker" : `${each.toLocaleString("en")} workers`
 }
 
-function showNodes(all) {
+function showNodes(all, kinds) {
   const nodes = all.length <= NODES_DRAWN_MAX ? all : [...all].sort((one, other) => (URGENCY[one.state] ?? 1) - (URGENCY[other.state] ?? 1))
-  table(byId("nodes"), ["node", "state", "#workers", "last two minutes", "-processes", "-seen by"], nodes.map(node => [
+  const hasShards = kinds.some(kind => kind.in_use.some(Boolean))
+  const shardsOf = node => kinds.some(kind => node.name in kind.shards) ? sum(kinds.map(kind => kind.shards[node.name] ?? 0)) : "–"
+  table(byId("nodes"), ["node", "state", ...(hasShards ? ["#shards"] : []), "#workers", "last two minutes", "-processes", "-seen by"], nodes.map(node => [
     element("button", { "data-key": node.full_name, onclick: () => showNode(node.full_name) }, node.name),
     element("span", { class: node.state === "up" ? "good" : node.state === "down" ? "bad" : "look" }, node.state),
-    node.workers ?? unknown(node), trend(node.workers_then, node.states_then), node.processes ?? unknown(node), `${node.seen_by} of ${node.others}`,
+    ...(hasShards ? [shardsOf(node)] : []), node.workers ?? unknown(node), trend(node.workers_then, node.states_then), node.processes ?? unknown(node), `${node.seen_by} of ${node.others}`,
   ]), "No node responds.")
 }
 
 const unknown = node => node.state === "down" ? "–" : "?"
+
+function showKinds(kinds) {
+  byId("awake").hidden = !kinds.length
+  const hasLimit = kinds.some(kind => kind.max_awake.length)
+  table(byId("kinds"), ["kind", "#shards", "#awake", "-per node", ...(hasLimit ? ["-max_awake", "#evicted/s"] : [])], kinds.map(kind => [
+    kind.kind, shardsCell(kind), sum(Object.values(kind.awake)), range(Object.values(kind.awake)),
+    ...(!hasLimit ? [] : kind.max_awake.length ? [range(kind.max_awake), rate(kind.evicted_per_s)] : ["–", "–"]),
+  ]), "")
+}
+
+// The numbers in force, and those that wait for the end of a deploy.
+function shardsCell({ in_use, configured }) {
+  const waiting = [...new Set(Object.values(configured))].filter(count => !in_use.includes(count))
+  return element("span", { class: waiting.length || in_use.length > 1 ? "look" : null },
+    in_use.map(shardsText).join(" → "), waiting.length > 0 && ` (set: ${waiting.map(shardsText).join(", ")})`)
+}
+
+const sum = numbers => numbers.reduce((one, other) => one + other, 0)
+const range = numbers => [...new Set([Math.min(...numbers), Math.max(...numbers)])].map(each => each.toLocaleString("en")).join(" – ")
 
 function showQueues(queues) {
   table(byId("queues"), ["process", "node", "#queued", "-", "#growth/s"], queues.slice(0, 8).map(queue =>

@@ -17,6 +17,8 @@ export function table(target, heads, rows, none) {
     element("tbody", {}, ...rows.map(row => element("tr", {}, ...row.map((value, index) => cell("td", value, index))))))
 }
 
+export const shardsText = count => count ? count.toLocaleString("en") : "none"
+
 // The values of the last two minutes, the newest at the right. `states` are a bar below.
 export function trend(values, states = []) {
   const most = Math.max(1, ...values), step = WIDTH / 119, room = HEIGHT - BAR - 4

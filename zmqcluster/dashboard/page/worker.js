@@ -43,13 +43,15 @@ function draw(found) {
   ]
 }
 
-function place({ instances, server, saved }) {
+function place({ instances, server, saved, shard, unasked }) {
+  const isUnknown = !instances.length && unasked.includes(shard?.node)
   const nodes = instances.map(each => each.node).join(" and "), has = saved.size_bytes != null
   const [level, what] = instances.length > 1 ? ["bad", `Runs on both ${nodes}.`] : nodes ? ["good", `Runs on ${nodes}.`]
-    : saved.problem ? ["look", "Does not run."] : has ? ["", "Sleeps."] : ["look", "Does not run, and has never saved a state."]
-  const more = instances.length > 1 ? "The store refuses the changes of the stale instance." : !nodes && has ? "A call, an alarm or mail wakes it." : ""
+    : isUnknown ? ["look", "The node of its shard does not answer."] : saved.problem ? ["look", "Does not run."] : has ? ["", "Sleeps."] : ["look", "Does not run, and has never saved a state."]
+  const more = instances.length > 1 ? "The store refuses the changes of the stale instance." : !nodes && has && !isUnknown ? "A call, an alarm or mail wakes it." : ""
   const process = instances[0]?.process
-  const facts = [`class ${server}`, has && `version ${saved.version}`, has && `state of ${size(saved.size_bytes)}`,
+  const facts = [`class ${server}`, shard && `shard ${shard.number} of ${shard.count}, ${shard.node ? `on ${shard.node}` : "which does not run yet"}`,
+    has && `version ${saved.version}`, has && `state of ${size(saved.size_bytes)}`,
     process && count(process.queued, "queued message"), process?.current && `now in ${process.current}`]
   return [element("p", {}, element("b", { class: level }, what), ` ${more}`), element("p", { class: "note" }, facts.filter(Boolean).join(" · "))]
 }

@@ -4,5 +4,5 @@
     unique      names stay unique: a worker needs a majority of the nodes for its name
     majority    only the side with a majority runs workers
 
-The partition lab shows them side by side.
+The partition lab shows them side by side. With ``--shards`` it runs a fourth, ``sharded``.
 """

@@ -145,6 +145,8 @@ function show(at_ms) {
   byId("workers").textContent = frame.sentences.workers
   byId("reason").textContent = frame.sentences.reason
   byId("names").textContent = frame.sentences.names
+  byId("noun").textContent = frame.sentences.shards && frame.noun === "worker" ? "a worker or a shard" : `a ${frame.noun}`
+  byId("shards").textContent = frame.sentences.shards
   byId("store").textContent = frame.sentences.store
   byId("heal").hidden = !frame.cuts.length
   byId("heal").className = "next"
