@@ -55,8 +55,10 @@ def describe_shards(frame: LabFrame) -> str:
     """Return how many workers are awake in the shards of each node; "" if there are no shards."""
     said = []
     for kind, nodes in frame.sharded.items():
-        places = [f"{node} has {awake:,} in {shards:,}" for node, (shards, awake) in nodes.items()]
-        said.append(f"Awake workers of {kind}: {', '.join(places)} shards.")
+        places = [
+            f"{node} has {awake:,} in {count:,} shard{'s' * (count != 1)}" for node, (count, awake) in nodes.items()
+        ]
+        said.append(f"Awake workers of {kind}: {', '.join(places)}.")
     return " ".join(said)
 
 

@@ -94,7 +94,7 @@ const unknown = node => node.state === "down" ? "–" : "?"
 function showKinds(kinds) {
   byId("awake").hidden = !kinds.length
   const hasLimit = kinds.some(kind => kind.max_awake.length)
-  table(byId("kinds"), ["kind", "#shards", "#awake", "-per node", ...(hasLimit ? ["-max_awake", "#evicted/s"] : [])], kinds.map(kind => [
+  table(byId("kinds"), ["kind", "#shards", "#awake", "-per node", ...(hasLimit ? ["-max_awake", "-evicted/s"] : [])], kinds.map(kind => [
     kind.kind, shardsCell(kind), sum(Object.values(kind.awake)), range(Object.values(kind.awake)),
     ...(!hasLimit ? [] : kind.max_awake.length ? [range(kind.max_awake), rate(kind.evicted_per_s)] : ["–", "–"]),
   ]), "")
@@ -104,7 +104,7 @@ function showKinds(kinds) {
 function shardsCell({ in_use, configured }) {
   const waiting = [...new Set(Object.values(configured))].filter(count => !in_use.includes(count))
   return element("span", { class: waiting.length || in_use.length > 1 ? "look" : null },
-    in_use.map(shardsText).join(" → "), waiting.length > 0 && ` (set: ${waiting.map(shardsText).join(", ")})`)
+    in_use.map(shardsText).join(" → "), waiting.length > 0 && ` (${waiting.map(shardsText).join(", ")} configured)`)
 }
 
 const sum = numbers => numbers.reduce((one, other) => one + other, 0)

@@ -44,6 +44,6 @@ async function showAnswer(title, path, draw) {
 function branch({ title, id, scope, label, state, children, left_out }, parentScope) {
   const below = [...children.map(each => branch(each, scope)), ...(left_out && children.length ? [element("li", { class: "faint" }, `and ${left_out} more`)] : [])]
   return element("li", {}, childLink(parentScope, id, title), label && label !== title && element("span", { class: "faint" }, ` ${label}`),
-    left_out > 0 && !children.length && ` ${left_out.toLocaleString("en")} awake`, // a shard lists no workers
+    left_out > 0 && !children.length && ` · ${left_out.toLocaleString("en")} awake`, // a shard lists no workers
     state !== "running" && element("span", { class: "look" }, ` ${state}`), below.length > 0 && element("ul", {}, ...below))
 }
