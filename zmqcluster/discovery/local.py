@@ -20,6 +20,7 @@ __all__ = ["AnnounceOnly", "Local"]
 
 MANY_NODES = 20  # with more, the directory is read rarely: a node that starts connects to the others itself
 RARE_INTERVALS = 20
+DIALS_BEHIND_MAX = 4
 
 
 class Local(Discovery):
@@ -37,7 +38,7 @@ class Local(Discovery):
     def __init__(self, run_dir: str | Path | None = None, **options: Unpack[DiscoveryOptions]) -> None:
         super().__init__(**options)
         self._entries = NodeEntries(Path(run_dir) if run_dir is not None else None)
-        self._has_changed = asyncio.Event()
+        self._has_changed, self._dialling = asyncio.Event(), asyncio.Lock()
         self._up: set[str] = set()
         self._connected_at: dict[str, Address] = {}  # the nodes whose entries were read during their present session
 
@@ -50,11 +51,22 @@ class Local(Discovery):
 
     async def wait(self) -> None:
         await super().wait()
-        if len(self._up) > MANY_NODES and self._up.issuperset(self._known):
+        missing_count = len(self._known.keys() - self._up)
+        if missing_count > DIALS_BEHIND_MAX and len(self._known) > MANY_NODES:  # reading their entries would delay them
+            await asyncio.sleep(RARE_INTERVALS // 2 * self.interval_s)
+        elif not missing_count and len(self._up) > MANY_NODES:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(RARE_INTERVALS * self.interval_s):
                     await self._has_changed.wait()
         self._has_changed.clear()
+
+    async def _try_connect(self, address: Address) -> bool:
+        """Among many nodes, dial one at a time: they share this host's cores, and all at once would time out."""
+        if len(self._known) <= MANY_NODES:
+            return await super()._try_connect(address)
+        await asyncio.sleep(self._random.random() * self._node.timing.retry_ms / 1000)  # each node in another order
+        async with self._dialling:
+            return await super()._try_connect(address)
 
     def _on_event(self, event: NodeUp | NodeDown) -> None:
         self._connected_at.pop(event.node, None)
@@ -65,6 +77,7 @@ class Local(Discovery):
     async def announce(self, host: Host) -> None:
         await self._entries.announce(host)
         self._up, self._connected_at, self._has_changed = {host.name}, {}, asyncio.Event()
+        self._dialling = asyncio.Lock()
 
     async def withdraw(self) -> None:
         await self._entries.withdraw()

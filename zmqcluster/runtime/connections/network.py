@@ -45,7 +45,8 @@ from zmqcluster.transport.run_directory import RunDirectories, is_of_this_host, 
 
 __all__ = ["Network", "dial_endpoints"]
 
-NEIGHBOUR_DIALS_MAX = 512  # concurrent dials of neighbours; each needs three sockets
+NEIGHBOUR_DIALS_MAX = 512  # neighbours that are dialled or wait for it; each dial needs three sockets
+MANY_NODES, DIALS_AMONG_MANY = 20, 2  # a large cluster that dials all at once may finish no handshake in time
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -78,6 +79,7 @@ class Network:
         self._scheduler = scheduler
         self.hidden: set[str] = set()  # hidden peers with a session
         self.dialled_neighbours: set[str] = set()  # neighbours of peers that this node is connecting to
+        self._waiting_neighbours: dict[str, Neighbour] = {}  # those that are dialled next
         self._is_open = False
         self._transport = transport
         self._timing = timing
@@ -214,14 +216,24 @@ class Network:
         for each in neighbours:
             if each.name in self.connections.up or each.name in self.dialled_neighbours:
                 continue
-            has_room = len(self.dialled_neighbours) < NEIGHBOUR_DIALS_MAX
-            if has_room and self.connections.is_wanted(each.name, each.incarnation):
-                self.dialled_neighbours.add(each.name)
+            if len(self.dialled_neighbours) + len(self._waiting_neighbours) < NEIGHBOUR_DIALS_MAX:
+                self._waiting_neighbours[each.name] = each
+        self._dial_neighbours()
+
+    def _dial_neighbours(self) -> None:
+        """Dial the neighbours that wait: all at once, or in a large cluster a few at a time."""
+        waiting, dialled = self._waiting_neighbours, self.dialled_neighbours
+        is_large = len(self.connections.up.keys() | waiting.keys() | dialled) > MANY_NODES
+        while waiting and not (is_large and len(dialled) >= DIALS_AMONG_MANY):
+            each = waiting.pop(self._random.choice(list(waiting)) if is_large else next(iter(waiting)))
+            if each.name not in self.connections.up and self.connections.is_wanted(each.name, each.incarnation):
+                dialled.add(each.name)
                 is_up = self.connections.connect(each.name, each.endpoints)
                 is_up.add_done_callback(partial(self._on_neighbour_dialled, each.name))
 
     def _on_neighbour_dialled(self, node: str, _: asyncio.Future[bool]) -> None:
         self.dialled_neighbours.discard(node)
+        self._dial_neighbours()
 
     def has_heartbeat(self, peer: str) -> bool:
         return self.detector.has_heartbeat(peer, self.connections.now_ms())
