@@ -439,7 +439,7 @@ cdef class Scheduler(FrameReceiver):
         return find_longest_queues(self, count)
 
     def pids(self, tuple skipped=()):
-        """The pids of the live processes, in the order of their slots; without servers of the Behaviours ``skipped``."""
+        """The pids of the live processes, in the order of their slots, except those of ``skipped`` Behaviours."""
         cdef uint32_t slot
         cdef PyObject* process
         cdef list found = []
