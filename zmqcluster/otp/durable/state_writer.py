@@ -8,7 +8,8 @@ time out, or are refused if the backlog is too large (native/process/durable_bac
 
 If the store refuses a change because another instance of the server has committed one, this instance is stale and
 stops. A revision check has the same effect. It runs before each reply while the instance may be stale (staleness.py),
-and every CHECK_S. Workers in shards are not checked while they are idle, but at their first message after that time.
+and every CHECK_S. Workers in shards are checked at their first message after that time instead, when its handler has
+run. So that it does not run on a stale state, they are also checked once after a node joins or a duplicate ends.
 """
 
 from __future__ import annotations
@@ -143,6 +144,7 @@ class StateWriter(ChangeQueue):
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
         self._is_duplicate_told = False
+        self._checks_all = False  # whether the next periodic check includes the workers in shards
         self._check_timer: Ref | None = None
         self._used_s = self.now_s()  # of the last message that a check has seen
         self._logged = RateLimit()
@@ -242,7 +244,7 @@ class StateWriter(ChangeQueue):
             current_scheduler().loop.call_soon(self._tell_of_duplicates, self._staleness)
 
     def _tell_of_duplicates(self, staleness: Staleness) -> None:
-        self._is_duplicate_told = False
+        self._is_duplicate_told, self._checks_all = False, True
         staleness.doubt()
         self._tell_listeners(DUPLICATE_ENDED)
 
@@ -282,6 +284,7 @@ class StateWriter(ChangeQueue):
                     self._other_stores.on_message(message)
                     if isinstance(message, NodeUp):
                         self.stages.on_node_up(message.node)
+                        self._checks_all |= message.node in node().nodes_without_clients()
         finally:
             await self._save_last_changes()
             await self.store.close()
@@ -356,6 +359,7 @@ class StateWriter(ChangeQueue):
                     self._requests.hear(peer, problem)
                 case news if news == DUPLICATE_ENDED and self._staleness is not None:
                     self._staleness.doubt()
+                    self._checks_all = True
 
     async def _end_forgotten(self, key: Key, forgetting: Call) -> None:
         await self.end_if_stale(key)
@@ -490,7 +494,8 @@ class StateWriter(ChangeQueue):
                 await self._restart_timers(servers)
             for _ in IdleRound(servers, now_s).steps(ROWS_MAX) if servers.count else ():
                 await self._let_callers_pass()
-        checked = [state for each in self._kinds.values() if each.is_checked_periodically for state in each.states()]
+        kinds = [each for each in self._kinds.values() if each.is_checked_periodically or self._checks_all]
+        checked, self._checks_all = [state for each in kinds for state in each.states()], False
         for states in _batches(checked):
             await asyncio.sleep(0)  # the next await may not wait: copies in memory answer at once
             changes = [state.last_change(Change) for state in states]
