@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 from collections.abc import Iterator
 from typing import Any
 
@@ -22,10 +23,11 @@ from tests.simulation.sharded_workers import (
     running,
     starts,
 )
+from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.cluster.workers.shards.ids import address_prefix, count_of, shard_id, shard_of
-from zmqcluster.core import encode
+from zmqcluster.core import STATE_WRITER, encode
 from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.testing import Simulation
 
@@ -130,6 +132,29 @@ def test_key_that_no_worker_can_have_is_refused(cluster: Simulation, key: str) -
             cluster.run_on(name, meters[key].read)
 
 
+@pytest.mark.parametrize("former", [(), (0,)], ids=["shards", "switch"])
+def test_name_of_a_shard_is_not_taken_for_a_worker(cluster: Simulation, former: tuple[int, ...]) -> None:
+    key = shard_id(shard_of(key_on(cluster, "a"), SHARDS), SHARDS)
+    cluster.at("a", lambda: directory_of(KIND).use(SHARDS, former))
+    assert cluster.at("a", lambda: meters.names.whereis(key)) is None
+    with pytest.raises(zc.ConfigError):
+        cluster.run_on("a", meters[key].read)
+
+
+def test_key_of_a_shard_is_an_ordinary_one_without_shards() -> None:
+    workers = zc.Workers(Meter)
+    with running(workers) as cluster:
+        join_as_client(cluster, workers)
+        assert cluster.run_on("a", lambda: workers[shard_id(1, SHARDS)].add("a")) == 1
+        assert cluster.run_on("d", lambda: workers[shard_id(2, SHARDS)].add("d")) == 1
+
+
+def test_worker_has_a_plain_key_whatever_its_first_sender_had(cluster: Simulation) -> None:
+    key = enum.Enum("Key", {"FIRST": key_on(cluster, "a")}, type=str).FIRST
+    assert cluster.run_on("a", lambda: meters[key].add("a")) == 1
+    assert f"{starts[-1]}" == key.value
+
+
 def test_timeout_names_the_deadlock_of_workers_on_two_nodes(cluster: Simulation) -> None:
     one, other, errors = key_on(cluster, "a"), key_on(cluster, "b"), []
 
@@ -162,7 +187,7 @@ def test_starts_that_wait_for_the_store_are_bounded(cluster: Simulation, monkeyp
     assert [cluster.run_on("c", meters[key].read) for key in (first, second)] == [[1], [2]]
 
 
-def test_client_calls_the_node_of_the_shard(cluster: Simulation) -> None:
+def join_as_client(cluster: Simulation, workers: Any) -> None:
     make = cluster._make
 
     def make_client(machine: Any) -> Any:
@@ -171,8 +196,12 @@ def test_client_calls_the_node_of_the_shard(cluster: Simulation) -> None:
         return node
 
     cluster._make = make_client
-    join(cluster, "d", meters.client_spec())
+    join(cluster, "d", workers.client_spec())
     cluster.run_ms(1_000)
+
+
+def test_client_calls_the_node_of_the_shard(cluster: Simulation) -> None:
+    join_as_client(cluster, meters)
     assert [cluster.run_on("d", lambda key=key: meters[key].add(1)) for key in KEYS] == [1] * len(KEYS)
     before = sent_count(cluster)
     assert cluster.run_on("d", meters["k0"].read) == [1]
@@ -376,6 +405,33 @@ def test_duplicate_shards_end_after_a_partition_and_no_change_is_lost(cluster: S
     cluster.run_on("c", lambda: add("c"))
     assert sum(counts(cluster).values()) == len(KEYS)
     assert {tuple(cluster.run_on("a", meters[key].read)) for key in KEYS} == {("a", "b", "c")}
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["healed", "other side restarted"])
+def test_idle_stale_workers_end_after_a_partition_before_a_handler_runs(cluster: Simulation, is_killed: bool) -> None:
+    def add_to_all(name: str) -> None:
+        cluster.run_on(name, lambda: asyncio.gather(*(meters[key].add(name) for key in KEYS[:16])), 60_000)
+
+    def awake_on(scheduler: Any) -> list[Any]:
+        return scheduler.node_local[STATE_WRITER].awake()
+
+    def loaded() -> list[list[str]]:
+        nodes = [cluster.node(name).scheduler for name in cluster.running]
+        return [each.server_of(state.pid).entries for each in nodes for state in awake_on(each)]
+
+    add_to_all("a")
+    cluster.cut("a", "bc")
+    cluster.run_ms(4_000)
+    add_to_all("b")
+    for name in "bc" * is_killed:
+        cluster.crash(name)
+    if not is_killed:
+        add_to_all("a")
+    cluster.heal()
+    for name in "bc" * is_killed:
+        join(cluster, name)
+    cluster.run_ms(9_000)
+    assert {tuple(entries) for entries in loaded()} == {tuple("ab" if is_killed else "aba")}
 
 
 def test_minority_stops_its_workers_and_raises_no_quorum() -> None:

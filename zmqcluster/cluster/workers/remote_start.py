@@ -42,7 +42,8 @@ async def start_remotely(name: RegistryVia, key: str, timeout_s: float) -> None:
                 raise error.error or error from None
             if in_use is not None:
                 directory = current_scheduler().node_local.get(DIRECTORIES[name.scope])
-                if directory is not None and directory.follow(in_use, key) != (count_of(name.key) or 0):
+                shards = 0 if name.key == key else count_of(name.key)
+                if directory is not None and directory.follow(in_use, key) != shards:
                     raise LayoutChanged
                 return await _wait_for_name(name, pid, before)
     if peers:

@@ -74,6 +74,8 @@ class ShardedLayout:
         return None if shard is None or shard.node == self._scheduler.node else (self._prefix + key, shard.node)
 
     def find(self, key: str) -> Pid | None:
+        if key.startswith(SHARD_PREFIX):
+            return None  # the registry has a shard under this name
         pid = self.local.find(key)
         return pid if pid is not None and self._scheduler.is_alive(pid) else self._starter.named.find(key)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
 from zmqcluster.cluster.workers.named_layout import start_each
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
 from zmqcluster.cluster.workers.starter import WorkerStarter
@@ -36,6 +37,8 @@ class SwitchingLayout:
 
     def layout_of(self, key: str) -> Layout:
         """Return the layout in which a sender looks for this key."""
+        if key.startswith(SHARD_PREFIX):
+            return self._sharded[-1]  # which refuses it; the registry has a shard under this name
         if self._starter.named.find(key) is not None:
             return self._starter.named
         return next((layout for layout in self._sharded if layout.node_of(key) is not None), self._new)

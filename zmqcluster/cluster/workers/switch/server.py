@@ -90,7 +90,7 @@ class LayoutServer(SupervisorServer):
         return shards if self.agreement.is_agreed else None
 
     def _layout_of(self, child_id: str, spec: ReplicatedChildSpec) -> int | None:
-        return count_of(child_id) or (0 if spec.server == self._worker_class else None)
+        return 0 if spec.server == self._worker_class else count_of(child_id)
 
     def handle_call(self, request: Any, caller: Call) -> Any:
         if type(request) is Ensure and not self.agreement.is_unused and is_spec(request.spec):
