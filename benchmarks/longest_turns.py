@@ -2,15 +2,13 @@
 
     python -m benchmarks.longest_turns [names | groups | presences | children] [COUNT]
 
-Two nodes run the replicas, each in an OS process of its own; a third one gives the orders. A turn is the time between
-two calls of a timer of 1 ms. It is measured in CPU time of the loop's thread, so other programs on
-the machine do not count. "gc" is the longest run of the garbage collector.
+Two nodes run the replicas, each in an OS process of its own; a third one gives the orders. For what a turn is, see
+turn_meter.py. "gc" is the longest run of the garbage collector.
 """
 
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 import os
 import signal
@@ -23,13 +21,12 @@ from typing import Any
 
 import zmqcluster as zc
 from benchmarks.peer import free_ports
+from benchmarks.turn_meter import TurnMeter, clock
 
 COOKIE = "of the benchmark alone"
 WAIT_S = 300.0
-TICK_S = 0.001
 STARTERS_COUNT = 100
 KEYS_PER_PROCESS = 10
-clock = time.thread_time
 
 names = zc.ClusterRegistry("longest")
 groups = zc.Groups("longest")
@@ -61,38 +58,20 @@ class Meter(zc.GenServer):
     """Measures the turns of its node's loop, and takes orders."""
 
     def init(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._longest_s = self._longest_gc_s = self._gc_began_s = 0.0
-        self._began_s = self._turned_s = clock()
+        self._turns = TurnMeter()
+        self._began_s = clock()
         self._holders: list[zc.Pid] = []
         self._listed: list[Any] = []  # kept: to free it is a step of the program
-        gc.callbacks.append(self._on_gc)
-        self._turn()
-
-    def _on_gc(self, phase: str, _: object) -> None:
-        if phase == "start":
-            self._gc_began_s = clock()
-        else:
-            self._longest_gc_s = max(self._longest_gc_s, clock() - self._gc_began_s)
-
-    def _turn(self) -> None:
-        now_s = clock()
-        self._longest_s = max(self._longest_s, now_s - self._turned_s)
-        self._turned_s = now_s
-        self._loop.call_later(TICK_S, self._turn)
 
     @zc.call
     def reset(self) -> None:
         self._began_s = clock()
-        self._loop.call_soon(self._forget)
-
-    def _forget(self) -> None:
-        self._longest_s = self._longest_gc_s = 0.0
+        asyncio.get_running_loop().call_soon(self._turns.reset)
 
     @zc.call
     def read(self) -> tuple[float, float, float]:
         """Return the longest turn, the longest run of the garbage collector, and the CPU time since ``reset``."""
-        return self._longest_s, self._longest_gc_s, clock() - self._began_s
+        return self._turns.longest_s, self._turns.longest_gc_s, clock() - self._began_s
 
     @zc.call
     async def serve(self, kind: str) -> None:

@@ -165,3 +165,11 @@ def test_no_floor_is_an_absolute_speed() -> None:
     """What an idle node sends a second depends on its timers alone."""
     ended = python("-c", PLAN)
     assert ended.stdout == "names.idle_bytes bytes/s strong.idle_messages messages/s\n", ended.stderr
+
+
+@on_linux
+def test_part_of_the_scale_benchmark_prints_its_goals_and_writes_nothing() -> None:
+    ended = python("-m", "benchmarks.scale", "--only", "worker", "--workers", "1000")
+    assert ended.returncode == 0, ended.stderr
+    assert "at most 1,500" in rows_of(ended, "worker.bytes_on_its_node")[0]
+    assert "of 2 goals hold" in ended.stdout and "written to" not in ended.stdout

@@ -1,0 +1,1 @@
+"""What each further node adds, up to a million awake workers: ``make bench-scale``."""
