@@ -89,7 +89,8 @@ cdef void show_to_collector(object hidden) noexcept:
 
 
 cdef int table_grow(Table* table) except -1:
-    cdef uint32_t capacity = 64 if table.capacity == 0 else table.capacity * 2
+    """Double the table, by 32,768 slots at most: the page faults of more would block the loop for milliseconds."""
+    cdef uint32_t capacity = 64 if table.capacity == 0 else table.capacity + min(table.capacity, <uint32_t>32768)
     cdef uint32_t slot
     cdef Slot* slots = <Slot*>realloc(table.slots, capacity * sizeof(Slot))
     if slots == NULL:
