@@ -11,7 +11,6 @@ python := $(venv)/bin/python
 sources := pyproject.toml setup.py $(shell find zmqcluster -name "*.pyx" -o -name "*.px[di]")
 sources += $(wildcard $(patsubst %.pxd,%.py,$(filter %.pxd,$(sources))))
 pip := $(python) -m pip install --quiet --disable-pip-version-check
-cores := $(shell getconf _NPROCESSORS_ONLN)
 lowest := build/lowest
 # The tests that use a library of pyproject.toml, for test-lowest.
 library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cluster/test_zmq_transport.py \
@@ -25,19 +24,20 @@ library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cl
 	tests/unit/testing tests/conformance/test_plugin.py tests/conformance/test_asyncio_interoperability.py \
 	tests/unit/otp/durable/test_fields.py
 suites := python3.11 python3.12 python3.13 python3.14 python3.15
-requirements = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requirements.txt
+install = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requirements.txt \
+	&& $(pip) -r $(venv)/requirements.txt 2>$(venv)/pip.log || { cat $(venv)/pip.log; exit 1; }
 
 # Without bytecode each of the many processes that tests start compiles the package again, which doubles its start.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help develop demo test test-lowest test-kubernetes test-image test-failover test-overload test-upgrade bench bench-scale bench-core bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs docs-tools lint lint-tools build clean
+.PHONY: help develop demo test test-lowest test-kubernetes test-image test-arm64 test-failover test-overload test-upgrade bench bench-scale bench-core bench-install bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs docs-tools lint lint-workflows lint-tools build dist clean
 .DELETE_ON_ERROR:
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1|\2/p' $(firstword $(MAKEFILE_LIST)) \
 		| while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
 
-demo: $(venv)/.built  ## 3 nodes process donations, one is killed: make demo [INPUT=my.csv]
+demo: $(venv)/.compiled  ## 3 nodes process donations, one is killed: make demo [INPUT=my.csv]
 	@$(python) -m zmqcluster demo $(if $(INPUT),"$(INPUT)")
 
 test: $(venv)/.built  ## run all tests: make test [PYTHON=python3.14] [ARGS=tests/unit/otp]
@@ -47,7 +47,7 @@ test: $(venv)/.built  ## run all tests: make test [PYTHON=python3.14] [ARGS=test
 test-lowest:  ## install the lowest versions that pyproject.toml allows, and run the tests that use them
 	@mkdir -p $(lowest) && find $(lowest) -name '*.py' -not -path '$(lowest)/.venv*' -delete
 	@tar -c --exclude '*.so' --exclude __pycache__ --exclude $(notdir $(development)) \
-		$(filter-out build %.egg-info,$(wildcard *)) .ci | tar -x -C $(lowest)
+		$(filter-out build dist %.egg-info,$(wildcard *)) .ci | tar -x -C $(lowest)
 	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
 	@cd $(lowest) && .venv-python3.11/bin/python -m pytest $(or $(ARGS),$(library_tests))
 	@$(if $(ARGS),,cd $(lowest) && PYTHONPATH=. .venv-python3.11/bin/python docs/site/build.py build/docs)
@@ -57,6 +57,9 @@ test-kubernetes: $(venv)/.built  ## apply the manifests to a real control plane 
 
 test-image: $(venv)/.built  ## build the image with buildah, podman or docker, and scrape it: [BASE=python:3.13-slim]
 	@BASE_IMAGE=$(BASE) $(python) -m pytest -m image -rs tests/kubernetes $(ARGS)
+
+test-arm64: $(venv)/.required  ## cross-compile, and run the core's tests under qemu-user; needs Debian on x86-64
+	@.ci/arm64 $(python) $(or $(ARGS),tests/unit/native)
 
 test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary under load; needs root, patroni, etcd and pgbouncer
 	@$(python) -m pytest -m soak -s tests/netlab/test_postgres_failover.py $(ARGS)
@@ -78,6 +81,10 @@ bench-peers: $(venv)/.built  ## install casty, DBOS and NATS, which are optional
 	@$(python) -m venv .venv-dbos && .venv-dbos/bin/python -m pip install --quiet --disable-pip-version-check dbos pytest
 	@python=$$(.ci/python python3.12) && "$$python" -m venv .venv-casty \
 		&& .venv-casty/bin/python -m pip install --quiet --disable-pip-version-check casty
+
+bench-install: $(venv)/.required  ## time pip and uv installing HEAD and 0.1.0 from source, by turns; a quarter of an hour
+	@$(pip) uv
+	@$(python) -m benchmarks.install_time $(ARGS)
 
 bench-core: $(venv)/.built  ## time the parts of the core with pytest-benchmark
 	@$(python) -m pytest benchmarks --benchmark-columns=min,median,ops,rounds $(ARGS)
@@ -115,18 +122,27 @@ lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint
 	! grep '^warning: ' $(venv)/build.log || failed=1; \
 	exit $$failed
 
+dist: $(venv)/.dist  ## build the sdist and a manylinux wheel into dist/, and test both in new environments
+	@.ci/dist $(python)
+
+lint-workflows: $(venv)/.dist  ## check .github/workflows with actionlint, and list the wheels that a tag builds
+	@command -v actionlint >/dev/null || { echo "actionlint is not in PATH; conda-forge has it"; exit 1; }
+	@actionlint .github/workflows/*.yml && echo "actionlint: no findings"
+	@$(python) -m cibuildwheel --print-build-identifiers --platform linux --archs x86_64,aarch64
+	@$(python) -m cibuildwheel --print-build-identifiers --platform macos --archs x86_64,arm64
+
 lint-tools: $(venv)/.lint
 
 docs-tools: $(venv)/.docs
 
 build: $(venv)/.built  ## make the venv and compile the extension
 
-develop: $(venv)/.required  ## compile without optimisation, quickly, for the loop of edit, build and test
-	@rm -f $(venv)/.built && touch $(development)
+develop: $(venv)/.required $(venv)/.test  ## compile without optimisation, quickly, for the loop of edit, build and test
+	@rm -f $(venv)/.compiled && touch $(development)
 	@ZMQCLUSTER_BUILD=development $(call compile,--build-temp build/development)
 
 clean:  ## remove the venvs and everything that was built
-	rm -rf .venv .venv-* build *.egg-info $(development) .mypy_cache .ruff_cache .benchmarks .hypothesis
+	rm -rf .venv .venv-* build dist *.egg-info $(development) .mypy_cache .ruff_cache .benchmarks .hypothesis
 	find zmqcluster -name '*.so' -delete
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
@@ -134,10 +150,10 @@ $(venv)/.python:
 	@path=$$(.ci/python $(PYTHON)) && echo "making $(venv) with $$path" && "$$path" -m venv --clear $(venv)
 	@touch $@
 
-# What pyproject.toml requires to build, to run and to test; a path file that leads to this folder, and the metadata that
+# What pyproject.toml requires to build and for the demo; a path file that leads to this folder, and the metadata that
 # pytest finds our plugin by. Not an editable install: that recompiles everything, here the compile is incremental.
 $(venv)/.required: $(venv)/.python pyproject.toml
-	@$(call requirements,test) && $(pip) -r $(venv)/requirements.txt 2>$(venv)/pip.log || { cat $(venv)/pip.log; exit 1; }
+	@echo "installing the requirements" && $(call install,dashboard)
 	@echo '$(CURDIR)' >"$$($(python) -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/zmqcluster.pth"
 	@$(python) setup.py --quiet egg_info 2>$(venv)/egg_info.log || { cat $(venv)/egg_info.log; exit 1; }
 	@touch $@
@@ -145,15 +161,18 @@ $(venv)/.required: $(venv)/.python pyproject.toml
 # The C files lie with the object files of this Python, so that two Pythons can be built at once. What `make develop` has
 # compiled is replaced as a whole: $(development) exists as long as some of it is there.
 development := zmqcluster/native/development_build
-compile = $(python) setup.py build_ext --inplace --cython-c-in-temp --parallel $(cores) $(1) >$(venv)/build.log 2>&1 \
+compile = $(python) setup.py --quiet build_ext --inplace $(1) 2>$(venv)/build.log \
 	|| { tail -n 40 $(venv)/build.log; echo "the build failed; all of its output: $(venv)/build.log"; exit 1; }
 
-$(venv)/.built: $(venv)/.required $(sources)
-	@echo "building the extension (about a minute the first time)"
+$(venv)/.compiled: $(venv)/.required $(sources)
+	@echo "compiling the extension modules (about a minute the first time)"
 	@$(call compile,$(if $(wildcard $(development)),--force))
 	@rm -f $(development)
 	@touch $@
 
-$(venv)/.lint $(venv)/.docs: $(venv)/.%: $(venv)/.python pyproject.toml
-	@$(call requirements,$*) && $(pip) -r $(venv)/requirements.txt 2>$(venv)/pip.log || { cat $(venv)/pip.log; exit 1; }
+$(venv)/.built: $(venv)/.test $(venv)/.compiled
+	@touch $@
+
+$(venv)/.test $(venv)/.lint $(venv)/.docs $(venv)/.dist: $(venv)/.%: $(venv)/.required
+	@$(call install,$*)
 	@touch $@

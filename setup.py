@@ -1,43 +1,170 @@
-"""The compiled core; everything else about the package is in pyproject.toml.
+"""Builds the extension modules, and the description for an index; everything else is in pyproject.toml.
+
+    Cython, one module after another ──> compact() ──> the C compiler, on all cores
 
 ``ZMQCLUSTER_BUILD=development`` compiles without optimisation: quick to build, slow to run. ``make develop`` does that.
+``ZMQCLUSTER_BUILD_JOBS`` sets the number of compilers. docs/internals/decisions/compiled-code.md has the measurements.
 """
 
 import gc
+import itertools
+import math
 import os
+import re
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 
 from setuptools import Extension, setup
+from setuptools.command.build_ext import build_ext
 
-# Compiled are each .pyx, and each .py that has a .pxd beside it: Cython's pure Python mode. The core is first,
-# because it takes longest.
+# Compiled are each .pyx, and each .py that has a .pxd beside it: Cython's pure Python mode.
 PACKAGE = Path("zmqcluster")
 SOURCES = [*PACKAGE.rglob("*.pyx"), *(pxd.with_suffix(".py") for pxd in PACKAGE.rglob("*.pxd"))]
-SOURCES = sorted(filter(Path.exists, SOURCES), key=lambda source: (source.stem != "_core", source))
+# The core is the longest job, so it comes early; the codec keeps a compiler busy while Cython translates the core.
+FIRST = {"codec": 0, "_core": 1}
+SOURCES = sorted(filter(Path.exists, SOURCES), key=lambda path: (FIRST.get(path.stem, 2), -path.stat().st_size, path))
+SHARED = "zmqcluster.native.cython_shared"  # Cython's own functions, which every module would otherwise contain
 
-gc.disable()  # to search Cython's syntax trees for garbage takes a quarter of its time
+CYTHON_OPTIONS = {
+    "shared_utility_qualified_name": SHARED,
+    "shared_utility_features_disabled": ["MemoryView"],
+    "quiet": True,
+    "compiler_directives": {"auto_pickle": False, "emit_code_comments": False},
+}
 
-# -O3 takes 1.7 times as long to compile, and saves less than 1 % of the instructions of a message.
-OPTIMISATION = "-O0" if os.environ.get("ZMQCLUSTER_BUILD") == "development" else "-O2"
+# -g0: debug information, which Python's own flags ask for, takes a third of the time to compile
+# -Wno-all: to look for warnings takes a sixth, and without optimisation a third; -w would only hide them
+# -fno-plt: calls into a shared libpython without a detour, 5 % of a message's time
+FLAGS = ["-g0", "-Wno-all", "-Wno-sign-compare", "-fno-strict-aliasing", "-fno-plt", "-pipe"]
+# -O1 and the cheap passes of -O2 give as few instructions as -O2, in little more than half of its time.
+GCC_OPTIMISATION = [
+    *("-O1", "-finline-small-functions", "-fipa-ra", "-fcaller-saves", "-fpeephole2", "-foptimize-sibling-calls"),
+    *("-fexpensive-optimizations", "-fcse-follow-jumps", "-fipa-cp", "-fstore-merging", "-ftree-switch-conversion"),
+    *("-freorder-blocks-algorithm=stc", "-freorder-functions", "-falign-functions", "-falign-jumps", "-falign-loops"),
+    "-fpartial-inlining",
+    # Cython's code for errors makes our inline functions look too long to gcc; 6 % of a message's time
+    *("--param=max-inline-insns-single=500", "--param=inline-unit-growth=100"),
+    '-DCYTHON_SMALL_CODE=__attribute__((cold,optimize("O0")))',  # what runs once, at the import
+]
+COMPILER_BYTES = 1 << 30  # of the compiler of the core, and of Cython
 
+SHORT_FORMS = """
+static __attribute__((cold, noinline, unused)) void zc_release(void *object) { Py_XDECREF((PyObject *)object); }
+
+static inline PyObject *zc_call(PyObject *callable, PyObject *const *arguments, size_t count) {
+    PyTypeObject *type = Py_TYPE(callable);
+    vectorcallfunc call = NULL;
+    if (type->tp_flags & Py_TPFLAGS_HAVE_VECTORCALL)
+        call = *(vectorcallfunc *)((char *)callable + type->tp_vectorcall_offset);
+    return (call ? call : PyObject_Vectorcall)(callable, arguments, count, NULL);
+}
+"""
+
+
+def compact(code: str) -> str:
+    """Return Cython's C code with short forms of the two things that it inlines most: error paths, and calls.
+
+    Where another version of Cython does not match a pattern, its own code stays, and only the build is slower.
+    """
+    head, mark, code = code.partition("\n/* CModulePreamble */\n")  # after Python.h
+    if not mark:
+        return head
+    error_path = r"_error:;\n(?: *(?:__Pyx_XDECREF\(|Py_XDECREF\(|__pyx_r = |for \(Py_ssize_t __pyx_temp).*\n)+"
+    code = re.sub(error_path, lambda path: re.sub(r"\w+_XDECREF", "zc_release", path[0]), code)
+    code = re.sub(r"\nstatic (?=void __Pyx_(AddTraceback|WriteUnraisable)\()", r"\g<0>__attribute__((cold)) ", code)
+    code = code.replace("__Pyx_PyObject_FastCallDict(func, args, (size_t)(nargs), NULL)", "zc_call(func, args, nargs)")
+    return head + SHORT_FORMS + code
+
+
+def cgroup_limit(*names: str) -> float:
+    """Return the first number of a container's limit, divided by the second if there is one, or infinity."""
+    try:
+        words = " ".join(Path("/sys/fs/cgroup", name).read_text() for name in names).split()
+        amount, period = (*map(int, words), 1)[:2]
+    except (OSError, ValueError):  # no such controller, or "max"
+        return math.inf
+    return amount / period if amount > 0 else math.inf
+
+
+def compilers_count() -> int:
+    """Return how many compilers the cores and the memory allow, also under the limits of cgroups v2 and v1."""
+    if chosen := os.environ.get("ZMQCLUSTER_BUILD_JOBS"):
+        if not chosen.isdecimal() or int(chosen) < 1:
+            raise SystemExit(f"ZMQCLUSTER_BUILD_JOBS must be a whole number of at least 1, not {chosen!r}")
+        return int(chosen)
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    cores = min(cores, cgroup_limit("cpu.max"), cgroup_limit("cpu/cpu.cfs_quota_us", "cpu/cpu.cfs_period_us"))
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    memory = min(memory, cgroup_limit("memory.max"), cgroup_limit("memory/memory.limit_in_bytes"))
+    return max(1, min(math.ceil(cores), int(memory // COMPILER_BYTES)))
+
+
+class ParallelBuild(build_ext):
+    """Compiles each module as soon as Cython has translated it. Only what has changed is translated or compiled."""
+
+    def build_extensions(self) -> None:
+        flags = [*self.optimisation(), *FLAGS]
+        self.numbers = itertools.count(1)
+        gc.disable()  # to search Cython's syntax trees for garbage takes a quarter of its time
+        compilers = ThreadPoolExecutor(compilers_count())
+        try:
+            jobs = []
+            for module in self.extensions:
+                module.sources, module.extra_compile_args = [self.translate(module)], flags
+                jobs.append(compilers.submit(self.compile, module))
+            for job in as_completed(jobs):
+                job.result()
+        finally:
+            compilers.shutdown(cancel_futures=True)
+            gc.freeze()  # Python would search the trees at its end, too
+
+    def optimisation(self) -> list[str]:
+        if os.environ.get("ZMQCLUSTER_BUILD") == "development":
+            return ["-O0"]
+        macros = subprocess.run([*self.compiler.compiler_so, "-dM", "-E", "-"], input=b"", capture_output=True).stdout
+        return ["-O2"] if b"__clang__" in macros else GCC_OPTIMISATION
+
+    def translate(self, module: Extension) -> str:
+        """Return the C file of ``module``."""
+        from Cython.Build import cythonize
+
+        target = Path(self.build_temp, f"{module.name}.c")
+        is_stale = self.force or not target.exists() or target.stat().st_mtime < Path("setup.py").stat().st_mtime
+        (translated,) = cythonize(module, build_dir=self.build_temp, force=is_stale, **CYTHON_OPTIONS)
+        source = Path(translated.sources[0])
+        if is_stale or target.stat().st_mtime < source.stat().st_mtime:
+            partial = target.with_suffix(".partial")
+            partial.write_text(compact(source.read_text(encoding="utf-8")), encoding="utf-8")
+            partial.replace(target)
+        return str(target)
+
+    def compile(self, module: Extension) -> None:
+        """Compile and link ``module`` unless it is up to date, and show the progress."""
+        began_s = time.time()
+        self.build_extension(module)
+        number = next(self.numbers)
+        if os.path.getmtime(self.get_ext_fullpath(module.name)) >= began_s:
+            print(f"[{number:2}/{len(self.extensions)}] compiled {module.name}\n", end="", flush=True)
+
+
+def description() -> str:
+    """Return the README with paths in place of its relative links and images, which an index cannot resolve."""
+    code_or_link = re.compile(r"^```.*?^```|!?\[([^][]+)\]\(([^):#]*)(?:#[^)]*)?\)", re.DOTALL | re.MULTILINE)
+
+    def replace(found: re.Match[str]) -> str:
+        text, path = found.groups()
+        return found[0] if text is None else f"{text} (`{path}`)" if path else text
+
+    readme = code_or_link.sub(replace, Path("README.md").read_text(encoding="utf-8"))
+    return f"{readme}\nThe paths on this page are files of the source distribution.\n"
+
+
+MODULES = {".".join(source.with_suffix("").parts): [source.as_posix()] for source in SOURCES} | {SHARED: []}
 setup(
-    ext_modules=[
-        Extension(
-            ".".join(source.with_suffix("").parts),
-            [source.as_posix()],
-            depends=["setup.py"],  # for its flags; Cython finds the included files
-            # -g0: debug information, which Python's own flags ask for, takes a third of the time to compile
-            # -Wno-all: to look for warnings takes a sixth, and without optimisation a third; -w would only hide them
-            # -fno-plt: calls into a shared libpython without a detour, 5 % of a message's time
-            # --param: Cython's code for errors makes our inline functions look too long to gcc; 6 % of a message's time
-            extra_compile_args=[
-                *(OPTIMISATION, "-g0", "-Wno-all", "-Wno-sign-compare", "-fno-strict-aliasing", "-fno-plt"),
-                *("--param=max-inline-insns-single=500", "--param=inline-unit-growth=100"),
-            ],
-            libraries=["dl", "pthread"],
-        )
-        for source in SOURCES
-    ]
+    ext_modules=[Extension(name, sources, libraries=["dl", "pthread"]) for name, sources in MODULES.items()],
+    cmdclass={"build_ext": ParallelBuild},
+    long_description=description(),
+    long_description_content_type="text/markdown",
 )
-
-gc.freeze()  # Python would search the trees at its end, too

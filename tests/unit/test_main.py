@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import pkgutil
 import tomllib
 from pathlib import Path
 
@@ -17,7 +18,8 @@ PROJECT = Path(__file__).parents[2] / "pyproject.toml"
 
 
 def test_version_is_that_of_the_project_and_exits_0(capsys: pytest.CaptureFixture[str]) -> None:
-    version = tomllib.loads(PROJECT.read_text("utf-8"))["project"]["version"]
+    source = tomllib.loads(PROJECT.read_text("utf-8"))["tool"]["setuptools"]["dynamic"]["version"]["attr"]
+    version = pkgutil.resolve_name(source)
     with pytest.raises(SystemExit) as exited:
         main(["--version"])
     assert exited.value.code == 0

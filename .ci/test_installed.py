@@ -1,0 +1,120 @@
+"""Tests of an installed zmqcluster, outside the checkout. ``make dist`` and cibuildwheel run them for each wheel."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import importlib.metadata
+import re
+import subprocess
+import sys
+import sysconfig
+import tempfile
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import zmqcluster
+
+ROOT = Path(__file__).parents[1]
+PACKAGE = Path(zmqcluster.__file__).parent
+PROGRAMS = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+COMMAND = str(Path(sysconfig.get_path("scripts"), "zmqcluster"))
+TIMEOUT_S = 600
+
+
+@pytest.fixture(autouse=True)
+def empty_folder(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    with tempfile.TemporaryDirectory(prefix="zc-", dir="/tmp") as folder, contextlib.chdir(folder):  # for sockets
+        monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", folder)
+        yield
+
+
+def output_of(*command: str, exit_code: int = 0) -> str:
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert ran.returncode == exit_code, ran.stdout + ran.stderr
+    return ran.stdout
+
+
+@contextlib.contextmanager
+def terminal(*arguments: str) -> Iterator[subprocess.Popen[str]]:
+    with subprocess.Popen([sys.executable, "-u", *arguments], stdout=subprocess.PIPE, text=True) as process:
+        watchdog = threading.Timer(TIMEOUT_S, process.kill)
+        watchdog.start()
+        try:
+            yield process
+        finally:
+            watchdog.cancel()
+            process.kill()
+
+
+def totals(process: subprocess.Popen[str]) -> Iterator[tuple[int, str]]:
+    assert process.stdout is not None
+    for line in process.stdout:
+        if found := re.match(r"total (\d+), worker on (\w+)@", line):
+            yield int(found[1]), found[2]
+
+
+def test_package_is_the_installed_one_and_has_its_version() -> None:
+    assert PACKAGE.parent.samefile(sysconfig.get_path("platlib"))
+    assert output_of(COMMAND, "--version") == f"zmqcluster {importlib.metadata.version('zmqcluster')}\n"
+
+
+def test_every_module_is_compiled() -> None:
+    sources = [*PACKAGE.rglob("*.pyx"), *(path.with_suffix(".py") for path in PACKAGE.rglob("*.pxd"))]
+    names = [".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts) for path in sources if path.exists()]
+    assert "zmqcluster._core" in names
+    assert [name for name in names if not str(importlib.import_module(name).__file__).endswith(".so")] == []
+
+
+def test_first_program_of_the_readme_keeps_its_total() -> None:
+    Path("donor.py").write_text(PROGRAMS[0], encoding="utf-8")
+    assert [output_of(sys.executable, "donor.py") for _ in range(2)] == ["30\n", "60\n"]
+
+
+def test_cluster_of_the_readme_survives_a_kill() -> None:
+    Path("donor.py").write_text(PROGRAMS[1], encoding="utf-8")
+    with terminal("donor.py", "a") as a, terminal("donor.py", "b") as b:
+        (total_a, home), (total_b, _) = next(totals(a)), next(totals(b))
+        killed, survivor = (a, b) if home == "a" else (b, a)
+        killed.kill()
+        assert next(total for total, node in totals(survivor) if node != home) > max(total_a, total_b)
+
+
+def test_demo_counts_every_donation_once() -> None:
+    assert "donations count once, and the totals are right to the cent" in output_of(COMMAND, "demo")
+
+
+def test_pages_are_served_with_all_their_files() -> None:
+    from starlette.testclient import TestClient
+
+    from zmqcluster.dashboard.application import dashboard_app
+    from zmqcluster.lab.app import lab_app
+
+    for application, folder in (dashboard_app(), "dashboard/page"), (lab_app({}, 5), "lab/page"):
+        client = TestClient(application)
+        assert "<html" in client.get("/").text
+        files = {path.name: path for path in (ROOT / "zmqcluster" / folder).iterdir() if path.suffix != ".html"}
+        files |= {f"shared/{path.name}": path for path in (ROOT / "zmqcluster/web/shared").iterdir()}
+        assert [name for name, path in files.items() if client.get(name).content != path.read_bytes()] == []
+
+
+def test_type_checker_sees_the_stubs() -> None:
+    wrong = 'async def wrong() -> None:\n    await donors["aisha"].give("ten")\n    zc.encode()\n'
+    Path("donor.py").write_text(f"{PROGRAMS[0]}\n{wrong}", encoding="utf-8")
+    found = output_of(sys.executable, "-m", "mypy", "donor.py", exit_code=1)
+    assert re.findall(r"error: .*\[([\w-]+)\]$", found, re.MULTILINE) == ["arg-type", "call-arg"], found
+
+
+def test_pytest_finds_the_plugin() -> None:
+    test = "async def test_sends(node):\n    zc.send(zc.self(), 1)\n    assert await zc.receive() == 1\n"
+    Path("test_own.py").write_text(f"import zmqcluster as zc\n{test}", encoding="utf-8")
+    assert "1 passed" in output_of(sys.executable, "-m", "pytest", "test_own.py")
+
+
+def test_description_has_no_link_that_an_index_cannot_resolve() -> None:
+    description = importlib.metadata.metadata("zmqcluster")["Description"]
+    assert all(program in description for program in PROGRAMS)
+    assert re.findall(r"\]\((?!https://).*?\)", description) == []
