@@ -40,12 +40,12 @@ CYTHON_OPTIONS = {
 FLAGS = ["-g0", "-Wno-all", "-Wno-sign-compare", "-fno-strict-aliasing", "-fno-plt", "-pipe"]
 # -O1 and the cheap passes of -O2 give as few instructions as -O2, in little more than half of its time.
 GCC_OPTIMISATION = [
-    *("-O1", "-finline-small-functions", "-fipa-ra", "-fcaller-saves", "-fpeephole2", "-foptimize-sibling-calls"),
-    *("-fexpensive-optimizations", "-fcse-follow-jumps", "-fipa-cp", "-fstore-merging", "-ftree-switch-conversion"),
-    *("-freorder-blocks-algorithm=stc", "-freorder-functions", "-falign-functions", "-falign-jumps", "-falign-loops"),
-    "-fpartial-inlining",
+    *("-O1", "-fno-tree-pta", "-finline-small-functions", "-finline-functions", "-fpartial-inlining", "-fipa-cp"),
+    *("-fipa-ra", "-fcaller-saves", "-fpeephole2", "-foptimize-sibling-calls", "-fexpensive-optimizations"),
+    *("-fcse-follow-jumps", "-fstore-merging", "-ftree-switch-conversion", "-freorder-blocks-algorithm=stc"),
+    *("-freorder-functions", "-falign-functions", "-falign-jumps", "-falign-loops"),
     # Cython's code for errors makes our inline functions look too long to gcc; 6 % of a message's time
-    *("--param=max-inline-insns-single=500", "--param=inline-unit-growth=100"),
+    *("--param=max-inline-insns-single=200", "--param=inline-unit-growth=100"),
     '-DCYTHON_SMALL_CODE=__attribute__((cold,optimize("O0")))',  # what runs once, at the import
 ]
 COMPILER_BYTES = 1 << 30  # of the compiler of the core, and of Cython
