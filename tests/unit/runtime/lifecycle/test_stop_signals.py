@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import signal
 import threading
@@ -53,17 +54,17 @@ class Worker(zc.GenServer):
         LOG.append("stopped")
 
 
-has_started, is_stopping = threading.Event(), threading.Event()
+has_started, is_stopping, has_handled_sigint = EVENTS = threading.Event(), threading.Event(), threading.Event()
 
 
 @contextlib.contextmanager
 def sending(*signals: signal.Signals) -> Iterator[None]:
-    """Send the first signal when the worker has started, the second when it stops."""
-    has_started.clear()
-    is_stopping.clear()
+    """Send the first signal when the worker has started, the second when it stops, the third after a SIGINT."""
+    for event in EVENTS:
+        event.clear()
 
     def send() -> None:
-        for number, event in zip(signals, (has_started, is_stopping), strict=False):
+        for number, event in zip(signals, EVENTS, strict=False):
             assert event.wait(10)
             time.sleep(SOON_S)
             os.kill(os.getpid(), number)
@@ -104,25 +105,27 @@ def test_first_signal_to_a_function_then_its_supervisor_stops_gracefully(number:
 
 
 @pytest.mark.usefixtures("before")
-@pytest.mark.parametrize("first", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("earlier", [(), (signal.SIGTERM,)], ids=["alone", "after SIGTERM"])
 def test_second_sigint_while_a_supervisor_stops_then_the_program_ends_at_once(
-    first: signal.Signals, loop_factory: LoopFactory
+    earlier: tuple[signal.Signals, ...],
+    loop_factory: LoopFactory,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    """The first SIGINT is graceful, also after SIGTERM. The next waits for it, or the kernel may merge the two."""
+
+    def note_sigint(record: logging.LogRecord) -> bool:
+        if record.getMessage().startswith("SIGINT: shutting down gracefully"):
+            has_handled_sigint.set()
+        return True
+
+    caplog.set_level(logging.INFO, "zmqcluster.node")
+    monkeypatch.setattr(logging.getLogger("zmqcluster.node"), "filters", [note_sigint])
     began_s = time.monotonic()
-    with sending(first, signal.SIGINT), pytest.raises(KeyboardInterrupt):
-        zc.run(tree("slow"), loop_factory=loop_factory) if first == signal.SIGINT else stop_twice(loop_factory)
+    with sending(*earlier, signal.SIGINT, signal.SIGINT), pytest.raises(KeyboardInterrupt):
+        zc.run(tree("slow"), loop_factory=loop_factory)
     assert time.monotonic() - began_s < LONG_S / 3
     assert LOG == ["stops: Shutdown(detail=None)"]
-
-
-def stop_twice(loop_factory: LoopFactory) -> None:
-    """Send two SIGINT after the SIGTERM: the first of them still shuts down gracefully."""
-    timer = threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGINT))
-    timer.start()
-    try:
-        zc.run(tree("slow"), loop_factory=loop_factory)
-    finally:
-        timer.join()
 
 
 @pytest.mark.usefixtures("before")
