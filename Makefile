@@ -40,8 +40,8 @@ help:  ## list the targets
 demo: $(venv)/.compiled  ## 3 nodes process donations, one is killed: make demo [INPUT=my.csv]
 	@$(python) -m zmqcluster demo $(if $(INPUT),"$(INPUT)")
 
-test: $(venv)/.built  ## run all tests: make test [PYTHON=python3.14] [ARGS=tests/unit/otp]
-	@$(python) -m pytest $(ARGS)
+test: $(venv)/.built  ## run all tests, in parallel: make test [PYTHON=python3.14] [ARGS=tests/unit/otp] [ARGS=-n0]
+	@$(python) -m pytest -n auto $(ARGS)
 
 # In a copy of this folder, which has its own venv and extension, and on the oldest Python: old releases have wheels for it.
 test-lowest:  ## install the lowest versions that pyproject.toml allows, and run the tests that use them
@@ -49,7 +49,7 @@ test-lowest:  ## install the lowest versions that pyproject.toml allows, and run
 	@tar -c --exclude '*.so' --exclude __pycache__ --exclude $(notdir $(development)) \
 		$(filter-out build dist %.egg-info,$(wildcard *)) .ci | tar -x -C $(lowest)
 	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
-	@cd $(lowest) && .venv-python3.11/bin/python -m pytest $(or $(ARGS),$(library_tests))
+	@cd $(lowest) && .venv-python3.11/bin/python -m pytest -n auto $(or $(ARGS),$(library_tests))
 	@$(if $(ARGS),,cd $(lowest) && PYTHONPATH=. .venv-python3.11/bin/python docs/site/build.py build/docs)
 
 test-kubernetes: $(venv)/.built  ## apply the manifests to a real control plane and run their pods; needs root

@@ -1,7 +1,8 @@
-"""Fixtures of all folders."""
+"""Fixtures of all folders, and the line that says what was skipped."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 import pytest
@@ -25,3 +26,17 @@ def shards_first(request: pytest.FixtureRequest) -> None:
     """Choose the layout before the automatic fixtures of a module start their ``Workers``."""
     if "shards" in request.fixturenames:
         request.getfixturevalue("shards")
+
+
+def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
+    if pluginmanager.has_plugin("xdist"):
+        pluginmanager.import_plugin("tests.support.parallel")
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Count the skipped tests by reason. What follows a colon in a reason is advice, which ``-rs`` shows."""
+    reports = terminalreporter.stats.get("skipped", [])
+    reasons = Counter(report.longrepr[2].removeprefix("Skipped: ").partition(": ")[0] for report in reports)
+    if reasons:
+        counted = "; ".join(f"{reason} ({count})" for reason, count in reasons.most_common())
+        terminalreporter.write_line(f"Skipped: {counted}. ARGS=-rs lists them.", yellow=True)

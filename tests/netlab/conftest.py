@@ -24,7 +24,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in here:
         item.add_marker(pytest.mark.netlab)
         if reason is not None:
-            item.add_marker(pytest.mark.skip(reason=f"no network lab here: {reason}"))
+            item.add_marker(pytest.mark.skip(reason=f"no network lab here, {reason}"))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

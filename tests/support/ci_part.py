@@ -11,13 +11,21 @@ from pathlib import Path
 
 import pytest
 
-__all__ = ["keep_part", "part"]
+__all__ = ["keep_part", "own_share", "part"]
 
 
 def part() -> tuple[int, int]:
     """Return which part this is, from 1, and of how many."""
     number, count = os.environ.get("ZMQCLUSTER_PART", "1/1").split("/")
     return int(number), int(count)
+
+
+def own_share(numbers: range) -> range:
+    """Return those of ``numbers`` that neither another part nor another worker of pytest-xdist gets."""
+    number, count = part()
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    workers_count = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    return numbers[number - 1 :: count][worker % workers_count :: workers_count]
 
 
 def keep_part(folder: Path, config: pytest.Config, items: list[pytest.Item]) -> None:

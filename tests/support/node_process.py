@@ -30,6 +30,7 @@ from types import TracebackType
 from typing import IO, Any
 
 import zmqcluster as zc
+from tests.support.ci_part import own_share
 from tests.support.cookie import COOKIE
 from tests.support.forked_program import ROOT, ForkedProgram
 from tests.support.message_stream import StreamReceiver, send_stream
@@ -45,13 +46,14 @@ from zmqcluster.runtime.process import receive, send
 files: list[IO[str]] = []  # opened by ``exhaust_descriptors``
 WITHIN_S = 30.0  # generous for a busy machine; tests of speed pass a limit of their own
 
-_recent_ports: deque[int] = deque(maxlen=500)
+PORTS = own_share(range(12_000, 19_900))  # below the ephemeral range
+_recent_ports: deque[int] = deque(maxlen=min(500, len(PORTS) // 2))
 
 
 def free_port() -> int:
-    """Return a free port below the ephemeral range; none of the last ones, which may not be in use yet."""
+    """Return a free port that no other worker chooses; none of the last ones, which may not be in use yet."""
     while True:
-        port = SystemRandom().randrange(12_000, 19_900)
+        port = SystemRandom().choice(PORTS)
         if port in _recent_ports:
             continue
         with contextlib.suppress(OSError), socket.socket() as probe:
