@@ -128,7 +128,7 @@ NO_PATTERNS = [
 ]
 
 
-@pytest.mark.parametrize("pattern", NO_PATTERNS, ids=repr)
+@pytest.mark.parametrize("pattern", NO_PATTERNS, ids=lambda pattern: type(pattern).__name__)
 async def test_invalid_pattern_raises_config_error(pattern: Any) -> None:
     """Without the check each of these would match everything or nothing."""
     zc.send(zc.self(), "text")

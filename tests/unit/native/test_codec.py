@@ -61,13 +61,13 @@ FROZEN = [
 ]
 
 
-@pytest.mark.parametrize(("value", "encoded"), FROZEN, ids=[repr(value) for value, _ in FROZEN])
+@pytest.mark.parametrize(("value", "encoded"), FROZEN, ids=[encoded for _, encoded in FROZEN])
 def test_encode_gives_the_frozen_bytes(codec: Any, value: object, encoded: str) -> None:
     assert codec.encode(value).hex() == encoded
     assert same(codec.decode(bytes.fromhex(encoded)), value if value is not Colour.VERT else Colour.GREEN)
 
 
-@pytest.mark.parametrize("value", EXAMPLES, ids=repr)
+@pytest.mark.parametrize("value", EXAMPLES, ids=lambda value: type(value).__name__)
 def test_decode_returns_an_equal_value(codec: Any, value: object) -> None:
     assert same(codec.decode(codec.encode(value)), value)
 
@@ -346,7 +346,7 @@ def test_decode_of_a_key_whose_hash_raises(codec: Any) -> None:
         codec.decode(bytes([0xC7, len(encoded) + 1, 2, 0x91]) + encoded)
 
 
-@pytest.mark.parametrize("example", EXAMPLES, ids=repr)
+@pytest.mark.parametrize("example", EXAMPLES, ids=lambda value: type(value).__name__)
 def test_decode_of_truncated_bytes_raises(codec: Any, example: object) -> None:
     encoded = codec.encode(example)
     for length in range(len(encoded)):
