@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -26,6 +27,12 @@ def shards_first(request: pytest.FixtureRequest) -> None:
     """Choose the layout before the automatic fixtures of a module start their ``Workers``."""
     if "shards" in request.fixturenames:
         request.getfixturevalue("shards")
+
+
+@pytest.fixture
+def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """As pytest's, without the name of the test: with that of a user or a worker, it would be too long for sockets."""
+    return tmp_path_factory.mktemp("t")
 
 
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
