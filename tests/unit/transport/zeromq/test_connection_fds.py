@@ -31,7 +31,10 @@ def drop_all_packets(connection: socket.socket) -> None:
     """Let the kernel drop every packet that arrives for ``connection``, before it is acknowledged."""
     accept_no_bytes = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0))  # BPF: return 0
     program = struct.pack("HP", 1, ctypes.addressof(accept_no_bytes))
-    connection.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
+    try:
+        connection.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
+    except PermissionError:
+        pytest.skip("only root can filter the packets of a TCP socket here")
 
 
 def test_info_of_a_tcp_connection_has_the_address_of_the_peer(pair: tuple[socket.socket, socket.socket]) -> None:
