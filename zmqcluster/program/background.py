@@ -20,6 +20,7 @@ import threading
 import time
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator
 from concurrent.futures import Future
+from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
@@ -206,7 +207,8 @@ class Background:
         with self._lock:
             if self._node_thread is None or not self._node_thread.thread.is_alive():  # a process called sys.exit()
                 started: Future[_NodeThread] = Future()
-                thread = threading.Thread(target=self._run_thread, args=(started,), name="zmqcluster", daemon=True)
+                run = partial(Context().run, self._run_thread, started)  # else it may inherit that of the first request
+                thread = threading.Thread(target=run, name="zmqcluster", daemon=True)
                 thread.start()
                 try:
                     self._node_thread = started.result()

@@ -18,26 +18,29 @@ NO_MAIN_GUARD = (
     "the program runs it. This is a child of its process pool, which imports the program again and must not start the "
     "node again: start it below `if __name__ == '__main__':`"
 )
+SECOND_THREAD = (
+    "a node runs in another thread of this process: start this one on the same loop, or in a process of its own"
+)
 NODES = "_zmqcluster_nodes"  # the attribute of a loop with the nodes that run on it
 
 _threads: WeakKeyDictionary[AbstractEventLoop, int] = WeakKeyDictionary()  # the thread of each loop that has had a node
+_claiming = threading.Lock()
 
 
 def claim_thread(loop: AbstractEventLoop) -> None:
     """Let a node start on ``loop``, which runs in this thread.
 
-    All nodes of an OS process run on one thread, because the core keeps the running process in a global
-    variable.
+    All nodes of an OS process run on one thread, because the package has global state that only
+    this thread may change.
 
     Raises:
         UsageError: a loop with a node runs in another thread.
     """
     here = threading.get_ident()
-    if any(thread != here and other.is_running() for other, thread in list(_threads.items())):
-        raise UsageError(
-            "a node runs in another thread of this process: start this one on the same loop, or in a process of its own"
-        )
-    _threads[loop] = here
+    with _claiming:
+        if any(thread != here and other.is_running() for other, thread in list(_threads.items())):
+            raise UsageError(SECOND_THREAD)
+        _threads[loop] = here
 
 
 def check_main_guard(error: BaseException) -> None:
@@ -68,6 +71,8 @@ def release_node(loop: AbstractEventLoop, node: object) -> None:
 
 def _after_fork() -> None:
     """The child has neither the parent's loops nor its running process; it may start a node of its own."""
+    global _claiming
+    _claiming = threading.Lock()
     _threads.clear()
     reset_after_fork()
 
