@@ -169,6 +169,7 @@ MEASURES += [  # casty: an actor by its key; beam: a gen_server by its name in t
     Measure("workers.read_calls_shards", TIME, "x", ("goal",)),
     Measure("workers.change_handles", TIME, "x", ("goal",)),  # over a change by handle
     Measure("workers.change_handles_shards", TIME, "x", ("goal",)),
+    Measure("workers.failover_ms", TIME, "ms", MACHINE, row_s=10.0),
 ]
 
 GROWTH = {  # each cost with 1,000,000 items over that with 10
@@ -263,6 +264,7 @@ FLOORS: dict[tuple[str, str], float] = {
     ("workers.call_shards", "beam"): 1,
     ("workers.call_shards", "casty"): 10,
     ("workers.call_task", "casty"): 5,
+    ("workers.failover_ms", "queue_calls"): 10,
     ("commit.appends_sqlite", "plain"): 0.6,
     ("commit.appends_postgres", "plain"): 0.6,
     ("commit.transfers_2_sqlite", "changes"): 0.25,

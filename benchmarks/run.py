@@ -398,8 +398,9 @@ def measure_all(
                 absent = [name for name in baselines.names_of(measure) if name not in rounds]
                 summary.left_out += [f"{measure.request} against {name}" for name in absent]
                 for row in rows_of(measure, rounds, versions):
-                    print_row(row, summary.add(row, measure.kind))
-                    rows.append(row)
+                    mark = summary.add(row, measure.kind)
+                    print_row(row, mark)
+                    rows.append({**row, "floor": mark})
     return rows, summary
 
 

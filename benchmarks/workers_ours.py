@@ -4,6 +4,7 @@ workers.call              ``await donors[key].read()`` a second, by one process,
 workers.call_task         the same by an asyncio task, as in a web handler
 workers.read_calls        the time of such a read, over that of a call to plain servers by their handles
 workers.change_handles    the time of a change by 1,000 callers, over that of the same change by handle
+workers.failover_ms       see workers_failover.py
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from functools import partial
 
 import zmqcluster as zc
 from benchmarks.contender import Figures, scaled, serve
+from benchmarks.workers_failover import failover
 
 KEYS = [f"donor {number}" for number in range(100)]
 WRITERS_COUNT, CHANGES_COUNT = 1_000, 5
@@ -113,4 +115,4 @@ if __name__ == "__main__":
         for work in (call, call_task, read_calls, change_handles)
         for suffix, shards in (("", None), ("_shards", SHARDS))
     ]
-    serve({row[0]: partial(measure, *row) for row in rows})
+    serve({"workers.failover_ms": failover, **{row[0]: partial(measure, *row) for row in rows}})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from pathlib import Path
 
@@ -10,16 +9,6 @@ import pytest
 
 from tests.support.readme import README, ROOT, blocks, run_python
 
-LATEST = ROOT / "benchmarks" / "latest.json"
-FIGURES = {
-    "calls to a process of the same node": ("local.call", "beam", "asyncio_queue"),
-    "messages to another node": ("link.one_way", "beam", "zmq_asyncio"),
-    "calls to another node, by 100 callers": ("link.call_100", "beam", "zmq_asyncio"),
-    "a single such call, p50": ("link.call_p50_us", "beam", "zmq_asyncio"),
-    "memory of an idle server": ("local.memory_server", "beam", "asyncio_queue"),
-    "time to detect a `kill -9` of a node": ("detect.kill9_ms", "beam"),
-    "goodput in 10 s of tenfold overload, as a share of capacity": ("overload.goodput_10x", "beam"),
-}
 FOLDERS = ("examples", "docs", "benchmarks", "deploy")
 PAGES = sorted([*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in (ROOT / folder).rglob("*.md"))])
 
@@ -35,14 +24,9 @@ def test_first_program_keeps_its_total_between_runs(tmp_path: Path, monkeypatch:
     assert "it prints 60" in README
 
 
-def test_figures_are_about_those_last_recorded() -> None:
-    """Within a factor of two, because every run of ``make bench`` differs."""
-    recorded = {(row["name"], row["baseline_name"]): row for row in json.loads(LATEST.read_text(encoding="utf-8"))}
-    for line, (name, *baselines) in FIGURES.items():
-        ours, *others = re.findall(r"[\d.,]+\d", README.partition(f"| {line} | ")[2].partition("\n")[0])
-        for other, baseline in zip(others, baselines, strict=True):
-            quoted = float(ours.replace(",", "")) / float(other.replace(",", ""))
-            assert 0.5 < quoted / recorded[name, baseline]["ratio"] < 2, f"{line}: {quoted} times {baseline}"
+def test_figures_are_those_last_recorded() -> None:
+    ran = run_python(str(ROOT / "benchmarks/figures.py"), "--check")
+    assert (ran.stderr, ran.returncode) == ("", 0)
 
 
 def prose(page: Path) -> str:
