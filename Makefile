@@ -5,6 +5,7 @@ PYTHON ?=
 INPUT ?=
 ARGS ?=
 BASE ?=
+RELEASED_PYTHON ?=
 
 venv := .venv$(if $(PYTHON),-$(notdir $(PYTHON)))
 python := $(venv)/bin/python
@@ -12,6 +13,8 @@ sources := pyproject.toml setup.py $(shell find zmqcluster -name "*.pyx" -o -nam
 sources += $(wildcard $(patsubst %.pxd,%.py,$(filter %.pxd,$(sources))))
 pip := $(python) -m pip install --quiet --disable-pip-version-check
 lowest := build/lowest
+released_commit := d315de1f
+released := build/$(released_commit)
 # The tests that use a library of pyproject.toml, for test-lowest.
 library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cluster/test_zmq_transport.py \
 	tests/conformance/test_wire_format.py tests/conformance/test_transport_security.py tests/cluster/test_node_connections.py \
@@ -67,11 +70,21 @@ test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary 
 test-overload: $(venv)/.built  ## a minute of each flood and of a store outage, with figures: [RELEASED_PYTHON=path]
 	@$(python) -m pytest -m soak -s tests/cluster/test_overload.py $(ARGS)
 
-test-upgrade: $(venv)/.built  ## a rolling upgrade from 0.1.0 and a rollback: RELEASED_PYTHON=path
-	@$(python) -m pytest tests/cluster/test_upgrade.py $(ARGS)
+test-upgrade: $(venv)/.built $(if $(RELEASED_PYTHON),,$(released)/$(venv)/.ready)  ## build 0.1.0, upgrade from it under load, and roll back: [RELEASED_PYTHON=path]
+	@RELEASED_PYTHON="$(abspath $(or $(RELEASED_PYTHON),$(released)/$(python)))" \
+		$(python) -m pytest -rs tests/cluster/test_upgrade.py $(ARGS)
 
-bench: $(venv)/.built  ## measure against the baselines, write benchmarks/latest.json
+$(released)/$(venv)/.ready:
+	@git cat-file -e $(released_commit) 2>/dev/null || { echo "0.1.0 ($(released_commit)) is not in this folder's git history:" \
+		"run git fetch --unshallow, or set RELEASED_PYTHON to a Python that has it installed"; exit 1; }
+	@echo "building 0.1.0 in $(released), once" && mkdir -p $(released)
+	@git archive $(released_commit) | tar -x -C $(released)
+	@$(MAKE) --no-print-directory -C $(released) develop
+	@touch $@
+
+bench: $(venv)/.built  ## measure against the baselines, write benchmarks/latest.json and the README's figures
 	@$(python) -m benchmarks.run $(ARGS)
+	@$(python) -m benchmarks.figures
 
 bench-scale: $(venv)/.built  ## measure up to 8 nodes and a million workers, write benchmarks/scale.json
 	@$(python) -m benchmarks.scale $(ARGS)

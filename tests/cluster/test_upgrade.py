@@ -1,6 +1,7 @@
-"""The upgrade from 0.1.0 on OS processes, under load: a rolling upgrade, a rollback, and the command that ends it.
+"""The upgrade from 0.1.0 and its rollbacks as CHANGELOG.md describes them, on OS processes and under load.
 
-RELEASED_PYTHON is the interpreter of a built 0.1.0. Without it, only the command and the switch to shards are tested.
+``make test-upgrade`` builds 0.1.0, and sets RELEASED_PYTHON to its interpreter. Without that, only the command
+``upgrade`` and the switch to shards are tested.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from zmqcluster.stores.store import Key
 pytestmark = pytest.mark.cluster
 
 OLD, NEW = os.environ.get("RELEASED_PYTHON", ""), sys.executable
-needs_release = pytest.mark.skipif(not OLD, reason="RELEASED_PYTHON names no interpreter of an earlier release")
+needs_release = pytest.mark.skipif(not OLD, reason="needs a built 0.1.0: make test-upgrade")
 SERVE = "from tests.support.upgrade_node import main; main()"
 KIND, KEYS, WITHIN_S = "test upgrade accounts", "abcdef", 90.0
 
@@ -49,21 +50,26 @@ class Site:
     def run(self, main) -> None:
         run_real(main, name=self.web, cookie=COOKIE, topologies=[zc.Static(self.names)], store=self.store)
 
-    async def restart(self, name: str, python: str, shards: int = 0) -> None:
-        members = self.client.supervisor.members
+    async def stop(self, name: str) -> None:
         if name in self.processes:
             self.processes[name].terminate()
             await asyncio.to_thread(self.processes[name].wait, WITHIN_S)
-            await until(lambda: name not in members())
+            await until(lambda: name not in self.client.supervisor.members())
+
+    async def restart(self, name: str, python: str, shards: int = 0) -> None:
+        await self.stop(name)
         command = [python, "-Bc", SERVE, self.store, COOKIE, name, self.web, *self.names]
         self.processes[name] = subprocess.Popen(
             command, cwd=self.folder, env={**os.environ, "ACCOUNT_SHARDS": str(shards)}
         )
-        await until(lambda: name in members())
+        await until(lambda: name in self.client.supervisor.members())
+
+    async def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [NEW, "-m", "zmqcluster", *arguments, "--store", self.store]
+        return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=WITHIN_S)
 
     async def upgrade(self, *options: str) -> subprocess.CompletedProcess[str]:
-        command = [NEW, "-m", "zmqcluster", "upgrade", "--store", self.store, "--node", self.names[0], *options]
-        return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=WITHIN_S)
+        return await self.command("upgrade", "--node", self.names[0], *options)
 
     async def add(self, key: str, once_key: str) -> None:
         """Call as a web client does, until there is a reply. It must be the same as the first."""
@@ -150,7 +156,7 @@ def test_a_new_store_stays_open_to_a_node_of_the_release_that_joins(site: Site) 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
 def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site) -> None:
-    client, (first, second) = site.client, site.names
+    client, (first, second), backup = site.client, site.names, str(site.folder / "before.db")
     states = [OLD, "-B", "-m", "zmqcluster", "states", KIND, "a", "--store", site.store]
     if site.store.endswith(".db"):
         Path(site.store).touch()
@@ -171,8 +177,13 @@ def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site) -> None:
         for name in site.names:
             await site.restart(name, OLD)
         assert current_writer().stage is Stage.SHARED
+        await site.add("early", "before the backup")
         is_over = asyncio.Event()
         load = asyncio.gather(*(site.load(key, is_over) for key in KEYS))
+        await site.wait_for_replies()
+        done = await site.command("backup", backup)
+        assert done.returncode == 0, done.stderr
+        await site.add("early", "after the backup")
         for name in site.names:
             await site.restart_under_load(name, NEW)
         await site.add("gone", "first")
@@ -183,10 +194,14 @@ def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site) -> None:
         await site.add("busy", "on 0.1.0")
         for name in site.names:
             await site.restart_under_load(name, NEW)
-        done = await site.upgrade("--cookie", COOKIE)
-        assert done.returncode == 0, done.stderr
-        for name in site.names:  # a running node may take half a minute to notice
-            await site.restart_under_load(name, NEW)
+        for options, stage in ((["--check"], Stage.SHARED), ([], Stage.UPGRADED)):
+            done = await site.upgrade("--cookie", COOKIE, *options)
+            assert done.returncode == 0 and await zc.node().store.stage() is stage, done.stderr
+        async with asyncio.timeout(WITHIN_S):  # the nodes keep running, and notice it
+            for key in (*KEYS, "busy", "gone"):
+                while await client[key].read_stage.within(WITHIN_S)() != Stage.UPGRADED.name:
+                    await asyncio.sleep(0.2)
+        await site.wait_for_replies()
         is_over.set()
         await load
         await check()
@@ -208,10 +223,23 @@ def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site) -> None:
             while [letter async for letter in zc.node().store.letters(KIND)]:
                 await asyncio.sleep(0.1)
         assert await client["fund"].read() == (0, 0, sent_count)
+        for name in site.names:
+            await site.stop(name)
+
+    async def check_restored() -> None:
+        await zc.Supervisor.start_link([client])
+        await site.restart(first, OLD)
+        assert await client["early"].read.within(WITHIN_S)() == (1, 0, 0)
+        await site.add("early", "before the backup")
+        await site.add("early", "after the backup")
 
     site.run(main)
     refused = subprocess.run(states, cwd=site.folder, check=False, capture_output=True, text=True)
     assert refused.returncode != 0 and "later" in refused.stderr, refused.stderr
+    site.store = str(site.folder / "restored.db") if site.store.endswith(".db") else new_database()
+    restored = asyncio.run(site.command("restore", backup))
+    assert restored.returncode == 0, restored.stderr
+    site.run(check_restored)
 
 
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)

@@ -49,6 +49,12 @@ class Account(zc.GenServer, durable="test upgrade accounts"):
         return [each async for each in self.history]
 
     @zc.call
+    def read_stage(self) -> str:
+        from zmqcluster.otp.durable.state_writer import current_writer  # 0.1.0 has no such module
+
+        return current_writer().stage.name
+
+    @zc.call
     async def forget_other(self, key: str) -> bool:
         return await zc.forget("test upgrade accounts", key)
 

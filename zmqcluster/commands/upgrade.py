@@ -36,7 +36,7 @@ STAGES = {
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.epilog = "There is no rollback to 0.1.0 after this command, except by restoring an earlier backup."
+    options.epilog = "There is no rollback to 0.1.0 after this command, except from an earlier backup in a new store."
     options.add_argument("--store", help="as in zc.run(main, store=...); default: from the settings")
     options.add_argument("--node", help="check this node and its peers; default: those of this host and their peers")
     options.add_argument("--check", action="store_true", help="show the stage and the nodes, and change nothing")
