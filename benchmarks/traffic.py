@@ -31,8 +31,8 @@ CHURN_PER_S = 30  # workers that start and end in the cluster
 JOIN_STEP_MS = 500  # between two looks, which cost n² for n nodes
 JOIN_MS_MAX = 120_000
 MEASURED_MS = 5_000
-QUIET_MS = 20_000  # in a large cluster the digests follow 16 s and 32 s after a change, and then ever more rarely
-IDLE_MS = 20_000  # includes one digest of each replica, which is more than a longer rest would
+QUIET_MS = 12_000  # in a large cluster the digests that follow a change end after 8 s
+IDLE_MS = 10_000  # the periodic digests are too rare for that; they add one frame a second for each of 4 replicas
 
 names, workers = ClusterRegistry("names"), ClusterSupervisor("workers")
 

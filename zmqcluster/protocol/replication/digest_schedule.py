@@ -1,7 +1,7 @@
 """When a replica publishes its digest: at each interval in a small cluster, with exponential backoff in a large one.
 
     intervals since the last change    0  1  2  3  4  5  6  7  8 ... 16 ...
-    digest                                x  x     x           x      x         and at least one in ``intervals_max``
+    digest                                x  x     x           x      x         then one in ``intervals_max``
 
 ``intervals_max`` grows with the number of nodes, so each of them receives the same number of digests in any cluster.
 """
@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Collection
 
 __all__ = ["DigestSchedule"]
+
+BACKOFF = frozenset((1, 2, 4, 8, 16))  # after a join all nodes publish at these intervals, which costs each n frames
 
 
 class DigestSchedule:
@@ -32,7 +34,7 @@ class DigestSchedule:
         self._unchanged = self._unchanged + 1 if digest == self._digest else 0
         self._digest = digest
         self._unsent += 1
-        if self._unsent < self.intervals_max and self._unchanged.bit_count() != 1:
+        if self._unsent < self.intervals_max and self._unchanged not in BACKOFF:
             return False
         self._unsent = 0
         return True

@@ -21,6 +21,10 @@ def test_large_cluster_gets_them_with_backoff_after_each_change() -> None:
     assert published([1] * 30 + [2] * 5, 10) == [1, 2, 4, 8, 16, 26, 31, 32, 34]
 
 
+def test_backoff_ends_after_five_digests() -> None:
+    assert published([1] * 250, 100) == [1, 2, 4, 8, 16, 116, 216]
+
+
 def test_replica_that_always_changes_still_publishes() -> None:
     assert published(range(25), 10) == [9, 19]
 
