@@ -30,7 +30,7 @@ from zmqcluster.runtime.node_options import NodeOptions
 __all__ = ["LoopFactory", "fastest_loop", "run_in_new_loop", "run_node", "stop_node"]
 
 DEFAULT_THRESHOLDS = (700, 2_000)  # of the garbage collector, before and since Python 3.13
-YOUNG_OBJECTS_MAX = 10_000  # more than a batch of calls and its commit hold at once: collecting those frees nothing
+YOUNG_OBJECTS_MAX = 50_000  # more than a thousand jobs and their commit hold at once: collecting those frees nothing
 STDERR = 2
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
