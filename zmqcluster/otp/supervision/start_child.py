@@ -157,7 +157,7 @@ def _finish_start(
     scheduler, parent = core.current_scheduler(), core.self()
     promise = scheduler.promise(type(server).__name__, timeout_s)
     start = ServerStart(server, args, kwargs or {}, name, promise, parent, child_id)
-    _send_outcome(scheduler, parent, start, pid)
+    _send_outcome(scheduler, parent, start, promise, pid)
     if iscoroutine(result):
         promise.add_done_callback(partial(_close_unstarted, result))
     is_unloaded = server._durable is not None and result is None and error is None
@@ -184,20 +184,20 @@ def _start_in_own_turn(
     pid: Pid = scheduler.start_server(
         server._behaviour_table(), server, start.run(), promise=promise, link=True, parent=parent
     )
-    _send_outcome(scheduler, parent, start, pid)
+    _send_outcome(scheduler, parent, start, promise, pid)
     return pid, False
 
 
-def _send_outcome(scheduler: Scheduler, parent: Pid, start: ServerStart, pid: Pid) -> None:
+def _send_outcome(scheduler: Scheduler, parent: Pid, start: ServerStart, promise: Call, pid: Pid) -> None:
     """Send Started or NotStarted to the parent when the promise of the start is done."""
 
     def on_done(_: Call) -> None:
-        if isinstance(start.promise.exception(), CallTimeout):
+        if isinstance(promise.exception(), CallTimeout):
             _kill_during_init(scheduler, parent, pid)
         else:
-            scheduler.deliver(parent, _outcome(start, pid))
+            scheduler.deliver(parent, _outcome(start, promise.exception(), pid))
 
-    start.promise.add_done_callback(on_done)
+    promise.add_done_callback(on_done)
 
 
 def _kill_during_init(scheduler: Scheduler, parent: Pid, pid: Pid) -> None:
@@ -212,8 +212,7 @@ def _kill_during_init(scheduler: Scheduler, parent: Pid, pid: Pid) -> None:
     scheduler.exit(parent, pid, Kill())
 
 
-def _outcome(start: ServerStart, pid: Pid) -> Started | NotStarted:
-    error = start.promise.exception()
+def _outcome(start: ServerStart, error: BaseException | None, pid: Pid) -> Started | NotStarted:
     if error is None:
         return Started(pid)
     if start.is_ignored:
