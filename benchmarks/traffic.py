@@ -9,9 +9,11 @@ largest cluster with the smallest.
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
 from collections.abc import Iterator
 from functools import partial
+from unittest.mock import patch
 
 from zmqcluster import call
 from zmqcluster.cluster.groups.handle import Groups
@@ -21,6 +23,7 @@ from zmqcluster.cluster.workers import Workers
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.process import forever
 from zmqcluster.testing import Conditions, Simulation
 from zmqcluster.transport.memory.network import MemoryNetwork, MemoryTransport
@@ -111,15 +114,17 @@ def rows(nodes_count: int, is_idle: bool) -> Iterator[tuple[str, float, float]]:
     with Simulation(seed=1, nodes=node_names, conditions=conditions, timing=Timing.lan()) as simulation:
         memory = simulation.network.memory
         memory.transport = partial(CountingTransport, memory)  # type: ignore[method-assign]
-        for name in node_names:
-            simulation.start(name, partial(main, is_idle))
-        simulation.eventually(
-            lambda: all(len(peers) >= nodes_count - 1 for peers in simulation.peers().values()),
-            JOIN_MS_MAX,
-            step_ms=JOIN_STEP_MS,
-        )
-        for name in node_names:
-            simulation.run_on(name, partial(ensure, name, range(1 if is_idle else WORKERS_COUNT)))
+        # Simulated nodes find each other without the lists of neighbours, which have n³ entries in all.
+        with patch.object(PeerConnections, "send_neighbours", lambda *_: None):
+            for name in node_names:
+                simulation.start(name, partial(main, is_idle))
+            simulation.eventually(
+                lambda: all(len(peers) >= nodes_count - 1 for peers in simulation.peers().values()),
+                JOIN_MS_MAX,
+                step_ms=JOIN_STEP_MS,
+            )
+        for name in node_names[: 1 if is_idle else None]:
+            simulation.run_on(name, partial(ensure, name, range(WORKERS_COUNT)))
         if is_idle:
             simulation.run_on(node_names[0], lambda: asyncio.gather(*(tallies[name].add() for name in node_names)))
         simulation.run_ms(QUIET_MS)
@@ -145,4 +150,5 @@ def table(sizes: tuple[int, ...], is_idle: bool) -> None:
 
 
 if __name__ == "__main__":
+    gc.disable()  # hundreds of nodes in one process: searching their objects would take most of the time
     table(tuple(int(each) for each in sys.argv[1:] if each != "--idle") or SIZES, "--idle" in sys.argv)
