@@ -1,7 +1,7 @@
 """Seeds of the simulation tests: ZMQCLUSTER_SEED=17 runs one seed, ZMQCLUSTER_SEEDS=5000 so many with ``-m soak``.
 
 ZMQCLUSTER_PART=1/2 leaves out every second chunk of the seeds, and 2/2 the others: the two Pythons of CI share them.
-Those that failed in the past are in each part.
+Those that failed in the past are in each part. Tests with neither seeds nor layouts are shared by file.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.ci_part import part
+from tests.support.ci_part import keep_part, part
 
 SEEDS = 200
 CHUNK = 20
@@ -40,6 +40,10 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.CRITICAL)
     yield
     logging.disable(logging.NOTSET)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    keep_part(Path(__file__).parent, config, items, unless={"seeds", "soak_seeds", "shards"})
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

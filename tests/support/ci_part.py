@@ -1,12 +1,13 @@
 """The part of the tests that one Python of CI runs: ZMQCLUSTER_PART=1/2 takes every other file of a folder.
 
 Tests of real processes and networks wait more than they compute, and those of networks take turns on a machine. The
-two Pythons of CI therefore share them.
+two Pythons of CI therefore share them. They also share the simulations, which take most of the CPU time.
 """
 
 from __future__ import annotations
 
 import os
+from collections.abc import Set
 from pathlib import Path
 
 import pytest
@@ -28,11 +29,12 @@ def own_share(numbers: range) -> range:
     return numbers[number - 1 :: count][worker % workers_count :: workers_count]
 
 
-def keep_part(folder: Path, config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect the tests of ``folder`` that are in files of another part."""
+def keep_part(folder: Path, config: pytest.Config, items: list[pytest.Item], *, unless: Set[str] = frozenset()) -> None:
+    """Deselect the tests of ``folder`` that are in files of another part, ``unless`` they use one of these fixtures."""
     number, count = part()
     files = sorted(folder.glob("test_*.py"))
     others = [item for item in items if item.path.parent == folder and files.index(item.path) % count != number - 1]
+    others = [item for item in others if unless.isdisjoint(item.fixturenames)]
     if others:
         config.hook.pytest_deselected(items=others)
         left_out = set(others)
