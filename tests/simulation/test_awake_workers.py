@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import tracemalloc
 from typing import Any
 
@@ -65,7 +66,7 @@ def test_bytes_of_a_worker_in_a_shard_and_its_stop(monkeypatch: pytest.MonkeyPat
 
     monkeypatch.setattr("zmqcluster.cluster.workers.shards.local_shards.GRACE_S", 0.0)
     size_bytes, objects_count = zc.run(main, store=ForgetfulStore())
-    assert size_bytes < 1_400
+    assert size_bytes < (1_300 if sys.version_info < (3, 12) else 1_400)  # later Pythons have larger objects
     assert objects_count < 0.1
     assert named == []  # only a busy worker outlasts its shard
 
