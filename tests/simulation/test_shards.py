@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import enum
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -27,6 +29,7 @@ from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.cluster.workers.shards.ids import address_prefix, count_of, shard_id, shard_of
+from zmqcluster.cluster.workers.shards.layout import ShardedLayout
 from zmqcluster.core import STATE_WRITER, encode
 from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.testing import Simulation
@@ -96,6 +99,16 @@ def test_start_takes_one_round_trip_however_many_nodes_there_are(nodes_count: in
         assert cluster.run_on(caller, lambda: few["cold"].add(1)) == 1
         cluster.run_ms(10)
         assert sent_count(cluster) - before == 2
+
+
+def test_first_call_to_a_shard_is_not_preceded_by_a_call_that_starts_its_worker(cluster: Simulation) -> None:
+    with patch.object(ShardedLayout, "_ask_shard", side_effect=AssertionError):
+        assert [cluster.run_on("a", partial(meters[f"new-{number}"].add, 1)) for number in range(30)] == [1] * 30
+
+
+def test_letter_to_a_key_that_is_reserved_for_shards_is_refused(cluster: Simulation) -> None:
+    with pytest.raises(zc.ConfigError, match="reserved for shards"):
+        cluster.run_on("a", lambda: meters["zmqcluster.shard:0/8"].add.enqueue(1))
 
 
 @callers

@@ -78,7 +78,7 @@ class Attempts:
             return call
         if place is None:
             with outbox.budget.waiting_call(via, self._size_bytes(), is_in_route=False):
-                await self._starter.start(via.key, self._method.timeout_s)
+                await self._starter.start(via.key, self._method.timeout_s, lazily=True)
             place = self._place = via.whereis()
         self._is_called = True
         return self._send_to(place)

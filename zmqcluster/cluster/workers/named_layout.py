@@ -53,7 +53,7 @@ class NamedLayout:
         pid = self.find(key)
         return None if pid is None else pid.node
 
-    async def start(self, key: str, timeout_s: float) -> Pid | None:
+    async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
         name, attempt_s = RegistryVia(self._kind, key), self._options.get("timeout_s", timeout_s)
         if node().is_client():
             await start_remotely(name, key, attempt_s)

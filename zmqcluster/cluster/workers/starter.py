@@ -38,13 +38,13 @@ class WorkerStarter:
         directory = current_scheduler().node_local.get(self.directory_key)
         return self.named if directory is None else directory.layout
 
-    async def start(self, key: str, limit_s: float | None = None) -> Pid | None:
+    async def start(self, key: str, limit_s: float | None = None, *, lazily: bool = False) -> Pid | None:
         """Start the worker, unless it runs. ``limit_s`` is the timeout of the call that needs it."""
         time, timeout_s = current_scheduler().loop.time, START_S_MAX if limit_s is None else min(limit_s, START_S_MAX)
         began_s, left_s = time(), timeout_s
         while True:
             try:
-                return await self.layout.start(key, left_s)
+                return await self.layout.start(key, left_s, lazily=lazily)
             except LayoutChanged:
                 await asyncio.sleep(CHANGED_PAUSE_S)
             if (left_s := began_s + timeout_s - time()) <= 0:

@@ -40,8 +40,11 @@ class Layout(Protocol):
     def node_of(self, key: str) -> str | None:
         """Return the node of the worker or of its shard; None if neither runs."""
 
-    async def start(self, key: str, timeout_s: float) -> Pid | None:
-        """Start the worker unless it runs, and wait for its ``init``. Raises as ``ClusterSupervisor.ensure``."""
+    async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
+        """Start the worker unless it runs, and wait for its ``init``. Raises as ``ClusterSupervisor.ensure``.
+
+        With ``lazily`` it may return None as soon as ``whereis`` has a place at which a message starts the worker.
+        """
 
     async def start_many(self, keys: Iterable[str]) -> None:
         """Start these workers. Raises as ``ClusterSupervisor.start_many``."""

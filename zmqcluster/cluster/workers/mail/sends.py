@@ -11,6 +11,7 @@ from opcode import opmap
 from types import FrameType
 from typing import Any
 
+from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
 from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
@@ -144,6 +145,8 @@ def _checked_key(to: Key) -> Key:
         is_storable = False
     if not is_storable:
         raise ConfigError(f"the key of an inbox is at most {KEY_BYTES_MAX} bytes of UTF-8 without NUL: {name[:80]!r}")
+    if name.startswith(SHARD_PREFIX):  # with shards, now or later, no worker could receive the letter
+        raise ConfigError(f"keys that begin with {SHARD_PREFIX!r} are reserved for shards: {name!r:.100}")
     return to if type(name) is str else Key(to.kind, str.__str__(name))
 
 

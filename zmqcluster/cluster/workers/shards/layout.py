@@ -93,7 +93,7 @@ class ShardedLayout:
 
     # --- starting
 
-    async def start(self, key: str, timeout_s: float) -> Pid | None:
+    async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
         key, time = checked_id(key), self._scheduler.loop.time
         if key.startswith(SHARD_PREFIX):
             raise ConfigError(f"keys that begin with {SHARD_PREFIX!r} are reserved for shards: {key!r:.100}")
@@ -103,7 +103,10 @@ class ShardedLayout:
         deadline_s, tries_count = time() + timeout_s, 0
         while (left_s := deadline_s - time()) > 0:
             try:
-                if (pid := await self._try_start(key, left_s, is_retry=tries_count > 0)) is not None:
+                await self._ensure_shard(key, left_s, is_retry=tries_count > 0)
+                if lazily and not tries_count and self._starter.layout is self and self.whereis(key) is not None:
+                    return None
+                if (pid := await self._ask_shard(key, deadline_s)) is not None:
                     return pid
             except (NoProcessError, ServerExited, NoConnectionError):
                 pass  # the shard or the worker has just ended
@@ -117,16 +120,19 @@ class ShardedLayout:
             await check_reachable(self._kind, key, left_s)
         raise CallTimeout(RegistryVia(self._kind, key), timeout_s)
 
-    async def _try_start(self, key: str, timeout_s: float, *, is_retry: bool) -> Pid | None:
-        scheduler, time, number = self._scheduler, self._scheduler.loop.time, self.shard_of(key)
-        deadline_s = time() + timeout_s
+    async def _ensure_shard(self, key: str, timeout_s: float, *, is_retry: bool) -> None:
+        number = self.shard_of(key)
         shard = self._pid_of(number)
         if node().is_client():
             if shard is None:
                 await start_remotely(RegistryVia(self._kind, self._ids[number]), key, timeout_s)
         elif shard is None or is_retry:  # which also notices that there is no quorum, or no member
             await self.start_shard(number, timeout_s)
-        if (shard := self._pid_of(number)) is None:
+
+    async def _ask_shard(self, key: str, deadline_s: float) -> Pid | None:
+        """Have its shard start a worker. None: try again."""
+        scheduler, time = self._scheduler, self._scheduler.loop.time
+        if (shard := self._pid_of(self.shard_of(key))) is None:
             return None
         left_s = max(deadline_s - time(), 0.0)
         answer: tuple[Pid | None, bool] = await scheduler.call(shard, (key,), left_s, "start_worker")

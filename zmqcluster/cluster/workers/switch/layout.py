@@ -62,7 +62,7 @@ class SwitchingLayout:
     def node_of(self, key: str) -> str | None:
         return self.layout_of(key).node_of(key)
 
-    async def start(self, key: str, timeout_s: float) -> Pid | None:
+    async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
         layout = self.layout_of(key)
         if layout is self._starter.named and (pid := layout.find(key)) is not None:
             return pid  # it may be no child, but a worker that still drains after its shard has ended
