@@ -18,14 +18,15 @@ from zmqcluster.stores.store import Change, Key, Saved
 __all__ = ["check", "load", "save"]
 
 SAVE = f"""
-INSERT INTO zmqcluster_state AS saved (kind, name, writer, revision, version, state, wake_ms) VALUES {{rows}}
+INSERT INTO zmqcluster_state AS saved (kind, name, writer, revision, version, state, wake_ms)
+SELECT column1, column2, column3, column4, column5, column6, nullif(column7, -1) FROM (VALUES {{rows}}) WHERE 1
 ON CONFLICT (kind, name) DO UPDATE
 SET revision = saved.revision + CASE WHEN excluded.state IS NULL THEN {FORGET_STEP} ELSE 1 END,
     writer = excluded.writer, version = excluded.version, state = excluded.state, wake_ms = excluded.wake_ms
 WHERE saved.writer = excluded.writer OR saved.revision = excluded.revision - 1
     OR excluded.state IS NULL AND saved.revision < excluded.revision + {FORGET_STEP} - 1
 """
-SAVED_ROW = "(?, ?, ?, ? + 1, ?, ?, nullif(?, -1))"  # the revision is the loaded one plus 1
+SAVED_ROW = "(?, ?, ?, ?, ?, ?, ?)"  # an expression in each row would make the prepared statements 60 % larger
 WRITER = "SELECT writer FROM zmqcluster_state WHERE kind = ? AND name = ?"
 LOAD = f"""
 SELECT json_group_array(json_array(
@@ -48,7 +49,8 @@ def save(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
     """Save changes; return which were accepted."""
     values: list[object] = []
     for kind, name, writer, loaded, version, state, wake_ms in rows_of(changes):
-        values += kind, name, writer, loaded, version, state and bytearray(state), -1 if wake_ms is None else wake_ms
+        blob = state and bytearray(state)
+        values += kind, name, writer, loaded + 1, version, blob, -1 if wake_ms is None else wake_ms
     saved_count = write(database, SAVE, SAVED_ROW, values)
     if saved_count == len(changes):
         return [True] * saved_count
