@@ -19,6 +19,7 @@ import asyncio
 import struct
 from collections.abc import Callable, Mapping, Set
 from contextvars import Context, copy_context
+from functools import cached_property
 
 from zmqcluster.errors import NameInUse
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable
@@ -129,7 +130,7 @@ class MemoryTransport:
         self.gossip = f"gossip://{address}"
         self.context: Context = network.context
         self.incoming: dict[bytes, MemoryConnection] = {}
-        self.prefixes = [b""]  # of the gossip frames that this node receives
+        self._selected: Set[bytes] = {b""}  # the prefixes of the gossip frames that this node receives
         self._handler: Handler | None = None
         self._is_open = False
         self._dials: dict[MemoryDial, None] = {}
@@ -194,10 +195,17 @@ class MemoryTransport:
         self.network.subscriptions.get(endpoint, {}).pop(self, None)
 
     def select_gossip(self, prefixes: Set[bytes]) -> None:
-        self.prefixes = []
-        for prefix in sorted(prefixes):
-            if not self.prefixes or not prefix.startswith(self.prefixes[-1]):
-                self.prefixes.append(prefix)
+        self._selected = prefixes
+        vars(self).pop("prefixes", None)
+
+    @cached_property
+    def prefixes(self) -> list[bytes]:
+        """See ``Subscriber``. They are sorted when a frame needs them, because each node that joins changes them."""
+        found: list[bytes] = []
+        for prefix in sorted(self._selected):
+            if not found or not prefix.startswith(found[-1]):
+                found.append(prefix)
+        return found
 
     def publish(self, frame: bytes) -> None:
         network = self.network

@@ -16,7 +16,10 @@ class Subscriber(Protocol):
 
     name: str
     context: Context
-    prefixes: list[bytes]  # sorted; none begins with another
+
+    @property
+    def prefixes(self) -> list[bytes]:
+        """Of the frames that it receives. They are sorted, and none begins with another."""
 
     def receive_gossip(self, frame: bytes) -> None: ...
 

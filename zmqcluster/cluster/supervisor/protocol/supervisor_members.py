@@ -30,6 +30,7 @@ class SupervisorMembers:
         "_expected",
         "_has_joined",
         "_hosts",
+        "_last_report",
         "_nodes_count_max",
         "_reached",
         "_reports",
@@ -58,6 +59,7 @@ class SupervisorMembers:
         self._nodes_count_max = 1  # since the last ``on_stable``
         self._has_joined = False
         self._reports: dict[str, frozenset[Pid]] = {}
+        self._last_report: tuple[tuple[Pid, ...], frozenset[Pid]] = (), frozenset()
         self._reached: dict[str, None] | None = None  # the result of ``reached``, until something changes
 
     def on_session(self, node: str, until_ms: int) -> None:
@@ -133,10 +135,9 @@ class SupervisorMembers:
 
     def on_report(self, node: str, replicas: tuple[Pid, ...], *, has_sent_records: bool = False) -> None:
         """Record that the replica on ``node`` reaches ``replicas``."""
-        reached = frozenset(replicas)
-        last = next(reversed(self._reports.values()), None)
-        self._reports.pop(node, None)
-        self._reports[node] = last if last is not None and last == reached else reached  # equal ones share memory
+        if replicas != self._last_report[0]:  # most are equal, and then share their memory
+            self._last_report = replicas, frozenset(replicas)
+        reached = self._reports[node] = self._last_report[1]
         self._reached = None
         if not reached or node in self._declined:
             self._sort()
