@@ -210,7 +210,7 @@ def test_cuts_between_two_nodes_are_noticed_by_both_and_harm_no_other(cluster: C
 # --- traffic
 
 
-def test_idle_node_receives_eight_heartbeats_and_few_digests_and_replicas_stay_right() -> None:
+def test_idle_node_receives_few_heartbeats_and_few_digests_and_replicas_stay_right() -> None:
     """A change whose gossip was lost is repaired, and a node that is cut off alone loses its quorum in time."""
     with started(main=replicas) as cluster:
         simulation, seconds = cluster.simulation, 4

@@ -39,7 +39,7 @@ class Timing:
             every view is settled within 2 × silence_ms.
         helpers_max: the number of other nodes that are asked. Source: SWIM, IndirectChecks of memberlist.
         all_to_all_max: in a cluster of up to this many nodes, each receives the heartbeats of all others. In a larger
-            one it receives those of eight, and of any node that is in doubt.
+            one it receives those of five, and of any node that is in doubt.
         stalled_ms: a loop that does not turn for longer is stalled. Equal to beat_ms, so that it shows within two
             heartbeats.
         hung_ms: a node whose loop does not turn for longer is down, although it sends heartbeats. A minute on every

@@ -1,6 +1,6 @@
 """Partial monitoring: which peers a node of a large cluster watches, that is, whose heartbeats it receives.
 
-    ring of the nodes, by a hash of their names:   ... p8 ... p2 p1 [this node] ...      it always watches p1 to p8
+    ring of the nodes, by a hash of their names:   ... p5 ... p2 p1 [this node] ...      it always watches p1 to p5
 
     a watcher finds its peer silent, or stalled for long ──WATCH──> all nodes watch it, and decide for themselves
     a peer does not acknowledge data, or a PING, which goes to each in turn ──> this node watches it
@@ -32,7 +32,7 @@ from zmqcluster.protocol.failure_detector.probes import Ping, Watch
 
 __all__ = ["SUSPECTS_MANY", "WATCHERS", "WatchList"]
 
-WATCHERS = 8  # of each node. Source: Akka has 9, Orleans 3 to 10
+WATCHERS = 5  # of each node. Source: Akka has had 5 and 9, Orleans 3 to 10
 SUSPECTS_MANY = 3  # with this many suspects, some peer may have no reachable watcher
 PING_BEATS = 4  # heartbeat intervals between two PINGs, and for an answer: a second with ``lan``, as in memberlist
 REPORTS_MAX = 2  # of one silence. Each costs a frame for every node, and overload must not cause more load

@@ -15,9 +15,10 @@ import math
 import os
 import resource
 
-__all__ = ["has_free_fds", "raise_fd_limit", "restore_fd_limit"]
+__all__ = ["OPENED_PER_S_MAX", "raise_fd_limit", "restore_fd_limit", "spare_fds"]
 
 FREE_PART_MIN = 8  # an eighth of the limit must be free
+OPENED_PER_S_MAX = 20_000  # descriptors; it says how long the spare ones last, and so when to count them again
 OPEN_MAX = 10_240  # the highest soft limit of macOS, whose hard limit is infinite. Source: setrlimit(2) there
 
 _soft_limits: list[int] = []  # the first element is the original soft limit
@@ -48,10 +49,10 @@ def restore_fd_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (_soft_limits[0], hard))
 
 
-def has_free_fds() -> bool:
-    """Return whether an eighth of the descriptors are free, by the lowest free number. Takes a microsecond."""
+def spare_fds() -> float:
+    """Return how many descriptors can be opened until only an eighth are free, by the lowest free number."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return soft == resource.RLIM_INFINITY or _lowest_free_fd() < soft - soft // FREE_PART_MIN
+    return math.inf if soft == resource.RLIM_INFINITY else max(soft - soft // FREE_PART_MIN - _lowest_free_fd(), 0)
 
 
 def _lowest_free_fd() -> float:

@@ -37,7 +37,7 @@ from zmqcluster.transport.direct_ipc.dial import DirectDial
 from zmqcluster.transport.fork_cleanup import InheritedSockets, on_fork
 from zmqcluster.transport.interface import Dial, DialEvent, Endpoints, Handler
 from zmqcluster.transport.listener.connection_guard import ACCEPT_EVENTS
-from zmqcluster.transport.listener.fd_limit import has_free_fds, raise_fd_limit, restore_fd_limit
+from zmqcluster.transport.listener.fd_limit import OPENED_PER_S_MAX, raise_fd_limit, restore_fd_limit, spare_fds
 from zmqcluster.transport.listener.listener import ListenAddress
 from zmqcluster.transport.listener.own_host_name import ALL_ADDRESSES, listen_address
 from zmqcluster.transport.name_lock import acquire_name
@@ -123,6 +123,7 @@ class ZmqTransport:
         self._dials: dict[SocketDial | DirectDial, None] = {}
         self._server_credentials: Credentials | None = None  # those that both listening sockets require
         self._parts: TransportParts | None = None
+        self._count_fds_s = 0.0  # when to count the free descriptors again
         self._keep_s = 0.0  # when to check the files in the run directories again
 
     # --- open and close
@@ -359,20 +360,22 @@ class ZmqTransport:
             self._parts.acks.select(name, publishers)
 
     def turned(self) -> None:
-        if self._parts is not None:
-            self._parts.gossip.turned()
-            self._parts.names.write_turned()
-            is_hidden = not has_free_fds()
-            for listening_socket in self._parts.listening:
-                listening_socket.listener.hide(is_hidden)
-            self._keep_files(self._parts)
+        if (parts := self._parts) is None:
+            return
+        parts.gossip.turned()
+        parts.names.write_turned()
+        now_s = parts.loop.time()
+        if now_s >= self._count_fds_s:
+            spare_count = spare_fds()
+            self._count_fds_s = now_s + min(spare_count / OPENED_PER_S_MAX, KEEP_S)
+            for listening_socket in parts.listening:
+                listening_socket.listener.hide(not spare_count)
+        if now_s >= self._keep_s:
+            self._keep_s = now_s + KEEP_S
+            self._keep_files(parts)
 
     def _keep_files(self, parts: TransportParts) -> None:
         """Write the files in the run directories again that a cleanup job removed, or that a new directory lacks."""
-        now_s = parts.loop.time()
-        if now_s < self._keep_s:
-            return
-        self._keep_s = now_s + KEEP_S
         parts.names.keep()
         for listening_socket in parts.listening:
             listening_socket.listener.keep(parts.names.held)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from zmqcluster.transport.listener import fd_limit
-from zmqcluster.transport.listener.fd_limit import OPEN_MAX, has_free_fds, raise_fd_limit, restore_fd_limit
+from zmqcluster.transport.listener.fd_limit import OPEN_MAX, raise_fd_limit, restore_fd_limit, spare_fds
 
 
 @pytest.fixture(autouse=True)
@@ -21,12 +21,12 @@ def limits(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[int, int]]:
 
 
 def test_less_than_an_eighth_is_not_free(limits: tuple[int, int]) -> None:
-    assert has_free_fds()
+    assert spare_fds() > 0
     opened = os.dup(0)  # the lowest free number: all below it are in use
     resource.setrlimit(resource.RLIMIT_NOFILE, (opened + 1, limits[1]))
-    assert not has_free_fds()
+    assert spare_fds() == 0
     resource.setrlimit(resource.RLIMIT_NOFILE, (8 * (opened + 1), limits[1]))
-    assert has_free_fds()
+    assert spare_fds() == 6 * (opened + 1)
     os.close(opened)
 
 
