@@ -31,7 +31,7 @@ CYTHON_OPTIONS = {
     "shared_utility_qualified_name": SHARED,
     "shared_utility_features_disabled": ["MemoryView"],
     "quiet": True,
-    "compiler_directives": {"auto_pickle": False, "emit_code_comments": False},
+    "compiler_directives": {"auto_pickle": False, "emit_code_comments": False, "freethreading_compatible": True},
 }
 
 # -g0: debug information, which Python's own flags ask for, takes a third of the time to compile
@@ -76,6 +76,12 @@ def compact(code: str) -> str:
     code = re.sub(r"\nstatic (?=void __Pyx_(AddTraceback|WriteUnraisable)\()", r"\g<0>__attribute__((cold)) ", code)
     code = code.replace("__Pyx_PyObject_FastCallDict(func, args, (size_t)(nargs), NULL)", "zc_call(func, args, nargs)")
     return head + SHORT_FORMS + code
+
+
+def thread_local(code: str) -> str:
+    """Return the C code with a running process for each thread, if there is no GIL. Cython cannot declare that."""
+    declaration = r"\nstatic (struct \w+ \*)zc_running = 0;"
+    return re.sub(declaration, r"\nstatic ZC_THREAD_LOCAL \1zc_running = (\1)Py_None;", code)
 
 
 def cgroup_limit(*names: str) -> float:
@@ -136,7 +142,7 @@ class ParallelBuild(build_ext):
         source = Path(translated.sources[0])
         if is_stale or target.stat().st_mtime < source.stat().st_mtime:
             partial = target.with_suffix(".partial")
-            partial.write_text(compact(source.read_text(encoding="utf-8")), encoding="utf-8")
+            partial.write_text(thread_local(compact(source.read_text(encoding="utf-8"))), encoding="utf-8")
             partial.replace(target)
         return str(target)
 

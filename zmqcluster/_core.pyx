@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 # cython: binding=False, embedsignature=True, embedsignature.format=clinic
 # cython: auto_pickle=False, emit_code_comments=False
 """The core: processes and their mailboxes, the run queue, and the connections to other nodes.
@@ -89,10 +89,14 @@ functions, one topic per file. Read the files in this order, which is also that 
     native/process
         garbage_collection.pxi  shows the objects behind C pointers to the garbage collector
 
+    native/scheduler
+        other_threads.pxi       what threads other than the loop's may do
+
 The codec (native/codec.pyx, with native/encoding) and the other .pyx files in native are extensions of their own.
 
 A node's state is in its Scheduler. The running process, the call that it handles, the freelists and the tracer are
-global. The measurements behind the design are in docs/internals/decisions.
+global; without the GIL, the first two are thread-local and there are no freelists.
+The measurements behind the design are in docs/internals/decisions.
 """
 cimport cython
 from cpython.contextvars cimport get_value
@@ -108,14 +112,15 @@ from libc.string cimport memcmp, memcpy, memset
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from zmqcluster.native.codec cimport (
-    Buffer, Cursor, decode_value, encode_value, get_text, get_varint, load32, load64, put_varint, raise_current_error,
-    reserve, store32, store64, unchecked_put,
+    FREE_THREADED, Buffer, Cursor, decode_value, encode_value, get_text, get_varint, load32, load64, put_varint,
+    raise_current_error, reserve, shared_get, shared_item, store32, store64, unchecked_put,
 )
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref
 from zmqcluster.native.frame_io cimport Frame, FrameReceiver, FrameSender
 from zmqcluster.native.hash_ring cimport key_hash
 from zmqcluster.native.timer_wheel cimport (
-    TimerEntry, Wheel, entry_due, wheel_add, wheel_next, wheel_pop, wheel_remove, wheel_reset, wheel_take_slot,
+    LEVELS, SLOTS, TimerEntry, Wheel, entry_due, wheel_add, wheel_next, wheel_pop, wheel_remove, wheel_reset,
+    wheel_take_slot,
 )
 
 import asyncio
@@ -129,7 +134,7 @@ import warnings
 import weakref
 from asyncio import CancelledError, InvalidStateError
 from functools import partial
-from types import GenericAlias, UnionType
+from types import GenericAlias, MemberDescriptorType, UnionType
 from typing import Any
 
 from zmqcluster import constants, errors
@@ -196,6 +201,22 @@ cdef extern from "Python.h":
         int co_flags
     int CO_COROUTINE
 
+cdef extern from *:
+    """
+    #ifdef Py_GIL_DISABLED
+    #define zc_mutex PyMutex
+    #define zc_lock(mutex) PyMutex_Lock(mutex)
+    #define zc_unlock(mutex) PyMutex_Unlock(mutex)
+    #else
+    #define zc_mutex char
+    #define zc_lock(mutex)
+    #define zc_unlock(mutex)
+    #endif
+    """
+    ctypedef char Mutex "zc_mutex"                  # does nothing with the GIL. No Python code may run while it is held
+    void lock "zc_lock"(Mutex*) noexcept
+    void unlock "zc_unlock"(Mutex*) noexcept
+
 include "native/named_tuples.pxi"
 include "native/slot_templates.pxi"
 include "native/process/awaitable.pxi"
@@ -258,3 +279,4 @@ include "native/connection/deferred_encoding.pxi"
 include "native/connection/incoming_frames.pxi"
 include "native/connection/busy_polling.pxi"
 include "native/process/garbage_collection.pxi"
+include "native/scheduler/other_threads.pxi"

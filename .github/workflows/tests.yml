@@ -40,3 +40,15 @@ jobs:
         with:
           python-version: "3.13"
       - run: make test ARGS=tests/unit/native
+
+  free-threaded:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14t"
+      - run: make test PYTHON=python3.14t

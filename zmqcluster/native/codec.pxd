@@ -11,6 +11,23 @@ cdef extern from *:
     #define ZMQCLUSTER_BIG_ENDIAN
     #include <stdint.h>
     #include <string.h>
+    #ifdef Py_GIL_DISABLED
+    #define ZC_FREE_THREADED 1
+    #define ZC_THREAD_LOCAL __thread
+    #define zc_shared_item(list, index) PyList_GetItemRef(list, index)
+    static inline PyObject *zc_shared_get(PyObject *dict, PyObject *key) {
+        PyObject *value;
+        return PyDict_GetItemRef(dict, key, &value) == 0 ? Py_None : value;
+    }
+    #else
+    #define ZC_FREE_THREADED 0
+    #define ZC_THREAD_LOCAL
+    #define zc_shared_item(list, index) Py_NewRef(PyList_GET_ITEM(list, index))
+    static inline PyObject *zc_shared_get(PyObject *dict, PyObject *key) {
+        PyObject *value = PyDict_GetItemWithError(dict, key);
+        return value == NULL && PyErr_Occurred() ? NULL : Py_NewRef(value == NULL ? Py_None : value);
+    }
+    #endif
     #if __BYTE_ORDER__ == __ORDER_BIG_ENDIAN__
     #define zc_swap16(value) (value)
     #define zc_swap32(value) (value)
@@ -28,6 +45,10 @@ cdef extern from *:
     static inline uint64_t zc_load64(const char *at) { uint64_t value; memcpy(&value, at, 8); return zc_swap64(value); }
     #endif
     """
+    const bint FREE_THREADED "ZC_FREE_THREADED"  # Python has no GIL. A constant, so the other branch is not compiled
+    # ``items[index]`` and ``items.get(key)`` of what other threads change. Cython's own code borrows the reference.
+    object shared_item "zc_shared_item"(list items, Py_ssize_t index)
+    object shared_get "zc_shared_get"(dict items, object key)
     void store16 "zc_store16"(char* at, uint16_t value) noexcept nogil
     void store32 "zc_store32"(char* at, uint32_t value) noexcept nogil
     void store64 "zc_store64"(char* at, uint64_t value) noexcept nogil

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """Codec of messages: msgpack, with extension types for the Python types that msgpack lacks (see extension_types.py).
 
     {"n": 7}         81 a1 6e 07              a map of one pair, a string of one byte, a small number

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """Interface between the core and a transport: FrameReceiver and FrameSender, and direct calls of libzmq.
 
     ROUTER --drain_raw--> FrameReceiver (the core's dispatcher)        FrameSender (one connection) --zmq_send--> DEALER

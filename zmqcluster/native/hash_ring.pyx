@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """Consistent hashing: HashRing maps a key to its owner, the same on all nodes with the same members.
 
     hash64(key) ──top bits──> buckets [0 2 2 5 ..] ──> points [(hash, member) (hash, member) ..]   sorted

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """The heartbeat thread: it publishes heartbeats, forwards gossip and authenticates peers without the GIL.
 
     loop --frames (inproc PAIR)--> thread --gossip (PUB)--> subscribers

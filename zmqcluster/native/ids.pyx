@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """Pid and Ref: identifiers of processes, and of monitors, timers and requests.
 
 Both are values: they are equal if node, incarnation and id are equal. A node has a new incarnation at each start, so a

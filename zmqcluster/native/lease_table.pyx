@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """Lease table: until when the holders of strong names on this node may run, also while the event loop is blocked.
 
     loop ────────────── who has lent names, and renewed the lease when ──> table ──deadline──> heartbeat thread

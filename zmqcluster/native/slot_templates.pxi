@@ -52,6 +52,10 @@ cdef class SlotTemplate:
         self.offset = offset_of_slot(cls, name)
 
     cdef inline object copy_with(self, value):
+        if FREE_THREADED:                           # handles are made in any thread
+            copy = zc_copy_slots(self.original)
+            zc_set_slot(copy, self.offset, value)
+            return copy
         copy = self.last if Py_REFCNT(<PyObject*>self.last) == 1 else zc_copy_slots(self.original)
         self.last = copy
         zc_set_slot(copy, self.offset, value)

@@ -309,7 +309,8 @@ def _reserved_attribute(server: GenServer, name: str) -> str:
 def reply(caller: Call | Caller, value: Any) -> None:
     """Reply to a call whose handler returned NoReply. Any process that was sent ``caller`` can do so, on any node.
 
-    A reply to a caller that has exited or timed out is dropped without an error.
+    A reply to a caller that has exited or timed out is dropped without an error. Another thread may reply to a
+    ``Call``: the reply is handed over to the event loop.
 
     Raises:
         AlreadyReplied: the call has its reply, from an earlier ``reply`` or from the handler; this one is dropped.

@@ -295,6 +295,7 @@ class Node:
 
     async def stop(self) -> None:
         """Leave the cluster: other nodes get the NodeDown reason ``left``. Stop processes first. Idempotent."""
+        self._check_thread("Node.stop()")
         await self._started.stop_all()
         if self._network:
             await self._network.close()
@@ -304,6 +305,10 @@ class Node:
             release_node(self._scheduler.loop, self)
         if self._until_loop_ends:
             await self._until_loop_ends.aclose()
+
+    def _check_thread(self, what: str) -> None:
+        if self._scheduler is not None:
+            self._scheduler.check_thread(what)
 
     # --- topologies
 
@@ -316,6 +321,7 @@ class Node:
         """
         if not self.is_alive:
             raise UsageError("a topology is added to a running node with a name; give others to Node(topologies=[...])")
+        self._check_thread("Node.add_topology()")
         await self._started.start(topology, self)
         self.topologies = (*self.topologies, topology)
 
@@ -327,6 +333,7 @@ class Node:
         """
         if topology not in self._started:
             raise UsageError(f"the node {self.name} has no such topology: {topology!r}")
+        self._check_thread("Node.remove_topology()")
         self.topologies = tuple(each for each in self.topologies if each is not topology)
         await self._started.stop(topology)
 
@@ -431,6 +438,7 @@ class Node:
 
     def disconnect(self, node: str) -> bool:
         """End the session with ``node``; return whether there was one. The next message connects again."""
+        self._check_thread("Node.disconnect()")
         return self.links is not None and self.links.disconnect(node, nodedown_reasons.DISCONNECT)
 
     def set_cookie(self, node: str, cookie: str | bytes) -> None:
@@ -445,6 +453,7 @@ class Node:
         """
         if self.keyring is None:
             raise UsageError("a node without a cookie of its own cannot use another's")
+        self._check_thread("Node.set_cookie()")
         self.keyring.set_cookie(NodeName.parse(node), cookie)
 
     def is_wanted(self, node: str, incarnation: int | None = None) -> bool:
@@ -537,6 +546,7 @@ class Node:
     def _checked_connections(self, node: str) -> PeerConnections:
         """Return the connections of this node, after a check that ``node`` is a node name."""
         NodeName.parse(node)
+        self._check_thread("connecting to a node")
         if not self.links:
             raise UsageError("a node connects to others when it has a name and is started")
         return self.links
@@ -548,10 +558,12 @@ class Node:
             EncodeError: the message cannot be encoded.
             FrameTooLarge: it is too long for gossip.
         """
+        self._check_thread("Node.publish()")
         if self.gossip:
             self.gossip.publish(topic, message)
 
     def subscribe(self, topic: str, pid: Pid) -> None:
         """Send ``pid`` a ``Gossip(node, topic, message)`` for each message that other nodes publish to ``topic``."""
+        self._check_thread("Node.subscribe()")
         if self.gossip:
             self.gossip.subscribe(topic, pid)

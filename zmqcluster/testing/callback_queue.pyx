@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """Callback queue of an event loop in virtual time: what is ready, the timers, and the clock that they move.
 
     call_soon ─────────────────────────────────> ready ──run_turns──> callbacks

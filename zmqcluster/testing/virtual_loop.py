@@ -206,6 +206,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
             future.set_exception(error)
         return future
 
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
+        """Do nothing: it has run no function, and a wait for a real thread would time out in virtual time."""
+
 
 def _place(task: asyncio.Task[Any]) -> str:
     coroutine = task.get_coro()

@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 import gc
 import inspect
+import sysconfig
 import weakref
 from pathlib import Path
 from typing import Any
@@ -182,7 +183,7 @@ def test_plain_process_is_hidden_from_the_collector_until_it_exits(end: object) 
         before = seen_count()
         pids = [zc.spawn(wait) for _ in range(100)]
         await asyncio.sleep(0)
-        assert seen_count() - before < 10
+        assert seen_count() - before < 10 or sysconfig.get_config_var("Py_GIL_DISABLED")  # see ``hide_process``
         for pid in pids if end != "with its node" else ():
             zc.monitor(pid)
             zc.send(pid, end) if isinstance(end, str) else zc.exit(pid, end)

@@ -270,7 +270,7 @@ cdef str get_short_key(Cursor* cursor, size_t size_bytes):
     cursor.at += 1
     need(cursor, start, size_bytes)
     slot = slot_of(cursor.at, size_bytes)
-    cached = key_cache[slot]
+    cached = shared_item(key_cache, slot)
     if cached is not None:
         text = utf8(<str>cached, &cached_bytes)
         if <size_t>cached_bytes == size_bytes and equal_bytes(text, cursor.at, size_bytes):
@@ -432,12 +432,12 @@ cdef inline CompiledType get_type(Cursor* payload, int code):
     """Read a tag."""
     cdef const char* start = payload.at
     tag = get_text(payload)
-    found = compiled_types_by_tag.get(tag)
+    found = shared_get(compiled_types_by_tag, tag)
     if found is None:
         message_type = find_by_tag(tag)
         if message_type is None:
             raise_decode_error(payload, start, unknown_tag(tag))
-        found = compiled_types_by_tag.get(message_type.tag)
+        found = shared_get(compiled_types_by_tag, message_type.tag)
         if found is None or (<CompiledType>found).message_type is not message_type:
             found = compile_type(message_type)
     if ((<CompiledType>found).field_names is None) != (code == 10):

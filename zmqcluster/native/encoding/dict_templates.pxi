@@ -39,7 +39,7 @@ cdef dict get_dict(Cursor* cursor, const char* start, size_t count, int depth):
     if not 0 < count <= PAIRS_MAX or cursor.end - start < 8:
         return get_pairs(cursor, count, depth + 1)
     slot = <uint32_t>(load64(start) * <uint64_t>0x9E3779B97F4A7C15 >> (64 - SLOT_BITS))
-    template = <Template>templates[slot]
+    template = <Template>shared_item(templates, slot)
     if template is not None and template.value is not None and <size_t>PyDict_GET_SIZE(template.value) == count:
         value = get_by_template(template, cursor, count, depth + 1)
     if value is None:

@@ -4,8 +4,15 @@
 cdef uint8_t wide_guesses[WIDE_GUESSES]
 cdef object NOT_SET = object()
 # The buffer of the last encode(), for the next one. An encode() within an encode() finds it empty.
+# Without the GIL it stays empty.
 cdef Buffer kept_buffer
-cdef uint64_t notes_count = 0  # grows with whatever may write a note; bytes without one need not be searched
+
+cdef extern from *:
+    """
+    static ZC_THREAD_LOCAL uint64_t zc_notes_count;
+    """
+    # Grows with whatever may write a note; bytes without one need not be searched.
+    uint64_t notes_count "zc_notes_count"
 
 
 def encode(value):
@@ -30,8 +37,9 @@ cdef bytes encoded(object value, bint keeps_layout):
     global kept_buffer
     cdef Buffer buffer = kept_buffer
     cdef uint64_t before = notes_count
-    kept_buffer.bytes = NULL
-    kept_buffer.used = kept_buffer.room = 0
+    if not FREE_THREADED:
+        kept_buffer.bytes = NULL
+        kept_buffer.used = kept_buffer.room = 0
     try:
         encode_value(&buffer, value, 0)
         if notes_count != before and not keeps_layout:
@@ -39,7 +47,7 @@ cdef bytes encoded(object value, bint keeps_layout):
         return PyBytes_FromStringAndSize(buffer.bytes, buffer.used)
     finally:
         buffer.used = 0
-        if kept_buffer.room == 0 and buffer.room <= KEPT_BYTES_MAX:
+        if not FREE_THREADED and kept_buffer.room == 0 and buffer.room <= KEPT_BYTES_MAX:
             kept_buffer = buffer
         else:
             free(buffer.bytes)
@@ -139,7 +147,7 @@ cdef inline int put_part(Buffer* buffer, PyObject* part, int depth) except -1:
 
 
 cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -1:
-    compiled = compiled_types.get(cls)
+    compiled = shared_get(compiled_types, cls)
     if compiled is None and cls in message_types.MESSAGE_TYPES:
         compiled = compile_type(message_types.MESSAGE_TYPES[cls])
     if compiled is not None:
@@ -371,7 +379,25 @@ cdef int put_tuple(Buffer* buffer, tuple value, int depth) except -1:
 
 # A tzinfo or a property among the values is the user's code. It runs during the encoding and may change the list or
 # dict that contains it. Each element is therefore referenced while it is written, and the count is checked at the end.
-cdef int put_list(Buffer* buffer, list value, int depth) except -1:
+# Without the GIL another thread may change it at any moment, so a copy is written.
+cdef inline int put_list(Buffer* buffer, list value, int depth) except -1:
+    return put_copy(buffer, value, depth) if FREE_THREADED else put_elements(buffer, value, depth)
+
+
+cdef inline int put_dict(Buffer* buffer, dict value, int depth) except -1:
+    return put_copy(buffer, value, depth) if FREE_THREADED else put_pairs(buffer, value, depth)
+
+
+cdef int put_copy(Buffer* buffer, object value, int depth) except -1:
+    copy = value.copy()
+    if type(copy) is list:
+        put_elements(buffer, <list>copy, depth)
+    else:
+        put_pairs(buffer, <dict>copy, depth)
+    return raise_encode_error("it changed while it was being encoded") if len(value) != len(copy) else 0
+
+
+cdef int put_elements(Buffer* buffer, list value, int depth) except -1:
     cdef Py_ssize_t count = PyList_GET_SIZE(value), i
     check_depth(depth)
     put_count(buffer, count, 0x90, 0xdc)
@@ -384,7 +410,7 @@ cdef int put_list(Buffer* buffer, list value, int depth) except -1:
     return 0
 
 
-cdef int put_dict(Buffer* buffer, dict value, int depth) except -1:
+cdef int put_pairs(Buffer* buffer, dict value, int depth) except -1:
     cdef Py_ssize_t count = PyDict_GET_SIZE(value), written = 0, at = 0
     cdef PyObject* key
     cdef PyObject* part
@@ -411,6 +437,8 @@ cdef int put_set(Buffer* buffer, object value, int code, Py_ssize_t count, int d
         put(buffer, element, depth + 1)
         pieces.append(PyBytes_FromStringAndSize(buffer.bytes + elements, buffer.used - elements))
         buffer.used = elements
+    if len(pieces) != count:
+        raise_encode_error("it changed while it was being encoded")
     # The order of a set differs from one OS process to another; the order of the bytes does not.
     pieces.sort()
     for piece in pieces:

@@ -53,7 +53,7 @@ cdef int put_shaped(Buffer* buffer, object value, CompiledType compiled, int dep
 
 cdef tuple note_of_model(object value, CompiledType compiled):
     key = frozenset(value.__pydantic_fields_set__)
-    found = compiled.model_notes.get(key)
+    found = shared_get(compiled.model_notes, key)
     if found is None:
         if len(compiled.model_notes) >= MODEL_NOTES_MAX:
             compiled.model_notes.clear()

@@ -8,7 +8,7 @@ cdef extern from *:
     static PyObject *zc_stop = NULL;
     static void zc_raise_stop(PyObject *value) {             /* steals value */
         PyObject *stop = zc_stop;
-        if (stop == NULL) stop = zc_stop = PyObject_CallNoArgs(PyExc_StopIteration);
+        if (stop == NULL && !ZC_FREE_THREADED) stop = zc_stop = PyObject_CallNoArgs(PyExc_StopIteration);
         if (stop != NULL && Py_REFCNT(stop) == 1) {
             PyObject *old = ((PyStopIterationObject *)stop)->value;
             ((PyStopIterationObject *)stop)->value = value;

@@ -95,7 +95,9 @@ cdef class Call(Runnable):
 
     def reply(self, value):
         """Send ``value`` to the caller; ignored if the caller has given up. Raises AlreadyReplied."""
-        self.begin_reply()
+        if self.begin_reply():
+            self.scheduler.loop.call_soon_threadsafe(self.reply, value)
+            return
         if may_show_state(self):
             value = reply_of_now(value)
             if hold_reply(self, value):
@@ -104,15 +106,19 @@ cdef class Call(Runnable):
 
     def fail(self, error not None):
         """Raise ``error`` in the caller. Raises AlreadyReplied."""
-        self.begin_reply()
+        if self.begin_reply():
+            self.scheduler.loop.call_soon_threadsafe(self.fail, error)
+            return
         if not self.is_promise and may_show_state(self) and hold_reply(self, Refusal(error)):
             return
         self.fail_for_server(error)
 
     cdef int begin_reply(self) except -1:
-        """The running process replies explicitly."""
+        """The running process replies explicitly. Return 1 in another thread, where the loop must do it instead."""
         if self.state == REPLIED or self.is_held:
             raise AlreadyReplied(repr(self))
+        if runs_elsewhere(self.scheduler):
+            return 1
         self.replier_id = running_id() or self.replier_id
         return 0
 
@@ -180,7 +186,7 @@ cdef class Call(Runnable):
             return self.fail_with(self.value)
         if lead_ms:
             self.lead_ms = 0
-            wheel_add(&self.scheduler.wheel, &self.timer, entry_due(&self.timer) + lead_ms)
+            add_timer(self, entry_due(&self.timer) + lead_ms)
             return look_for_cycle(self, True)
         look_for_cycle(self, False)
         self.was_given_up = is_awaited(self)
@@ -272,6 +278,9 @@ cdef class Call(Runnable):
         self.unawaited = 0
         if self.state != OPEN:
             return False
+        if runs_elsewhere(self.scheduler):
+            self.scheduler.loop.call_soon_threadsafe(self.cancel, msg)
+            return True
         self.state = CANCELLED
         self.value = msg
         self.settle()
@@ -382,7 +391,9 @@ cdef str brief_text(Call call):
 
 cdef int warn_unawaited(Call call) except -1:
     """Warn as Python does for a coroutine. Called when nobody can ask for the outcome any more."""
-    cdef Process server = find_callee(call) if is_resolved(call.server) else None
+    cdef Process server = None
+    if is_resolved(call.server) and not (FREE_THREADED and is_other_thread(call.scheduler)):
+        server = find_callee(call)
     whom = call.server if server is None else f"{code_of(server)} {call.server}"
     what = "a call" if call.server is None else f"the call {brief_text(call)} to {whom}"    # None: it was in a cycle
     text = f"{what} was never awaited: its result or error is lost"
@@ -408,6 +419,8 @@ cdef Call new_promise(Scheduler scheduler, object server, object timeout_s):
 cdef PySendResult resume_call(PyObject* awaited, PyObject* sent, PyObject** result) except PYGEN_ERROR:
     cdef Call call = <Call>awaited
     call.unawaited = 0
+    if FREE_THREADED and runs_elsewhere(call.scheduler):
+        raise wrong_thread("the await of a call")
     if call.state == OPEN:
         call._asyncio_future_blocking = True
         Py_INCREF(call)

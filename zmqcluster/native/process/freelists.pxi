@@ -2,6 +2,8 @@
 #
 # @cython.freelist does not work for a class with a base, and it clears all fields and sets them again. That took a
 # twelfth of the time of a call, and a twentieth of that of a cast.
+#
+# Without the GIL any thread may free a call, so the destructors are not replaced, and the lists stay empty.
 
 cdef extern from *:
     """
@@ -21,8 +23,10 @@ cdef enum:
 cdef PyObject* free_calls[FREE_CALLS_MAX]
 cdef PyObject* free_casts[FREE_CASTS_MAX]
 cdef int free_calls_count = 0, free_casts_count = 0
-cdef destructor free_call = zc_replace_destructor(<PyTypeObject*>Call, recycle_call)
-cdef destructor free_cast = zc_replace_destructor(<PyTypeObject*>Cast, recycle_cast)
+cdef destructor free_call, free_cast
+if not FREE_THREADED:
+    free_call = zc_replace_destructor(<PyTypeObject*>Call, recycle_call)
+    free_cast = zc_replace_destructor(<PyTypeObject*>Cast, recycle_cast)
 
 
 cdef inline Call new_call(Scheduler scheduler):

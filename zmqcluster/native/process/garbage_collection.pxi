@@ -64,6 +64,29 @@ cdef int visit_ring(Ring* ring, c_visit visit, void* arg) noexcept:
     return 0
 
 
+cdef int visit_wheel(Wheel* wheel, c_visit visit, void* arg) noexcept:
+    """Visit the entries of a wheel that owns them, see timers.pxi."""
+    cdef int slot, stop = 0
+    cdef TimerEntry* head
+    cdef TimerEntry* entry
+    for slot in range(LEVELS * SLOTS if wheel.count else 0):
+        head = &wheel.heads[slot // SLOTS][slot % SLOTS]
+        entry = head.next
+        while entry != head and stop == 0:
+            stop = visit(<PyObject*>(<char*>entry - TIMER_OFFSET), arg)
+            entry = entry.next
+    return stop
+
+
+cdef void clear_wheel(Wheel* wheel) noexcept:
+    cdef int slot
+    cdef TimerEntry* head
+    for slot in range(LEVELS * SLOTS if wheel.count else 0):
+        head = &wheel.heads[slot // SLOTS][slot % SLOTS]
+        while head.next != head:
+            disarm(runnable_of(head.next))
+
+
 cdef int traverse_runnable(PyObject* object, c_visit visit, void* arg) noexcept:
     """Runnable itself is not collected, but classes derived from it call this first."""
     return visit(<PyObject*>(<Runnable>object).scheduler, arg)
@@ -96,6 +119,8 @@ cdef int traverse_scheduler(PyObject* object, c_visit visit, void* arg) noexcept
     cdef int stop = visit_ring(&scheduler.ready, visit, arg)
     cdef uint32_t slot
     cdef PyObject* process
+    if FREE_THREADED and stop == 0:
+        stop = visit_wheel(&scheduler.wheel, visit, arg)
     if stop or scheduler.hides_processes:
         return stop if stop else zc_traverse_rest(&zc_scheduler, object, visit, arg)
     for slot in range(1, scheduler.table.capacity):
@@ -110,6 +135,8 @@ cdef int traverse_scheduler(PyObject* object, c_visit visit, void* arg) noexcept
 cdef int clear_scheduler(PyObject* object) noexcept:
     ring_clear(&(<Scheduler>object).ready)
     table_clear(&(<Scheduler>object).table)
+    if FREE_THREADED:
+        clear_wheel(&(<Scheduler>object).wheel)
     return zc_clear_rest(&zc_scheduler, object)
 
 

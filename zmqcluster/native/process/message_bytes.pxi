@@ -2,6 +2,8 @@
 #
 # Local messages are not copied, so one object may wait in many mailboxes, or many times in one. Each reference is
 # charged its share: the size divided by the reference count. The shares of all references add up to the size.
+#
+# Without the GIL another thread may change a message meanwhile, so the parts of what can change are copied first.
 
 from cpython.buffer cimport PyBUF_FULL_RO, PyBuffer_Release, PyObject_CheckBuffer, PyObject_GetBuffer
 from cpython.dict cimport PyDict_Next
@@ -13,6 +15,7 @@ cdef extern from *:
     #define zc_is_code(object) (PyType_Check(object) || PyModule_Check(object) || PyFunction_Check(object))
     #define zc_visit_referents(object, visit, arg) (Py_TYPE(object)->tp_traverse((object), (visit), (arg)))
     """
+    object PyObject_GenericGetDict(object value, void* context)
     Py_ssize_t zc_basic_bytes(object value)
     Py_ssize_t zc_text_bytes(object text)
     bint zc_is_code(object value)
@@ -27,6 +30,8 @@ cdef enum:
     AS_COPY = -1                    # nothing is shared
     AS_OWNED = -2                   # what is shared costs nothing
     SLOT_BYTES = 16                 # in the ring, which is up to half empty
+
+cdef object DICT_ITEMS = vars(dict)["items"]
 
 cdef struct Estimate:
     Py_ssize_t passing_references   # not counted, because they will be gone soon; or AS_COPY, AS_OWNED
@@ -53,12 +58,16 @@ cdef int64_t estimate_bytes(PyObject* message, Py_ssize_t passing_references) no
     return SLOT_BYTES + <int64_t>share_of(message, &estimate)
 
 
-cdef double share_of(PyObject* value, Estimate* estimate) noexcept:
+cdef inline double share_of(PyObject* value, Estimate* estimate) noexcept:
+    return share_among(value, Py_REFCNT(value), estimate)
+
+
+cdef double share_among(PyObject* value, Py_ssize_t references, Estimate* estimate) noexcept:
     cdef Py_ssize_t shares = 1
     cdef double size_bytes
     if estimate.passing_references >= 0:
-        shares = max(1, Py_REFCNT(value) - estimate.passing_references)
-    elif estimate.passing_references == AS_OWNED and Py_REFCNT(value) > 1:
+        shares = max(1, references - estimate.passing_references)
+    elif estimate.passing_references == AS_OWNED and references > 1:
         return 0
     if value == Py_None or shares > SHARES_MAX or estimate.depth == DEPTH_READ_MAX:
         return 0
@@ -76,6 +85,8 @@ cdef double content_bytes(object value, Estimate* estimate) noexcept:
         return len(<bytes>value)
     if isinstance(value, str):
         return zc_text_bytes(value)
+    if FREE_THREADED and isinstance(value, (list, dict)):
+        return 16 + copied_bytes(value, estimate)
     if isinstance(value, (tuple, list)):
         return 16 + sequence_bytes(value, estimate)
     if isinstance(value, dict):
@@ -87,7 +98,53 @@ cdef double content_bytes(object value, Estimate* estimate) noexcept:
         return buffer_bytes(value)
     if not PyObject_IS_GC(<PyObject*>value) or zc_is_code(value) or isinstance(value, (Runnable, Scheduler)):
         return 0
-    return 32 + referents_bytes(value, estimate)
+    return 32 + (copied_bytes(value, estimate) if FREE_THREADED else referents_bytes(value, estimate))
+
+
+cdef double copied_bytes(object value, Estimate* estimate) noexcept:
+    """As sequence_bytes, dict_bytes and referents_bytes, from a list of some parts."""
+    cdef Py_ssize_t length, count = 0, fixed_bytes = 0
+    cdef list parts
+    cdef PyObject* part
+    cdef double size_bytes = 0
+    try:
+        if isinstance(value, list):
+            length = list.__len__(value)
+            parts = list.__getitem__(value, slice(None, None, 1 + length // (ITEMS_READ_MAX + 1)))
+            fixed_bytes = 8 * length
+        elif isinstance(value, dict):
+            length = 2 * dict.__len__(value)
+            parts = list(itertools.chain.from_iterable(itertools.islice(iter(DICT_ITEMS(value)), ITEMS_READ_MAX)))
+            fixed_bytes = max(120, 16 * length)
+        elif type(value) is set or type(value) is frozenset or type(value) is collections.deque:
+            length, parts = len(value), list(itertools.islice(value, ITEMS_READ_MAX))
+            fixed_bytes = 32 * length
+        else:
+            parts = attributes_of(value)
+            length = len(parts)
+    except RuntimeError:                            # it has changed its size
+        return 0
+    while count < len(parts) and estimate.objects_left > 0:
+        part = PySequence_Fast_ITEMS(parts)[count]
+        if not zc_is_code(<object>part):
+            size_bytes += share_among(part, Py_REFCNT(part) - 1, estimate)
+        count += 1
+    return fixed_bytes + length * size_bytes / max(1, count)
+
+
+cdef list attributes_of(object value):
+    """The values of the slots of an object, and its ``__dict__``. No code of its class runs."""
+    cdef list parts = []
+    for cls in type(value).__mro__:
+        for slot in vars(cls).copy().values() if "__slots__" in vars(cls) else ():
+            try:
+                if type(slot) is MemberDescriptorType:
+                    parts.append(slot.__get__(value))
+            except AttributeError:                  # it has no value
+                pass
+    if type(value).__dictoffset__:
+        parts.append(PyObject_GenericGetDict(value, NULL))
+    return parts
 
 
 cdef double sequence_bytes(object sequence, Estimate* estimate) noexcept:

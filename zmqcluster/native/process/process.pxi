@@ -32,7 +32,14 @@ cdef enum MailboxRule:              # with one of them a message does not take t
     TAKES_COPIES = 2                # see durable_messages.pxi
     HAS_PRESSURE = 128              # see backlogs.pxi
 
-cdef Process running = None         # the process whose code runs now
+cdef extern from *:
+    """
+    #ifdef Py_GIL_DISABLED          /* does not compile unless ``thread_local`` in setup.py has done its work */
+    static __thread struct __pyx_obj_10zmqcluster_5_core_Process *zc_running;
+    #endif
+    """
+
+cdef Process running "zc_running"   # the process whose code runs now, or None
 
 
 cdef inline uint64_t running_id() noexcept:
@@ -172,10 +179,14 @@ cdef class Process(Runnable):
     def __repr__(self):
         if self.id:
             return f"<Process {self.pid()!r}>"
+        if FREE_THREADED and runs_elsewhere(self.scheduler):
+            return "<Process of another thread>"
         return f"<Process {self._state.lower()} name={self.get_name()!r} coro={self.coroutine!r}>"
 
     def __await__(self):
         cdef ProcessResult outcome = ProcessResult.__new__(ProcessResult)
+        if FREE_THREADED and runs_elsewhere(self.scheduler):
+            raise wrong_thread("the await of a process")
         outcome.process = self
         return outcome
 
@@ -239,6 +250,9 @@ cdef class Process(Runnable):
     def cancel(self, msg=None):
         if self.exited:
             return False
+        if runs_elsewhere(self.scheduler):
+            self.scheduler.loop.call_soon_threadsafe(self.cancel, msg)
+            return True
         self.ensure_extras()
         self.extras.cancelling += 1
         if self.waiting_for is not None and self.waiting_for.cancel(msg=msg):

@@ -62,14 +62,16 @@ cdef inline uint32_t queued_at(PyObject* process) noexcept:
     return 0 if process == NULL else (<Process>process).mailbox.used - (<Process>process).mailbox.holes
 
 
-cdef tuple sum_queues(Table* table, uint32_t first, uint32_t count):
+cdef tuple sum_queues(Table* table, Mutex* mutex, uint32_t first, uint32_t count):
     cdef uint32_t slot, queued, longest = 0
+    lock(mutex)
     cdef uint32_t end = min(table.capacity, first + count)
     cdef uint64_t total = 0
     for slot in range(max(first, <uint32_t>1), end):
         queued = queued_at(table_at(table, slot))
         longest = max(longest, queued)
         total += queued
+    unlock(mutex)
     return total, longest, end if end < table.capacity else 0
 
 

@@ -29,6 +29,7 @@ cdef inline PySendResult return_message(Process process, PyObject* message, PyOb
 cdef class Receive:
     """Waits for the next message, whatever it is. Each process has one, made on first use."""
     cdef PyObject* process      # borrowed, and only compared; NULL after the process ended
+    cdef Thread thread          # of the process, without the GIL: in another one the pointer may be stale
 
     def __await__(self):
         return self
@@ -46,6 +47,8 @@ cdef inline PySendResult wait_for_mailbox(Process process, PyObject** result) no
 cdef PySendResult resume_receive(PyObject* receive, PyObject* sent, PyObject** result) except PYGEN_ERROR:
     cdef Process process = running
     cdef PyObject* asking = (<Receive>receive).process
+    if FREE_THREADED and (<Receive>receive).thread != current_thread():
+        raise NotInProcess("receive()")
     if asking != NULL:
         (<Process>asking).receive_unawaited = 0
     if <PyObject*>process != asking:

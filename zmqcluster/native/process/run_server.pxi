@@ -9,8 +9,12 @@
 # Each call that was taken from the mailbox is replied to, or fails when the process ends. ``current_message`` is the
 # message whose handler has not finished; ``open_calls`` are the calls whose handler returned without a reply.
 
-cdef PyObject* current_call = NULL      # its plain handler runs now, see caller()
-cdef PyObject* current_server = NULL    # the process that runs that handler
+cdef extern from *:
+    """
+    static ZC_THREAD_LOCAL PyObject *zc_current_call, *zc_current_server;
+    """
+    PyObject* current_call "zc_current_call"        # its plain handler runs now, see caller()
+    PyObject* current_server "zc_current_server"    # the process that runs that handler
 
 cdef extern from *:
     """

@@ -292,6 +292,20 @@ cdef int64_t recent_bytes(Backlogs backlogs) except -1:
     return backlogs.all_bytes
 
 
+cdef int64_t read_bytes(Scheduler scheduler) except -1:
+    """``recent_bytes`` for another thread without the GIL, which must change nothing."""
+    cdef MailboxBacklog backlog
+    cdef uint32_t queued, length
+    cdef double size_bytes = scheduler.backlogs.all_bytes
+    for backlog in scheduler.backlogs.by_id.copy().values():
+        lock(&scheduler.table_lock)
+        queued, length = queued_at(table_find(&scheduler.table, backlog.id)), backlog.length
+        unlock(&scheduler.table_lock)
+        if queued < length:
+            size_bytes -= <double>backlog.size_bytes * (length - queued) / length
+    return max(0, <int64_t>size_bytes)
+
+
 cdef bint refresh_all(Backlogs backlogs) except -1:
     """Subtract what was taken, and forget the backlogs that are gone. Return whether any pressure is left."""
     cdef MailboxBacklog backlog

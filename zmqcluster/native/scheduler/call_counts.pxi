@@ -42,24 +42,27 @@ cdef struct CallCounts:
 
 cdef uint32_t number_of_method(object function) except 0:
     """Return the number of a typed method. Functions with the same name share one."""
-    cdef uint32_t number
     try:
         name = wire_name(function)
     except Exception:                               # a callable that is no function may have no module
         return OTHER_CALL
-    found = call_numbers.get(name)
-    if found is not None:
-        return found
-    if len(call_names) >= CALL_METHODS_MAX:
-        return OTHER_CALL
-    number = len(call_names)
-    call_names.append(name)
-    call_numbers[name] = number
-    return number
+    with cython.critical_section(call_names, call_numbers):     # threads may define classes at the same time
+        if name not in call_numbers and len(call_names) < CALL_METHODS_MAX:
+            call_numbers[name] = len(call_names)
+            call_names.append(name)
+    return call_numbers.get(name, OTHER_CALL)
 
 
 cdef CallCounts* new_counts(Scheduler scheduler, uint32_t number) except NULL:
     """Make room for the counts of a method at its first call on this node."""
+    lock(&scheduler.table_lock)
+    try:
+        return add_counts(scheduler, number)
+    finally:
+        unlock(&scheduler.table_lock)
+
+
+cdef CallCounts* add_counts(Scheduler scheduler, uint32_t number) except NULL:
     cdef CallCounts** table
     cdef CallCounts* counts
     cdef uint32_t capacity = scheduler.counts_capacity
@@ -133,9 +136,11 @@ cdef list list_call_counts(Scheduler scheduler):
     cdef CallCounts* counts
     cdef list found = []
     for number in range(scheduler.counts_capacity):
+        lock(&scheduler.table_lock)
         counts = scheduler.counts_by_method[number]
+        unlock(&scheduler.table_lock)
         if counts != NULL:
-            found.append((call_names[number], counts_of(counts.outcomes, OUTCOMES_COUNT),
+            found.append((shared_item(call_names, number), counts_of(counts.outcomes, OUTCOMES_COUNT),
                           counts_of(counts.durations, DURATIONS_COUNT), counts.total_ns))
     return found
 

@@ -78,6 +78,8 @@ cdef PyObject* fast_receive(PyObject* module, PyObject** arguments, Py_ssize_t c
             or running.receive_awaitable is None):
         return zc_slow_receive(module, arguments, count, names)
     running.receive_unawaited = 1
+    if FREE_THREADED:
+        running.receive_awaitable.thread = current_thread()
     Py_INCREF(running.receive_awaitable)
     return <PyObject*>running.receive_awaitable
 

@@ -32,10 +32,7 @@ cdef Scheduler scheduler_of_context(str what):
     if scheduler is None:
         raise without_node(what)
     if is_other_thread(<Scheduler>scheduler):
-        subject = "this" if what == "current_scheduler()" else what
-        raise UsageError(f"{subject} runs in another thread than the loop's: "
-                         "with zc.Background write background.run(function, 1), not run(function(1)); else "
-                         "loop.call_soon_threadsafe(function, 1), or run_coroutine_threadsafe of an async function")
+        raise wrong_thread("this" if what == "current_scheduler()" else what)
     notice_nest_asyncio(<Scheduler>scheduler)
     return <Scheduler>scheduler
 
@@ -158,6 +155,7 @@ def receive(match=None, *, timeout_s=None):
         if process.receive_awaitable is None:
             process.receive_awaitable = Receive.__new__(Receive)
             process.receive_awaitable.process = <PyObject*>process
+        process.receive_awaitable.thread = current_thread()
         return process.receive_awaitable
     check_pattern(match)
     receive = SelectiveReceive.__new__(SelectiveReceive)

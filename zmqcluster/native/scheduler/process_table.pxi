@@ -11,7 +11,8 @@
 # takes a microsecond for each, again and again, and the event loop stands still meanwhile.
 #
 # CPython crashes when it frees a hidden coroutine or context. A process therefore releases its coroutine only through
-# ``take_coroutine``, and keeps its context, unless it is a server.
+# ``take_coroutine``, and keeps its context, unless it is a server. Without the GIL a coroutine stays visible: its
+# frame does not count its references to functions and classes, which would be freed if the collector did not see them.
 
 ctypedef uint64_t Slot
 
@@ -42,12 +43,14 @@ cdef int table_add(Table* table, Process process) except -1:
     """Put ``process`` into a free slot, and set its id."""
     cdef uint32_t slot
     if table.first_free == 0:
-        table_grow(table)
+        table_grow(table, &process.scheduler.table_lock)
     slot = table.first_free
     table.first_free = <uint32_t>table.slots[slot] >> 1
     process.id = table.slots[slot] >> 32 << 32 | slot
     Py_INCREF(process)
+    lock(&process.scheduler.table_lock)
     table.slots[slot] = <Slot><PyObject*>process
+    unlock(&process.scheduler.table_lock)
     table.used += 1
     if process.scheduler.hides_processes:
         hide_process(process)
@@ -58,7 +61,8 @@ cdef void hide_process(Process process) noexcept:
     PyObject_GC_UnTrack(<PyObject*>process)
     if PyObject_IS_GC(<PyObject*>process.server):
         PyObject_GC_UnTrack(<PyObject*>process.server)
-    if process.phase == COROUTINE and PyCoro_CheckExact(process.coroutine):
+    # Without the GIL a frame does not count all its references, so the collector must see it to keep them alive.
+    if not FREE_THREADED and process.phase == COROUTINE and PyCoro_CheckExact(process.coroutine):
         PyObject_GC_UnTrack(<PyObject*>process.coroutine)
         PyObject_GC_UnTrack(<PyObject*>process.context)
 
@@ -88,12 +92,14 @@ cdef void show_to_collector(object hidden) noexcept:
         PyObject_GC_Track(<PyObject*>hidden)
 
 
-cdef int table_grow(Table* table) except -1:
+cdef int table_grow(Table* table, Mutex* mutex) except -1:
     """Double the table, by 32,768 slots at most: the page faults of more would block the loop for milliseconds."""
     cdef uint32_t capacity = 64 if table.capacity == 0 else table.capacity + min(table.capacity, <uint32_t>32768)
     cdef uint32_t slot
+    lock(mutex)
     cdef Slot* slots = <Slot*>realloc(table.slots, capacity * sizeof(Slot))
     if slots == NULL:
+        unlock(mutex)
         raise MemoryError
     table.slots = slots
     slots[0] = free_slot(0, 0)
@@ -101,6 +107,7 @@ cdef int table_grow(Table* table) except -1:
         slots[slot] = free_slot(0, table.first_free)
         table.first_free = slot
     table.capacity = capacity
+    unlock(mutex)
     return 0
 
 
@@ -109,7 +116,9 @@ cdef bint table_remove(Table* table, Process process) except -1:
     cdef uint32_t slot = <uint32_t>process.id
     if table_find(table, process.id) != <PyObject*>process:
         return False
+    lock(&process.scheduler.table_lock)
     table.slots[slot] = free_slot((process.id >> 32) + 1, table.first_free)
+    unlock(&process.scheduler.table_lock)
     table.first_free = slot
     table.used -= 1
     if process.scheduler.hides_processes:

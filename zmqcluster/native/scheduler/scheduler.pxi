@@ -74,6 +74,7 @@ cdef class Scheduler(FrameReceiver):
 
     # process_table.pxi and names_aliases.pxi
     cdef Table table
+    cdef Mutex table_lock               # held to change the table or counts_by_method, and by other threads to read
     cdef public bint hides_processes    # from the garbage collector, for a node that will be stopped in any case
     cdef dict names                     # str -> Process
     cdef public object addresses        # finds or starts the workers of shards: see cluster/workers/shards/address.py
@@ -203,6 +204,11 @@ cdef class Scheduler(FrameReceiver):
             self.report_error("zmqcluster: the hook on_crash failed", problem)
             return Crashed(type(error).__name__, "", "", error)
 
+    def check_thread(self, str what not None):
+        """Without the GIL, raise UsageError if the loop runs in another thread. For code that uses its sockets."""
+        if FREE_THREADED and runs_elsewhere(self):
+            raise wrong_thread(what)
+
     # --- callbacks of the loop
     def drain(self):
         """Run one turn, then send what the processes wrote to other nodes."""
@@ -273,7 +279,7 @@ cdef class Scheduler(FrameReceiver):
 
     def whereis(self, str name not None):
         """The pid registered under ``name``, or None."""
-        cdef Process holder = self.names.get(name)
+        cdef Process holder = shared_get(self.names, name)
         return None if holder is None or holder.exiting else holder.pid()
 
     def registered(self):
@@ -369,7 +375,7 @@ cdef class Scheduler(FrameReceiver):
 
     def connection_to(self, node):
         """The connection to ``node``, pending or up, or None."""
-        return self.connections.get(node)
+        return shared_get(self.connections, node)
 
     def acknowledge(self):
         """Acknowledge to every peer what was received since the last time. The node calls this at each tick."""
@@ -417,7 +423,7 @@ cdef class Scheduler(FrameReceiver):
     @property
     def mailboxes_bytes(self):
         """An estimate of the memory of all messages. It may still include some that were just taken."""
-        return recent_bytes(self.backlogs)
+        return read_bytes(self) if FREE_THREADED and is_other_thread(self) else recent_bytes(self.backlogs)
 
     def mailbox_bytes(self, dest):
         """An estimate of the memory of the messages at a pid, name or alias of this node; 0 if it is very little."""
@@ -432,7 +438,7 @@ cdef class Scheduler(FrameReceiver):
             all of them, those in the longest mailbox, and the next slot, which is 0 at the end. A thread that reads a
             large table in parts does not hold the event loop for long.
         """
-        return sum_queues(&self.table, first, count)
+        return sum_queues(&self.table, &self.table_lock, first, count)
 
     def longest_queues(self, Py_ssize_t count):
         """The ``count`` processes with the most messages in their mailboxes, as (messages, Pid), the longest first."""
@@ -470,8 +476,14 @@ cdef class Scheduler(FrameReceiver):
 
     def server_of(self, Pid pid not None):
         """The server object of a live server process of this node, or None."""
-        cdef Process process = self.find_pid(pid) if self.is_local(pid) else None
-        return None if process is None else process.server
+        if not self.is_local(pid):
+            return None
+        lock(&self.table_lock)
+        try:
+            process = self.find_pid(pid)
+            return None if process is None else process.server
+        finally:
+            unlock(&self.table_lock)
 
     def is_idle(self, Pid pid not None):
         """Whether a live server of this node has nothing to do: no message, no running handler, no deferred reply."""

@@ -3,6 +3,9 @@
 #
 # Timeouts of a second and more, which nearly every call has, read the clock that the kernel sets at its own ticks.
 # That takes half the time, and in exchange they fire up to 10 ms later.
+#
+# With the GIL the wheel borrows its entries: one that is freed removes itself. Without the GIL that could happen in
+# another thread while the loop fires it, so the wheel owns a reference to each, and reports it to the collector.
 
 cdef extern from *:
     """
@@ -72,15 +75,23 @@ cdef int arm(Runnable runnable, double delay_s) except -1:
     due = (now_ns + delay_ns + 999999) // 1000000
     if due <= scheduler.wheel.now:
         due = scheduler.wheel.now + 1
-    wheel_add(&scheduler.wheel, &runnable.timer, due)
+    add_timer(runnable, due)
     if scheduler.tick_handle is None or due < scheduler.tick_due:
         wake_at(scheduler, due)
     return 0
 
 
+cdef inline void add_timer(Runnable runnable, uint64_t due) noexcept:
+    wheel_add(&runnable.scheduler.wheel, &runnable.timer, due)
+    if FREE_THREADED:
+        Py_INCREF(runnable)
+
+
 cdef inline void disarm(Runnable runnable) noexcept:
     if runnable.timer.next != NULL:
         wheel_remove(&runnable.scheduler.wheel, &runnable.timer)
+        if FREE_THREADED:
+            Py_DECREF(runnable)
 
 
 cdef int64_t nanoseconds_until(Scheduler scheduler, uint64_t due) except? -1:
@@ -120,6 +131,8 @@ cdef int fire_timers(Scheduler scheduler) except -1:
                 runnable_of(entry).on_timer()
             except BaseException as error:          # continue: ``fired`` is on the stack, so no entry may stay in it
                 scheduler.report_error("zmqcluster: a timer failed", error)
+            if FREE_THREADED:
+                Py_DECREF(runnable_of(entry))
     if scheduler.wheel.now < now:
         scheduler.wheel.now = now
     return 0

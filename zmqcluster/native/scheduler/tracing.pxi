@@ -15,6 +15,8 @@ cdef object tracer = None
 def set_tracer(value):
     """Trace calls and casts with ``value``; None switches that off."""
     global tracer
+    if FREE_THREADED:
+        Py_INCREF(value)            # never freed: the loop may read the variable while another thread replaces it
     tracer = value
 
 
@@ -42,7 +44,7 @@ cdef int trace_call(Scheduler scheduler, object dest, Call call, uint32_t number
     if is_receipted(call):
         span = tracer.start_cast(call.request[0], node_of(dest))
     else:
-        name = call_names[number] if number != OTHER_CALL else call.method
+        name = shared_item(call_names, number) if number != OTHER_CALL else call.method
         span = tracer.start_call(name, call.request, node_of(dest))
     ensure_origin(call).context = span.carrier
     call.callbacks = [(span.end_call, None)]

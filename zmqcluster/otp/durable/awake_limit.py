@@ -41,7 +41,7 @@ class AwakeLimit:
         self._count_max = count_max
         self._scheduler = current_scheduler()
         self._servers = awake_servers(kind)
-        self._cursor = self._servers.new_cursor()
+        self._cursor = self._servers.over_limit
         self._rewound_s = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._busy_since_s = math.inf  # since when no server could sleep

@@ -44,6 +44,8 @@ class AwakeServers(UseOrder):
         self.warned: set[str] = set()  # the problems that were logged
         self.recent = self.new_cursor()  # those behind it have had a message since the last idle round
         self.idle = [(idle_s, self.new_cursor()) for idle_s in COMPARED_AFTER_S]
+        # Cursors that outlast a turn are kept here: the collector of another thread must not take one out of the list.
+        self.sleepy, self.over_limit = self.new_cursor(), self.new_cursor()
         self._scheduler = current_scheduler()
         self._pids: list[dict[str, Pid]] = [{} for _ in range(PARTS)]  # of the latest instance of each key, by its hash
         for part in self._pids:

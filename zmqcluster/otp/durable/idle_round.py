@@ -73,7 +73,8 @@ class IdleRound:
         if servers.with_garbage:
             self._retry_garbage()
         if (sleep_after_s := servers.sleep_after_s) < math.inf:
-            yield from self._pass(servers.new_cursor(), self._now_s - sleep_after_s, count_max, self._sleep_if_due)
+            servers.rewind(servers.sleepy)
+            yield from self._pass(servers.sleepy, self._now_s - sleep_after_s, count_max, self._sleep_if_due)
 
     def sleep_if_idle(self, state: TrackedState) -> bool:
         """Stop a server unless it has something to do; return whether it stops."""

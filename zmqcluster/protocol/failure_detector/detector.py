@@ -1,4 +1,4 @@
-# cython: language_level=3, annotation_typing=False, freethreading_compatible=False
+# cython: language_level=3, annotation_typing=False
 """SWIM failure detector with Lifeguard timeouts.
 
     up ──lag of its loop above stalled_ms──> stalled ──lag small──> up

@@ -1,4 +1,4 @@
-# cython: language_level=3, annotation_typing=False, freethreading_compatible=False
+# cython: language_level=3, annotation_typing=False
 """Local health of Lifeguard: a node that was paused itself suspects others later.
 
     a tick late by more than a heartbeat interval:   score + 1 for each silence_ms that it was late, at least 1

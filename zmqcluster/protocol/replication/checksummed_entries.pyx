@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """The entries of one stream, with their checksum. entries.py describes the fields.
 
 This file is Cython because it works with C pointers: it hides the entries from the garbage collector. Their values can

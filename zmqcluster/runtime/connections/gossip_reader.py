@@ -1,4 +1,4 @@
-# cython: language_level=3, annotation_typing=False, freethreading_compatible=False
+# cython: language_level=3, annotation_typing=False
 """Dispatch of received gossip frames. Nearly all of them are heartbeats.
 
 Compiled: as plain Python, ``simulation.five_idle`` would lose over 15 %, not 9 %.

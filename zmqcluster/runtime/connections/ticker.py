@@ -1,4 +1,4 @@
-# cython: language_level=3, annotation_typing=False, freethreading_compatible=False
+# cython: language_level=3, annotation_typing=False
 """The periodic tick of a node.
 
 Compiled: as plain Python, ``simulation.five_idle`` would lose 16 %, not 9 %.

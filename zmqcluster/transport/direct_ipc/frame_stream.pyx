@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """ZMTP frames on a socket that the event loop itself reads and writes, without libzmq and its I/O thread.
 
     StreamFrameSender ──ZMTP frame──> socket ──> FrameParser ──> StreamFrameReader ──> FrameReceiver

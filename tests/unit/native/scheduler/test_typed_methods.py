@@ -124,29 +124,29 @@ def test_calls_awaited_later_then_they_ran_in_the_order_of_sending() -> None:
 def test_call_that_is_not_awaited_then_it_is_sent_and_a_warning_names_it() -> None:
     async def main() -> None:
         echo = await Echo.start()
-        with pytest.warns(RuntimeWarning) as warned:
-            echo.echo("dropped")
-            zc.call(echo, "dropped")
-            assert await echo.echo("next") == "next"
+        echo.echo("dropped")
+        zc.call(echo, "dropped")
+        assert await echo.echo("next") == "next"
         lost = "was never awaited: its result or error is lost. PYTHONASYNCIODEBUG=1 shows the line"
         assert [str(each.message) for each in warned] == [
             f"the call echo('dropped') to Echo {echo.pid} {lost}",
             f"the call 'dropped' to {echo} {lost}",
         ]
 
-    run(main)
+    with pytest.warns(RuntimeWarning) as warned:  # out here: without the GIL each context has its own filters
+        run(main)
 
 
 def test_debug_mode_locates_the_warning_of_an_unawaited_call() -> None:
     async def main() -> None:
         await zc.Node().start()
         echo = await Echo.start()
-        with pytest.warns(RuntimeWarning, match=r"never awaited: its result or error is lost$") as warned:
-            echo.echo("dropped")
-            await echo.echo("next")
-        assert warned[0].filename == __file__
+        echo.echo("dropped")
+        await echo.echo("next")
 
-    asyncio.run(main(), debug=True)
+    with pytest.warns(RuntimeWarning, match=r"never awaited: its result or error is lost$") as warned:
+        asyncio.run(main(), debug=True)
+    assert warned[0].filename == __file__
 
 
 def test_call_whose_outcome_somebody_has_asked_for_then_no_warning() -> None:

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """The sorted list of all children, for ``which_children``.
 
 It is built in one turn of the event loop, also for 100,000 children. That takes C pointers: for prefetching the

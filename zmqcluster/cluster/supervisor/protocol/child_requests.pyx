@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """Ensure, StartProcess and ChildFound: the request, the order and the answer of each start of a supervised child.
 
 This file is Cython because Ensure and ChildFound read and write the codec's buffers through C pointers. A frozen

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
-# cython: cdivision=True, freethreading_compatible=False
+# cython: cdivision=True
 """Record of a supervised child, and its spec: the values that a cluster supervisor handles by the thousand.
 
     children.child    id  created_ms  ended  generation  owner  version  state  pid  spec
@@ -21,8 +21,8 @@ from libc.stdlib cimport free
 from libc.string cimport memcpy
 
 from zmqcluster.native.codec cimport (
-    Buffer, Cursor, OwnFields, close_extension, decode_value, encode_value, get_number, get_text, open_extension, put,
-    put_byte, put_number, reserve, skip_value,
+    FREE_THREADED, Buffer, Cursor, OwnFields, close_extension, decode_value, encode_value, get_number, get_text,
+    open_extension, put, put_byte, put_number, reserve, skip_value,
 )
 from zmqcluster.native.hash_ring cimport hash_of, key_hash
 from zmqcluster.native.ids cimport Pid
@@ -44,7 +44,7 @@ SINCE_BITS, SINCE_MAX, FIRST_GENERATION, OWN_VERSION = BITS, MAX, FIRST, OWN
 STARTING, WAITING, FAILED = "starting", "waiting", "failed"
 
 cdef int SPEC_DEPTH = 8  # no message has a spec deeper inside, so a receiver accepts what was encoded here
-cdef Buffer encoded  # reused by every checksum, to avoid allocations
+cdef Buffer encoded  # reused by every checksum, to avoid allocations; not without the GIL
 
 
 @cython.final
@@ -238,12 +238,17 @@ cdef class ChildRecord(OwnFields):
     cpdef uint64_t checksum(self) except? 0:
         """Return 64 bits that identify this version: the hash of an encoded tuple of its first six fields."""
         cdef size_t start
-        encoded.used = 0
-        start = open_extension(&encoded, False)
-        put_byte(&encoded, 0x96)  # an array of six
-        self.write_version(&encoded, 1)
-        close_extension(&encoded, 1, start, False)
-        return hash_of(encoded.bytes, encoded.used)
+        cdef Buffer own = Buffer(bytes=NULL, used=0, room=0)
+        cdef Buffer* buffer = &own if FREE_THREADED else &encoded
+        buffer.used = 0
+        try:
+            start = open_extension(buffer, False)
+            put_byte(buffer, 0x96)  # an array of six
+            self.write_version(buffer, 1)
+            close_extension(buffer, 1, start, False)
+            return hash_of(buffer.bytes, buffer.used)
+        finally:
+            free(own.bytes)
 
     cpdef int bucket(self) except -1:
         """Return the child's bucket in the table, 0 to 63: the top six bits of the hash of its id."""
