@@ -1,8 +1,8 @@
-"""Many real nodes on this host: ``python -m benchmarks.many_nodes [NODES] [RESTARTS]``; by default 64, all restarted.
+"""Many real nodes on this host: ``python -m benchmarks.many_nodes [NODES] [AT_ONCE]``; by default 64 and 4.
 
 Each node is an OS process with ``Local`` and one class of ``Workers`` in a common SQLite file. Prints how long the
-cluster takes to form, the CPU time of each node while it is idle, and the outcome of a rolling restart, during which a
-client calls the workers. Exits with status 1 if a call failed or a count is wrong.
+cluster takes to form, the CPU time of each node while it is idle, and the outcome of a rolling restart of all nodes,
+AT_ONCE at a time, during which a client calls the workers. Exits with status 1 if a call failed or a count is wrong.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from pathlib import Path
 import zmqcluster as zc
 from benchmarks.fleet import COOKIE, cpu_s
 
-NODES_COUNT = 64
+NODES_COUNT, AT_ONCE = 64, 4
 KEYS = [f"key-{number}" for number in range(128)]
 CALLERS_COUNT, CALL_PAUSE_S = 4, 0.05
-SETTLE_S, IDLE_S = 15.0, 10.0  # digests become rare within the first
+SETTLE_S, IDLE_S = 15.0, 20.0  # digests become rare within the first
 WITHIN_S = 300.0  # for the formation, and for each step of the restart
 SERVE = "from benchmarks.many_nodes import serve; serve()"
 
@@ -118,23 +118,26 @@ class Cluster:
         mean, most = statistics.mean(shares), max(shares)
         print(f"idle: {mean:.2%} of a core each, at most {most:.2%}; {descriptors} file descriptors each")
 
-    async def restart(self, names: list[str]) -> None:
+    async def restart(self, at_once: int) -> None:
         began_s = time.monotonic()
         calls = asyncio.gather(*(self.call(KEYS[number::CALLERS_COUNT]) for number in range(CALLERS_COUNT)))
-        for name in names:
-            self.processes[name].terminate()
-            await asyncio.to_thread(self.processes[name].wait, WITHIN_S)
-            self.start(name)
-            await self.joined([name])
+        for first in range(0, len(self.names), at_once):
+            names = self.names[first : first + at_once]
+            for name in names:
+                self.processes[name].terminate()
+            for name in names:
+                await asyncio.to_thread(self.processes[name].wait, WITHIN_S)
+                self.start(name)
+            await self.joined(names)
         self.is_calling = False
         await calls
         print(
-            f"rolling restart of {len(names)} nodes in {time.monotonic() - began_s:.1f} s: {self.answered.total()} "
+            f"rolling restart, {at_once} at a time, in {time.monotonic() - began_s:.1f} s: {self.answered.total()} "
             f"calls, the slowest {self.longest_s:.2f} s, {len(self.problems)} failed or wrong"
         )
 
 
-def measure(nodes_count: int, restarts_count: int, directory: Path) -> list[str]:
+def measure(nodes_count: int, at_once: int, directory: Path) -> list[str]:
     """Print the figures; return the calls that failed."""
     os.environ["ZMQCLUSTER_RUN_DIR"] = str(directory / "run")
     store = directory / "state.db"
@@ -146,7 +149,7 @@ def measure(nodes_count: int, restarts_count: int, directory: Path) -> list[str]
         for key in KEYS:
             cluster.answered[key] = await cluster.client[key].add()
         await cluster.idle()
-        await cluster.restart(cluster.names[:restarts_count])
+        await cluster.restart(at_once)
 
     try:
         zc.run(main, name="client@127.0.0.1", cookie=COOKIE, topologies=[zc.Local()], store=store)
@@ -158,9 +161,9 @@ def measure(nodes_count: int, restarts_count: int, directory: Path) -> list[str]
     return cluster.problems
 
 
-def command(nodes_count: int = NODES_COUNT, restarts_count: int | None = None) -> None:
+def command(nodes_count: int = NODES_COUNT, at_once: int = AT_ONCE) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        problems = measure(nodes_count, nodes_count if restarts_count is None else restarts_count, Path(directory))
+        problems = measure(nodes_count, at_once, Path(directory))
     sys.exit("\n".join(problems[:20]) or None)
 
 

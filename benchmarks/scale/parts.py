@@ -41,11 +41,12 @@ class Figure(NamedTuple):
 def growth(sizes: Sizes) -> Iterator[Figure]:
     """One node against eight, and those against eight without shards."""
     with cluster(1) as one:
-        one_mb, _, one_us = _load(one, sizes.workers)
-    with cluster(8) as eight:
-        eight_mb, start_us, change_us = _load(eight, sizes.workers)
-    with cluster(8, shards=0) as plain:
-        plain_mb, plain_start_us, plain_change_us = _load(plain, sizes.workers)
+        one_mb, _ = _load(one, sizes.workers)
+        one_us = _change_us(one, sizes.workers, sizes.workers)
+    with cluster(8) as eight, cluster(8, shards=0) as plain:
+        (plain_mb, plain_start_us), (eight_mb, start_us) = _load(plain, sizes.workers), _load(eight, sizes.workers)
+        turns = [each.change_us(sizes.workers, sizes.workers // 2) for each in (eight, plain) * 2 * ROUNDS_COUNT]
+    change_us, plain_change_us = statistics.median(turns[::2]), statistics.median(turns[1::2])
     yield Figure("one_node_mb", one_mb)
     yield Figure("largest_of_8_mb", eight_mb)
     yield Figure("largest_of_8_mb_no_shards", plain_mb)
@@ -58,12 +59,11 @@ def growth(sizes: Sizes) -> Iterator[Figure]:
     yield Figure("start_over_change", start_us / change_us, 1.5)
 
 
-def _load(nodes: Cluster, count: int) -> tuple[float, float, float]:
-    """Return the megabytes by which the largest node grows, and the microseconds of a start and of a change."""
+def _load(nodes: Cluster, count: int) -> tuple[float, float]:
+    """Return the megabytes by which the largest node grows, and the microseconds of a start."""
     empty = nodes.resident_bytes()
     start_us = nodes.start_us(count)
-    grown_mb = max(_grown_bytes(nodes, empty)) / 1e6
-    return grown_mb, start_us, _change_us(nodes, count, count)
+    return max(_grown_bytes(nodes, empty)) / 1e6, start_us
 
 
 def _grown_bytes(nodes: Cluster, before: list[int]) -> list[int]:
