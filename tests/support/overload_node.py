@@ -15,6 +15,7 @@ import logging
 import resource
 import statistics
 import sys
+import sysconfig
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -23,6 +24,7 @@ from typing import Any
 import zmqcluster as zc
 
 CAP_BYTES = 768 << 20  # of private memory; an allocation above it fails
+CAP_BYTES += 1 << 30 if sysconfig.get_config_var("Py_GIL_DISABLED") else 0  # which that Python reserves at its start
 MESSAGE_BYTES = 64 << 10
 HANDLER_S = 0.01
 BLOCKING_HANDLER_S = 0.002

@@ -25,7 +25,8 @@ from tests.support.node_process import free_port
 from zmqcluster.core import current_scheduler
 from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.native.codec import decode, encode
-from zmqcluster.runtime.loop_watchdog import _calls_of, _stack_of
+from zmqcluster.runtime.loop_watchdog import _stack_of
+from zmqcluster.runtime.thread_stack import calls_of
 
 HAS_GIL = getattr(sys, "_is_gil_enabled", lambda: True)()
 PROCESSES_COUNT = 20
@@ -155,7 +156,9 @@ def start_a_second_node() -> None:
 def observe() -> None:
     for metric in METRICS:
         list(metric.read(latest["node"]))
-    _stack_of(_calls_of(latest["thread"])[1])
+    for _ in range(200):
+        calls = calls_of(latest["thread"])
+    _stack_of(calls)
 
 
 def reply() -> None:

@@ -11,20 +11,18 @@ from __future__ import annotations
 import sysconfig
 from collections.abc import Iterable
 from pathlib import Path
-from types import CodeType, FrameType
+from types import CodeType
 
-__all__ = ["described", "place_of_frame", "with_place"]
+from zmqcluster.runtime.thread_stack import calls_of
+
+__all__ = ["described", "place_of_thread", "with_place"]
 
 INSTALLED = (str(Path(__file__).parents[1]), *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")))
 
 
-def place_of_frame(frame: FrameType | None) -> str:
-    """Return where the user's code is, in a frame or its callers; empty if it is not there."""
-    calls = []
-    while frame is not None:
-        calls.append((frame.f_code, frame.f_lineno))
-        frame = frame.f_back
-    return _innermost(calls)
+def place_of_thread(thread: int) -> str:
+    """Return where a thread is in the user's code; empty if it is not there."""
+    return _innermost((frame.f_code, line) for frame, line in calls_of(thread))
 
 
 def described(error: BaseException) -> str:

@@ -11,14 +11,13 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 import threading
 import time
 from multiprocessing.connection import Connection
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.lab.answer import answer
-from zmqcluster.lab.code_place import described, place_of_frame
+from zmqcluster.lab.code_place import described, place_of_thread
 from zmqcluster.lab.output import collect_output
 from zmqcluster.lab.own_program import load_program
 from zmqcluster.lab.script import Script
@@ -78,7 +77,7 @@ class RunGuard(threading.Thread):
         while True:
             time.sleep(REPORT_S)
             before_ms, done_ms = done_ms, self._run.now_ms + START_MS
-            at = place_of_frame(sys._current_frames().get(self._program_thread)) if done_ms == before_ms else ""
+            at = place_of_thread(self._program_thread) if done_ms == before_ms else ""
             if time.process_time() > CPU_S_MAX:
                 self._end(f"{CPU_S_MAX} s of CPU time", at)
             if time.monotonic() > end_s:

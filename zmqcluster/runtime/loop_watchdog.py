@@ -16,9 +16,7 @@ and computing code keeps it for 5 ms each time. ``turned`` waits until a stack t
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
-import sys
 import threading
 import time
 import traceback
@@ -28,6 +26,7 @@ from types import FrameType
 
 from zmqcluster import telemetry
 from zmqcluster.node_log import log_fields
+from zmqcluster.runtime.thread_stack import calls_of
 
 __all__ = ["Watchdog", "is_idle"]
 
@@ -100,12 +99,12 @@ class Watchdog:
                 self._while_blocked()
 
     def _log_stack(self, lag_s: float) -> None:
-        frame, calls = _calls_of(self._loop_thread)
-        if frame is None:
+        calls = calls_of(self._loop_thread)
+        if not calls:
             return
         lag_ms, stack = round(lag_s * 1000), _stack_of(calls)
         fields = log_fields("loop.stalled", node=self._name, lag_ms=lag_ms, stack=stack)
-        if is_idle(frame):
+        if is_idle(calls[0][0]):
             log.info("%s: the whole process was paused for %d ms", self._name, lag_ms, extra=fields)
             return
         self._stack = stack
@@ -120,25 +119,8 @@ def is_idle(frame: FrameType) -> bool:
     return frame.f_globals.get("__name__") in ("selectors", "asyncio.runners")
 
 
-def _calls_of(thread: int) -> tuple[FrameType | None, list[tuple[FrameType, int]]]:
-    """Return the running frame of another thread, and the calls from there back to the loop's callback.
-
-    Python 3.11 may collect garbage while it creates a frame object. A finalizer can then let that thread run on, and
-    free the frame that is being read, so the collector is paused.
-    """
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        frame = sys._current_frames().get(thread)
-        calls = traceback.walk_stack(frame) if frame else ()
-        return frame, list(takewhile(lambda call: call[0].f_code.co_filename not in LOOP_FILES, calls))
-    finally:
-        if was_enabled:
-            gc.enable()
-
-
 def _stack_of(calls: list[tuple[FrameType, int]]) -> str:
-    """Return the stack of ``calls`` as text, the outermost first."""
-    stack = traceback.StackSummary.extract(iter(calls))
+    """Return the calls inside the loop's callback as text, the outermost first."""
+    stack = traceback.StackSummary.extract(takewhile(lambda call: call[0].f_code.co_filename not in LOOP_FILES, calls))
     stack.reverse()
     return "".join(stack.format()).rstrip()
