@@ -24,8 +24,8 @@ from unittest import mock
 import zmqcluster as zc
 from tests.simulation.durable_campaign import JOIN_MS_MAX, here
 from tests.simulation.durable_faults import FaultyStore
+from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
 from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.shards.ids import count_of
 from zmqcluster.cluster.workers.switch import former_children
 from zmqcluster.cluster.workers.switch.protocol.agreement import LOST_MS
 from zmqcluster.core import current_scheduler

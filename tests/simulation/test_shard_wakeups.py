@@ -14,10 +14,10 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.durable_faults import FaultyStore
 from tests.support.layouts import node_of
+from zmqcluster.cluster.supervisor.protocol.shard_placement import shard_id
 from zmqcluster.cluster.workers import alarm_clock
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.mail import inbox_scan
-from zmqcluster.cluster.workers.shards.ids import shard_id
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.monitoring import worker_requests
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs

@@ -25,10 +25,11 @@ from tests.simulation.sharded_workers import (
     running,
     starts,
 )
+from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.shards import local_shards
-from zmqcluster.cluster.workers.shards.ids import address_prefix, count_of, shard_id, shard_of
+from zmqcluster.cluster.workers.shards.ids import address_prefix, shard_of
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
 from zmqcluster.core import STATE_WRITER, encode
 from zmqcluster.protocol.session.handshake import CLIENT
@@ -326,10 +327,10 @@ def test_killed_shard_takes_its_workers_along_and_restarts(cluster: Simulation) 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_join_and_rolling_restart_fail_no_call_and_keep_casts_in_order(seed: int, caplog) -> None:
-    sent, failures = dict.fromkeys(KEYS[:12], 0), []
+    sent, failures, is_sending = dict.fromkeys(KEYS[:12], 0), [], True
 
     async def send(key: str) -> None:
-        while True:
+        while is_sending:
             sent[key] += 1
             try:
                 meters[key].note(sent[key]) if sent[key] % 4 else await meters[key].add(sent[key])
@@ -338,7 +339,8 @@ def test_join_and_rolling_restart_fail_no_call_and_keep_casts_in_order(seed: int
             await asyncio.sleep(cluster.chance.choice([0, 0.02, 0.2]))
 
     with running(seed=seed) as cluster:
-        senders = [cluster.spawn("a", send, key) for key in sent]
+        for key in sent:
+            cluster.spawn("a", send, key)
         cluster.run_ms(500)
         join(cluster, "d")
         cluster.eventually(lambda: counts(cluster, "shards_count")["d"], 10_000)
@@ -346,7 +348,7 @@ def test_join_and_rolling_restart_fail_no_call_and_keep_casts_in_order(seed: int
             cluster.stop(name)
             cluster.restart(name)
             cluster.run_ms(1_000)
-        cluster.run_on("a", lambda: [zc.exit(pid, zc.Shutdown()) for pid in senders])
+        is_sending = False  # a sender that is killed instead takes along a call that waits for its shard
         cluster.run_ms(1_000)
         assert not failures and "lost" not in caplog.text
         for key, count in sent.items():

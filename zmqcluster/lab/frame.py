@@ -17,7 +17,7 @@ from itertools import combinations
 from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
 from zmqcluster.cluster.replica_keys import REGISTRIES, STRONG_REGISTRIES
 from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
-from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.ids import Pid
 from zmqcluster.lab.script import DOWN, UP, Faults
 from zmqcluster.monitoring.worker_counts import kind_counts

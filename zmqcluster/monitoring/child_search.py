@@ -33,7 +33,9 @@ async def find_children(text: str, count: int) -> list[ChildPlace]:
     """
     found: list[ChildPlace] = []
     for scope, supervisor in SUPERVISORS.items(current_scheduler().node_local):
-        from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX  # slow, unless a supervisor runs
+        from zmqcluster.cluster.supervisor.protocol.shard_placement import (
+            SHARD_PREFIX,  # slow, unless a supervisor runs
+        )
 
         child_ids = supervisor.requests.child_ids()
         for first in range(0, len(child_ids), CHUNK):

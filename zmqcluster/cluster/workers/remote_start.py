@@ -12,8 +12,8 @@ from contextlib import suppress
 
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.supervisor.handle import NAME_FETCH_S, NAME_PAUSE_GROWTH, NAME_PAUSE_S, NAME_S_MAX
+from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
 from zmqcluster.cluster.workers.mail.relay import reads_mail
-from zmqcluster.cluster.workers.shards.ids import count_of
 from zmqcluster.cluster.workers.via import DIRECTORIES, LayoutChanged
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import NoMember, NotExported, RemoteBusy, RemoteError, RemoteExit

@@ -14,15 +14,15 @@ from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostSelection
 from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildren
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenGiven
 from zmqcluster.exits import Shutdown
 from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.protocol.restart_policy import TEMPORARY
 
-__all__ = ["MOVES_MAX", "SHARD_PREFIX", "ChildMoves"]
+__all__ = ["MOVES_MAX", "ChildMoves"]
 
 MOVES_MAX = 10  # children that move concurrently
-SHARD_PREFIX = "zmqcluster.shard:"  # of the ids of the shards of ``Workers``, which always move to a node that joins
 STEP_CHILDREN_MAX = 5_000  # placing this many children takes a few milliseconds
 
 

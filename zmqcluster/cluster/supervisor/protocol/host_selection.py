@@ -3,6 +3,9 @@
 steady strategy      chosen(x) = choose(x, members)     on every node; that node starts the child
 any other strategy   chosen(x) = the ring's node of x   on every node; that node alone asks the strategy, and gives
                                                         the child to the node that was chosen: ``host``
+
+On the plain ring, a shard that is new or moves goes where shard_placement.py spreads it. One whose node is lost is
+taken over by ``chosen``: only there do nodes that see different members always find one that chooses itself.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from dataclasses import dataclass
 from zmqcluster.cluster.supervisor.protocol.child_record import ReplicatedChildSpec
 from zmqcluster.cluster.supervisor.protocol.placement import ChildId, Member, Placement, Uniform, is_steady
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX, node_of_shard
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.core import message
 from zmqcluster.errors import NoMember
@@ -69,7 +73,14 @@ class HostSelection:
 
     def placed(self, child_id: str, spec: ReplicatedChildSpec | None) -> str | None:
         """Return the node on which the child would be started now."""
+        members = self._members.accepting
+        if self._ring is not None and members and child_id.startswith(SHARD_PREFIX):
+            return node_of_shard(child_id, members) or self.chosen(child_id, spec)
         return self.chosen(child_id, spec) if self.is_steady else self.host(child_id, spec)
+
+    def first_asked(self, child_id: str, spec: ReplicatedChildSpec | None = None) -> str | None:
+        """Return the node that starts a new child, or gives it to another."""
+        return self.placed(child_id, spec) if self.is_steady else self.chosen(child_id, spec)
 
     def can_host(self, child_id: str, spec: ReplicatedChildSpec) -> bool:
         """Whether this node can run the child."""

@@ -11,7 +11,7 @@ from opcode import opmap
 from types import FrameType
 from typing import Any
 
-from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable

@@ -13,11 +13,11 @@ from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.cluster.supervisor.make_spec import checked_id
-from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX, shard_id
 from zmqcluster.cluster.workers.named_layout import check_reachable, start_each
 from zmqcluster.cluster.workers.remote_start import start_remotely
 from zmqcluster.cluster.workers.route import PAUSES_S
-from zmqcluster.cluster.workers.shards.ids import address_prefix, shard_id, shard_of
+from zmqcluster.cluster.workers.shards.ids import address_prefix, shard_of
 from zmqcluster.cluster.workers.shards.local_shards import LocalShards
 from zmqcluster.cluster.workers.shards.shard import Shard
 from zmqcluster.cluster.workers.starter import WorkerStarter

@@ -20,7 +20,7 @@ from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.cluster.supervisor.child_processes import DRAIN_SHARES
 from zmqcluster.cluster.supervisor.loading_children import RELOAD_S
-from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.supervisor.waiting_starts import LATE_MAX, WAITING_MAX
 from zmqcluster.cluster.workers.shards.address import Addresses
 from zmqcluster.cluster.workers.shards.restarts import WorkerRestarts

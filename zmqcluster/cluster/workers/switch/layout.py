@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from zmqcluster.cluster.supervisor.protocol.child_moves import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.workers.named_layout import start_each
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
 from zmqcluster.cluster.workers.starter import WorkerStarter

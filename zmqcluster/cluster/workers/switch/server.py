@@ -20,10 +20,11 @@ from zmqcluster.cluster.supervisor.child_processes import SpawnFailed
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, ReplicatedChildSpec, is_spec
 from zmqcluster.cluster.supervisor.protocol.placement import Placement
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
+from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import RetryLater, StartProcess, SupervisorHello
 from zmqcluster.cluster.supervisor.server import NO_REPLY, Ensure, HostOptions, SupervisorServer
 from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.shards.ids import count_of, shard_id, shard_of
+from zmqcluster.cluster.workers.shards.ids import shard_of
 from zmqcluster.cluster.workers.switch.former_children import FormerChildren
 from zmqcluster.cluster.workers.switch.protocol.agreement import LayoutAgreement, LayoutReport
 from zmqcluster.cluster.workers.via import LayoutChanged

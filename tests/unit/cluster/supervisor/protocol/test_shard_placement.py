@@ -1,0 +1,31 @@
+"""Shards are spread evenly, and few of them move when a node joins."""
+
+from collections import Counter
+
+import pytest
+
+from zmqcluster.cluster.supervisor.protocol.shard_placement import node_of_shard, shard_id
+
+
+def spread(count, nodes_count, host):
+    members = tuple(sorted(f"n{number}@{host}" for number in range(nodes_count)))
+    return [node_of_shard(shard_id(number, count), members) for number in range(count)]
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "orders.internal", "10.0.0.7"])
+@pytest.mark.parametrize(("count", "nodes_count"), [(1024, 3), (1024, 8), (2500, 16)])
+def test_no_node_has_much_more_than_its_share_and_a_join_moves_little_else(count, nodes_count, host):
+    before, after = spread(count, nodes_count, host), spread(count, nodes_count + 1, host)
+    assert max(Counter(before).values()) <= 1.05 * count / nodes_count
+    joiner = f"n{nodes_count}@{host}"
+    assert sum(old != new != joiner for old, new in zip(before, after, strict=True)) <= 0.05 * count
+
+
+@pytest.mark.parametrize(("count", "nodes_count"), [(1, 1), (1, 5), (3, 40), (1025, 2)])
+def test_each_shard_has_a_node(count, nodes_count):
+    assert None not in spread(count, nodes_count, "host")
+
+
+@pytest.mark.parametrize("rest", ["", "7", "x/8", "8/8", "07/8", "7/0", "-1/8", "1/2/8", "9" * 20 + "/8"])
+def test_other_child_with_the_prefix_is_left_to_the_ring(rest):
+    assert node_of_shard(f"zmqcluster.shard:{rest}", ("a@host",)) is None
