@@ -107,6 +107,22 @@ def test_first_call_to_a_shard_is_not_preceded_by_a_call_that_starts_its_worker(
         assert [cluster.run_on("a", partial(meters[f"new-{number}"].add, 1)) for number in range(30)] == [1] * 30
 
 
+@pytest.mark.parametrize(("pause_s", "is_warm"), [(0.0, True), (0.2, False)])
+def test_burst_of_first_calls_starts_all_shards_and_occasional_ones_do_not(pause_s: float, is_warm: bool) -> None:
+    many = zc.Workers(Meter, shards=256)
+
+    async def use(number: int) -> None:
+        await asyncio.sleep(number * pause_s)
+        await many[f"new-{number}"].add(1)
+
+    with running(many) as cluster:
+        cluster.run_on("a", lambda: asyncio.gather(*map(use, range(60))), 20_000)
+        cluster.run_ms(100)
+        started_count = sum(counts(cluster, "shards_count").values())
+        assert started_count == 256 if is_warm else started_count <= 60
+        assert sum(counts(cluster).values()) == 60
+
+
 def test_letter_to_a_key_that_is_reserved_for_shards_is_refused(cluster: Simulation) -> None:
     with pytest.raises(zc.ConfigError, match="reserved for shards"):
         cluster.run_on("a", lambda: meters["zmqcluster.shard:0/8"].add.enqueue(1))

@@ -284,7 +284,8 @@ class StateWriter(ChangeQueue):
                     self._other_stores.on_message(message)
                     if isinstance(message, NodeUp):
                         self.stages.on_node_up(message.node)
-                        self._checks_all |= message.node in node().nodes_without_clients()
+                        if any(servers.count for servers in self._kinds.values()):  # later ones load a newer state
+                            self._checks_all |= message.node in node().nodes_without_clients()
         finally:
             await self._save_last_changes()
             await self.store.close()

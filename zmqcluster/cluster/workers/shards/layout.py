@@ -20,6 +20,7 @@ from zmqcluster.cluster.workers.route import PAUSES_S
 from zmqcluster.cluster.workers.shards.ids import address_prefix, shard_of
 from zmqcluster.cluster.workers.shards.local_shards import LocalShards
 from zmqcluster.cluster.workers.shards.shard import Shard
+from zmqcluster.cluster.workers.shards.warm_up import WarmUp
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Place
 from zmqcluster.core import current_scheduler, hash64
@@ -52,6 +53,7 @@ class ShardedLayout:
         self._prefix = address_prefix(starter.kind) + "/"
         self._ids = [shard_id(number, shards) for number in range(shards)]
         self._scheduler = current_scheduler()
+        self.warm_up = WarmUp(starter.supervisor.scope, self._ids, self.start_shard)
 
     # --- finding
 
