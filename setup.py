@@ -1,6 +1,6 @@
 """Builds the extension modules, and the description for an index; everything else is in pyproject.toml.
 
-    Cython, one module after another ──> compact() ──> the C compiler, on all cores
+    Cython: the core, and beside it the other modules in turn ──> compact() ──> the C compiler, on all cores
 
 ``ZMQCLUSTER_BUILD=development`` compiles without optimisation: quick to build, slow to run. ``make develop`` does that.
 ``ZMQCLUSTER_BUILD_JOBS`` sets the number of compilers. docs/internals/decisions/compiled-code.md has the measurements.
@@ -9,11 +9,13 @@
 import gc
 import itertools
 import math
+import multiprocessing
 import os
 import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 
 from setuptools import Extension, setup
@@ -22,8 +24,8 @@ from setuptools.command.build_ext import build_ext
 # Compiled are each .pyx, and each .py that has a .pxd beside it: Cython's pure Python mode.
 PACKAGE = Path("zmqcluster")
 SOURCES = [*PACKAGE.rglob("*.pyx"), *(pxd.with_suffix(".py") for pxd in PACKAGE.rglob("*.pxd"))]
-# The core is the longest job, so it comes early; the codec keeps a compiler busy while Cython translates the core.
-FIRST = {"codec": 0, "_core": 1}
+# The core is half of the work, so it comes first; the codec is the next largest.
+FIRST = {"_core": 0, "codec": 1}
 SOURCES = sorted(filter(Path.exists, SOURCES), key=lambda path: (FIRST.get(path.stem, 2), -path.stat().st_size, path))
 SHARED = "zmqcluster.native.cython_shared"  # Cython's own functions, which every module would otherwise contain
 
@@ -44,6 +46,7 @@ GCC_OPTIMISATION = [
     *("-fipa-ra", "-fcaller-saves", "-fpeephole2", "-foptimize-sibling-calls", "-fexpensive-optimizations"),
     *("-fcse-follow-jumps", "-fstore-merging", "-ftree-switch-conversion", "-freorder-blocks-algorithm=stc"),
     *("-freorder-functions", "-falign-functions", "-falign-jumps", "-falign-loops"),
+    "-ftrack-macro-expansion=0",  # it serves only gcc's messages
     # Cython's code for errors makes our inline functions look too long to gcc; 6 % of a message's time
     *("--param=max-inline-insns-single=200", "--param=inline-unit-growth=100"),
     '-DCYTHON_SMALL_CODE=__attribute__((cold,optimize("O0")))',  # what runs once, at the import
@@ -114,12 +117,15 @@ class ParallelBuild(build_ext):
         flags = [*self.optimisation(), *FLAGS]
         self.numbers = itertools.count(1)
         gc.disable()  # to search Cython's syntax trees for garbage takes a quarter of its time
+        core, *others = self.extensions
+        translator = multiprocessing.get_context("fork").Process(target=self.translate, args=(core,))
+        translator.start()  # before there are threads
         compilers = ThreadPoolExecutor(compilers_count())
         try:
-            jobs = []
-            for module in self.extensions:
-                module.sources, module.extra_compile_args = [self.translate(module)], flags
-                jobs.append(compilers.submit(self.compile, module))
+            jobs = [compilers.submit(self.compile, core, flags, translator)]
+            for module in others:
+                self.translate(module)
+                jobs.append(compilers.submit(self.compile, module, flags))
             for job in as_completed(jobs):
                 job.result()
         finally:
@@ -132,11 +138,14 @@ class ParallelBuild(build_ext):
         macros = subprocess.run([*self.compiler.compiler_so, "-dM", "-E", "-"], input=b"", capture_output=True).stdout
         return ["-O2"] if b"__clang__" in macros else GCC_OPTIMISATION
 
-    def translate(self, module: Extension) -> str:
-        """Return the C file of ``module``."""
+    def c_file(self, module: Extension) -> Path:
+        return Path(self.build_temp, f"{module.name}.c")
+
+    def translate(self, module: Extension) -> None:
+        """Write the C file of ``module``, unless it is up to date."""
         from Cython.Build import cythonize
 
-        target = Path(self.build_temp, f"{module.name}.c")
+        target = self.c_file(module)
         is_stale = self.force or not target.exists() or target.stat().st_mtime < Path("setup.py").stat().st_mtime
         (translated,) = cythonize(module, build_dir=self.build_temp, force=is_stale, **CYTHON_OPTIONS)
         source = Path(translated.sources[0])
@@ -144,10 +153,14 @@ class ParallelBuild(build_ext):
             partial = target.with_suffix(".partial")
             partial.write_text(thread_local(compact(source.read_text(encoding="utf-8"))), encoding="utf-8")
             partial.replace(target)
-        return str(target)
 
-    def compile(self, module: Extension) -> None:
-        """Compile and link ``module`` unless it is up to date, and show the progress."""
+    def compile(self, module: Extension, flags: list[str], translator: BaseProcess | None = None) -> None:
+        """Compile and link ``module`` unless it is up to date, and show the progress. ``translator`` writes its C."""
+        if translator is not None:
+            translator.join()
+            if translator.exitcode != 0:
+                raise SystemExit(f"Cython has failed to translate {module.name}")
+        module.sources, module.extra_compile_args = [str(self.c_file(module))], flags
         began_s = time.time()
         self.build_extension(module)
         number = next(self.numbers)
