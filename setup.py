@@ -13,6 +13,7 @@ import multiprocessing
 import os
 import re
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from multiprocessing.process import BaseProcess
@@ -115,7 +116,7 @@ class ParallelBuild(build_ext):
 
     def build_extensions(self) -> None:
         flags = [*self.optimisation(), *FLAGS]
-        self.numbers = itertools.count(1)
+        self.numbers, self.translating = itertools.count(1), threading.Lock()  # Cython is not thread-safe
         gc.disable()  # to search Cython's syntax trees for garbage takes a quarter of its time
         core, *others = self.extensions
         translator = multiprocessing.get_context("fork").Process(target=self.translate, args=(core,))
@@ -123,9 +124,7 @@ class ParallelBuild(build_ext):
         compilers = ThreadPoolExecutor(compilers_count())
         try:
             jobs = [compilers.submit(self.compile, core, flags, translator)]
-            for module in others:
-                self.translate(module)
-                jobs.append(compilers.submit(self.compile, module, flags))
+            jobs += [compilers.submit(self.compile, module, flags) for module in others]
             for job in as_completed(jobs):
                 job.result()
         finally:
@@ -155,8 +154,11 @@ class ParallelBuild(build_ext):
             partial.replace(target)
 
     def compile(self, module: Extension, flags: list[str], translator: BaseProcess | None = None) -> None:
-        """Compile and link ``module`` unless it is up to date, and show the progress. ``translator`` writes its C."""
-        if translator is not None:
+        """Build ``module`` unless it is up to date, and show the progress. ``translator`` has begun to write its C."""
+        if translator is None:
+            with self.translating:
+                self.translate(module)
+        else:
             translator.join()
             if translator.exitcode != 0:
                 raise SystemExit(f"Cython has failed to translate {module.name}")
