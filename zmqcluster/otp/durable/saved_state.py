@@ -170,7 +170,7 @@ class SavedState(CommitTracker):
         if self.extra_fields or self.alarms is not None:
             begin_alarms(self)
             if JOBS in self.extra_fields:
-                jobs_of(self).wake()
+                jobs_of(self).begin()
         self.settle(server, None, None)
         self.has_begun = True
         self.writer.orphaned_casts.give(self.store_key)

@@ -12,7 +12,7 @@ from functools import partial
 from operator import itemgetter
 from typing import Any
 
-from zmqcluster.core import Scheduler, UndroppableMessage, current_scheduler, hash64
+from zmqcluster.core import Scheduler, UndroppableMessage, current_scheduler, hash64, put_first
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.ids import Ref
 from zmqcluster.node_local import NodeKey
@@ -149,6 +149,10 @@ class ServerJobs:
         self._put_row(job_id, entry, len(table), name, row)
 
     # --- messages
+
+    def begin(self) -> None:
+        """Look at the jobs before the messages that have waited for the start: in a shard, one of them caused it."""
+        put_first([JOBS_DUE])
 
     def wake(self) -> None:
         """Look at the jobs in a handler of their own."""
