@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.otp.task_stream import stream_tasks
 
 pytestmark = pytest.mark.cluster
 
@@ -65,6 +66,24 @@ def test_a_call_settled_in_another_thread_is_settled_by_the_loop(settle: Any, ou
         return list(await asyncio.gather(zc.call((await Desk.start_link()).dest, settle), return_exceptions=True))
 
     assert [type(each) for each in zc.run(main)] == [outcome]
+
+
+def test_task_stream_that_another_thread_drops_ends_its_tasks() -> None:
+    async def main() -> None:
+        ended = asyncio.Event()
+
+        async def work(seconds: int) -> None:
+            try:
+                await asyncio.sleep(seconds)
+            finally:
+                ended.set() if seconds else None
+
+        streams = [stream_tasks(work, [0, 100], max_concurrency=2)]
+        await anext(streams[0])
+        await asyncio.to_thread(streams.clear)
+        await asyncio.wait_for(ended.wait(), 10)
+
+    zc.run(main)
 
 
 def test_background_node_does_not_inherit_the_context_of_its_first_caller() -> None:

@@ -14,6 +14,7 @@ Source: Task.async_stream, whose buffer behind a slow item has no limit.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from types import TracebackType
@@ -156,7 +157,12 @@ class TaskStream(Generic[T]):
             with suppress(NotInProcess):
                 if current_pid() == self._owner:
                     unlink(self._server)
-            self._scheduler.exit(self._owner, self._server, Normal())
+            scheduler, owner, server = self._scheduler, self._owner, self._server
+            if scheduler.loop.is_running() and asyncio._get_running_loop() is not scheduler.loop:  # another thread
+                with suppress(RuntimeError):  # the loop has just been closed
+                    scheduler.loop.call_soon_threadsafe(lambda: scheduler.exit(owner, server, Normal()))
+            else:
+                scheduler.exit(owner, server, Normal())
 
     async def _start_server(self) -> Pid:
         self._scheduler, self._owner = current_scheduler(), current_pid()
