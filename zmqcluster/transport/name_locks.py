@@ -19,7 +19,7 @@ __all__ = ["KEEP_S", "NameLocks"]
 
 KEEP_S = 3.0  # interval between checks that the files still exist
 TOUCH_S = 3_600.0  # interval between touches of the files; cleanup jobs remove those that are a day old or more
-TURNED_S = 0.9  # minimum interval between writes of the time of the loop's last turn; ``ls`` allows for 2 s
+TURNED_S = 0.5  # minimum interval between writes of the time of the loop's last turn
 
 
 class NameLocks:
@@ -91,7 +91,7 @@ class NameLocks:
                 lock.write_holder(endpoints, has_cookie=has_cookie)
 
     def write_turned(self) -> None:
-        """Write that the loop turns, about once a second, and only to the last directory: that one is in memory."""
+        """Write that the loop turns, at most twice a second, and only to the last directory: that one is in memory."""
         now_s = time.monotonic()
         if self._locks and now_s - self._turned_s >= TURNED_S:
             self._turned_s = now_s

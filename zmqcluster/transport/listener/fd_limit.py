@@ -50,9 +50,15 @@ def restore_fd_limit() -> None:
 
 
 def spare_fds() -> float:
-    """Return how many descriptors can be opened until only an eighth are free, by the lowest free number."""
+    """Return how many descriptors can be opened until only an eighth are free, but no more than that eighth.
+
+    It goes by the lowest free number, and higher ones may be in use.
+    """
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return math.inf if soft == resource.RLIM_INFINITY else max(soft - soft // FREE_PART_MIN - _lowest_free_fd(), 0)
+    if soft == resource.RLIM_INFINITY:
+        return math.inf
+    reserve = max(soft // FREE_PART_MIN, 1)
+    return max(0, min(soft - reserve - _lowest_free_fd(), reserve))
 
 
 def _lowest_free_fd() -> float:

@@ -26,7 +26,7 @@ def test_less_than_an_eighth_is_not_free(limits: tuple[int, int]) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (opened + 1, limits[1]))
     assert spare_fds() == 0
     resource.setrlimit(resource.RLIMIT_NOFILE, (8 * (opened + 1), limits[1]))
-    assert spare_fds() == 6 * (opened + 1)
+    assert spare_fds() == opened + 1
     os.close(opened)
 
 
