@@ -117,10 +117,26 @@ def test_burst_of_first_calls_starts_all_shards_and_occasional_ones_do_not(pause
 
     with running(many) as cluster:
         cluster.run_on("a", lambda: asyncio.gather(*map(use, range(60))), 20_000)
-        cluster.run_ms(100)
-        started_count = sum(counts(cluster, "shards_count").values())
-        assert started_count == 256 if is_warm else started_count <= 60
-        assert sum(counts(cluster).values()) == 60
+        cluster.run_ms(3_000)
+        shards = counts(cluster, "shards_count").values()
+        assert (sum(shards) == 256 and max(shards) <= 88) if is_warm else sum(shards) <= 60
+        cluster.crash("c")  # a failover is no reason for a warm-up
+        cluster.run_ms(1_000)
+        assert sum(counts(cluster, "shards_count").values()) == sum(shards)
+        assert cluster.run_on("b", lambda: asyncio.gather(*(many[f"new-{n}"].read() for n in range(60)))) == [[1]] * 60
+
+
+def test_unused_shards_do_not_take_the_places_of_max_children() -> None:
+    limited = zc.Workers(Meter, shards=256, supervisor=zc.ClusterSupervisor(KIND, max_children=50))
+
+    async def add_to(keys: list[str]) -> list[int]:
+        return await asyncio.gather(*(limited[key].add(1) for key in keys))
+
+    with running(limited) as cluster:
+        for first in (0, 60):
+            keys = [f"new-{number}" for number in range(first, first + 60)]
+            assert cluster.run_on("a", partial(add_to, keys)) == [1] * 60
+            cluster.run_ms(1_000)
 
 
 def test_letter_to_a_key_that_is_reserved_for_shards_is_refused(cluster: Simulation) -> None:

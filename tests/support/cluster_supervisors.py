@@ -67,9 +67,9 @@ def hello(node: str, *reaches: str, start: int = 1) -> SupervisorHello:
     return SupervisorHello(replica(node, start), members, [0] * 64)
 
 
-def among(*peers: str, node: str = A, order: tuple[str, ...] = (A, B, C)) -> ReplicatedSupervisor:
+def among(*peers: str, node: str = A, order: tuple[str, ...] = (A, B, C), placement=None) -> ReplicatedSupervisor:
     """Return a replica that has the members ``peers``, which all reach each other."""
-    core = alone(node, *order)
+    core = alone(node, *order) if placement is None else ReplicatedSupervisor(replica(node), placement)
     for peer in peers:
         core.on_node_up(peer, 0)
         core.on_message(peer, hello(peer, node, *peers), 0)

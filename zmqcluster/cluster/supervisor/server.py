@@ -160,6 +160,8 @@ class SupervisorServer(Replica):
             revives=host.revives,
         )
         self._max_children = host.max_children
+        if host.max_children is not None:  # only a first start tells its caller that all nodes are full
+            self._supervisor.selection.spreads_shards = False
         self._revives = host.revives
         self._stale_after_s = timing.suspect_ms / 1000
         is_virtual = current_scheduler().virtual  # in virtual time the event loop is never blocked

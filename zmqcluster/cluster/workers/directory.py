@@ -115,8 +115,6 @@ class Directory(WorkerLookup):
     def open_shard(self, number: int, count: int, shard: Pid) -> LocalShards:
         layout = self.sharded(count)
         layout.local.open(number, shard)
-        if layout is self.layout:
-            layout.warm_up.on_opened()
         self.on_new_keys()
         return layout.local
 

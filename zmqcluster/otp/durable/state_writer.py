@@ -284,11 +284,16 @@ class StateWriter(ChangeQueue):
                     self._other_stores.on_message(message)
                     if isinstance(message, NodeUp):
                         self.stages.on_node_up(message.node)
-                        if any(servers.count for servers in self._kinds.values()):  # later ones load a newer state
+                        if self._has_servers():  # those that start later load a newer state
                             self._checks_all |= message.node in node().nodes_without_clients()
         finally:
             await self._save_last_changes()
             await self.store.close()
+
+    def _has_servers(self) -> bool:
+        """Whether a durable server is awake on this node, or is starting in a shard."""
+        addresses = current_scheduler().addresses
+        return any(servers.count for servers in self._kinds.values()) or bool(addresses and addresses.starts)
 
     async def _save_last_changes(self) -> None:
         """Repeat an interrupted request unchanged, because the store may have committed it; then save the rest."""

@@ -139,7 +139,7 @@ class CallerRequests:
         is_known = child_id in self._table.children or child_id in self._reconciler.runs.by_id
         if is_known or self._reconciler.is_leaving or self._members.awaits_records():
             return self._me.node
-        return self._selection.first_asked(child_id) or self._me.node
+        return self._selection.chosen(child_id) or self._me.node
 
     def whereis(self, child_id: str) -> Pid | None:
         record = self._table.children.get(child_id)
@@ -207,6 +207,9 @@ class CallerRequests:
             # That node may not know yet that the child has ended. The record arrives there before the caller's request.
             known = [] if before is None else updates_to(host, [before])
             return [*known, Respond(ref, Redirect(host))]
+        if hops < HOPS_MAX and (spread := self._selection.spread(child_id)) and spread != host:
+            record = self._hosted.give_first(child_id, spec, spread, now_ms)
+            return [*follow(before, record), *updates_to(spread, [record]), Respond(ref, Redirect(spread))]
         order = self._hosted.start_first(child_id, spec, ref, now_ms)
         return [order] if before is None else [*follow(before, self._reconciler.runs.by_id[child_id].record), order]
 
@@ -214,7 +217,7 @@ class CallerRequests:
         """Return the node that the caller is to ask next, or this one to start the child here."""
         if hops >= HOPS_MAX:
             return self._me.node if self._selection.can_host(child_id, spec) else None
-        chosen = self._selection.first_asked(child_id, spec)
+        chosen = self._selection.chosen(child_id, spec)
         if self._selection.is_steady:
             return chosen
         if chosen != self._me.node:

@@ -4,8 +4,8 @@ steady strategy      chosen(x) = choose(x, members)     on every node; that node
 any other strategy   chosen(x) = the ring's node of x   on every node; that node alone asks the strategy, and gives
                                                         the child to the node that was chosen: ``host``
 
-On the plain ring, a shard that is new or moves goes where shard_placement.py spreads it. One whose node is lost is
-taken over by ``chosen``: only there do nodes that see different members always find one that chooses itself.
+On the plain ring, shards are ``spread`` evenly. But only about ``chosen`` do two connected nodes agree, whichever other
+members they see. So that node gives a new shard to its host, and itself takes over one whose node is lost.
 """
 
 from __future__ import annotations
@@ -43,11 +43,12 @@ class HostSelection:
 
     Attributes:
         is_steady: whether every node chooses by itself.
+        spreads_shards: whether ``spread`` applies.
         profiles: of the nodes that have sent one, and of this one.
         expected: by node, the children that were just sent there and have no record yet.
     """
 
-    __slots__ = ("_members", "_placement", "_ring", "_table", "expected", "is_steady", "profiles")
+    __slots__ = ("_members", "_placement", "_ring", "_table", "expected", "is_steady", "profiles", "spreads_shards")
 
     def __init__(self, placement: Placement, members: SupervisorMembers, table: ReplicatedTable) -> None:
         self.is_steady = is_steady(placement)
@@ -55,6 +56,7 @@ class HostSelection:
         self.profiles: dict[str, HostProfile] = {}
         self._placement = placement
         self._ring = placement if isinstance(placement, Uniform) else None  # needs nothing but names
+        self.spreads_shards = self._ring is not None
         self._members = members
         self._table = table
 
@@ -72,15 +74,14 @@ class HostSelection:
         return self._choose(child_id, spec, self._members.accepting)
 
     def placed(self, child_id: str, spec: ReplicatedChildSpec | None) -> str | None:
-        """Return the node on which the child would be started now."""
-        members = self._members.accepting
-        if self._ring is not None and members and child_id.startswith(SHARD_PREFIX):
-            return node_of_shard(child_id, members) or self.chosen(child_id, spec)
-        return self.chosen(child_id, spec) if self.is_steady else self.host(child_id, spec)
+        """Return the node to which the child would move now."""
+        return (self.spread(child_id) or self.chosen(child_id, spec)) if self.is_steady else self.host(child_id, spec)
 
-    def first_asked(self, child_id: str, spec: ReplicatedChildSpec | None = None) -> str | None:
-        """Return the node that starts a new child, or gives it to another."""
-        return self.placed(child_id, spec) if self.is_steady else self.chosen(child_id, spec)
+    def spread(self, child_id: str) -> str | None:
+        """Return the node of a shard in an even spread; None: it is placed like any child."""
+        members = self._members.accepting
+        is_spread = self.spreads_shards and members and child_id.startswith(SHARD_PREFIX)
+        return node_of_shard(child_id, members) if is_spread else None
 
     def can_host(self, child_id: str, spec: ReplicatedChildSpec) -> bool:
         """Whether this node can run the child."""

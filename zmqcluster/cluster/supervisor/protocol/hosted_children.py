@@ -71,6 +71,12 @@ class HostedChildren:
         before, created_ms = self._table.children.get(child_id), self._table.next_created_ms(now_ms)
         return self.start(ChildRun(ChildRecord.first(child_id, spec, self.me, before, created_ms), (ref,)))
 
+    def give_first(self, child_id: str, spec: ReplicatedChildSpec, node: str, now_ms: int) -> ChildRecord:
+        """Begin a life of the child, and let the replica on ``node`` start it. Return its record."""
+        before, created_ms = self._table.children.get(child_id), self._table.next_created_ms(now_ms)
+        self.hand_over(ChildRecord.first(child_id, spec, self.me, before, created_ms), node, 0, now_ms)
+        return self._table.children[child_id]
+
     def start(self, run: ChildRun) -> Emit:
         """Start the next process of this run."""
         record = run.record

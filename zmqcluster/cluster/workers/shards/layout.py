@@ -1,6 +1,6 @@
 """The layout with shards: a message goes to the node of the key's shard, which starts the worker when it arrives.
 
-Only the first use of a shard, a refused message and ``Workers.start`` take the longer way of ``start``.
+The first use of a shard starts that. Only a refused message and ``Workers.start`` also ask it for the worker.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from zmqcluster.runtime.fairness import let_others_run
 
 __all__ = ["WarmUp"]
 
-BURST_COUNT, BURST_S = 8, 0.1  # so many shards that open here within that time begin it
+BURST_COUNT, BURST_S = 8, 0.1  # so many shards that first start here within that time begin it
 
 
 class WarmUp:
@@ -31,15 +31,15 @@ class WarmUp:
         self._ids = ids
         self._start = start
         self._scheduler = current_scheduler()
-        self._opened_count, self._since_s = 0, -math.inf
+        self._started_count, self._since_s = 0, -math.inf
 
-    def on_opened(self) -> None:
-        """A shard has opened on this node."""
+    def on_first_start(self) -> None:
+        """A shard that has never run starts on this node."""
         now_s = self._scheduler.loop.time()
-        if self._opened_count < BURST_COUNT and now_s - self._since_s > BURST_S:
-            self._opened_count, self._since_s = 0, now_s
-        self._opened_count += 1
-        if self._opened_count == BURST_COUNT:
+        if self._started_count < BURST_COUNT and now_s - self._since_s > BURST_S:
+            self._started_count, self._since_s = 0, now_s
+        self._started_count += 1
+        if self._started_count == BURST_COUNT:
             self._scheduler.spawn(self._start_own())
 
     async def _start_own(self) -> None:
@@ -50,7 +50,7 @@ class WarmUp:
                 for number, child_id in waiting:
                     supervisor = replica_core(self._key)
                     is_new = child_id not in supervisor.table.children
-                    if is_new and supervisor.selection.first_asked(child_id) == self._scheduler.node:
+                    if is_new and supervisor.selection.chosen(child_id) == self._scheduler.node:
                         await self._start(number, START_S_MAX)
                     await let_others_run(self._scheduler)
 

@@ -18,6 +18,7 @@ from typing import Any
 from zmqcluster.cluster.replica import BatchedCore, Flush
 from zmqcluster.cluster.supervisor.child_processes import SpawnFailed
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, ReplicatedChildSpec, is_spec
+from zmqcluster.cluster.supervisor.protocol.child_runs import is_first_start
 from zmqcluster.cluster.supervisor.protocol.placement import Placement
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
@@ -112,12 +113,15 @@ class LayoutServer(SupervisorServer):
 
     def _start(self, order: StartProcess) -> None:
         """A child of a former layout that has crashed, or that another node has left, ends here."""
-        if self._layout_of(order.id, order.spec) in (None, self.agreement.shards):
+        run = self._supervisor.reconciler.runs.by_number.get(order.run)
+        if (shards := self._layout_of(order.id, order.spec)) in (None, self.agreement.shards):
+            if shards and run is not None and is_first_start(run) and self._max_children is None:
+                self._directory.sharded(shards).warm_up.on_first_start()
             super()._start(order)
             table = self._supervisor.table
             if len(table.children) - len(table.tombstones) >= OUTGROWN_COUNT and not self._has_outgrown:
                 self._note_size()
-        elif (run := self._supervisor.reconciler.runs.by_number.get(order.run)) is not None:
+        elif run is not None:
             self.perform(self._children.terminate(run, self.now_ms()))
             send(self._me, SpawnFailed(order.run, Shutdown("terminated")))
 

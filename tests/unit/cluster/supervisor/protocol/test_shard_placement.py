@@ -4,6 +4,8 @@ from collections import Counter
 
 import pytest
 
+from tests.support.cluster_supervisors import SPEC, A, B, C, among, starts
+from zmqcluster.cluster.supervisor.protocol.placement import Uniform
 from zmqcluster.cluster.supervisor.protocol.shard_placement import node_of_shard, shard_id
 
 
@@ -29,3 +31,19 @@ def test_each_shard_has_a_node(count, nodes_count):
 @pytest.mark.parametrize("rest", ["", "7", "x/8", "8/8", "07/8", "7/0", "-1/8", "1/2/8", "9" * 20 + "/8"])
 def test_other_child_with_the_prefix_is_left_to_the_ring(rest):
     assert node_of_shard(f"zmqcluster.shard:{rest}", ("a@host",)) is None
+
+
+def begun_by(node, peers, ids):
+    """Ask a replica for each shard. Return the nodes of those whose life it has begun."""
+    core = among(*peers, node=node, placement=Uniform())
+    started = [start.id for child_id in ids for start in starts(core.ensure(child_id, SPEC, "caller", 0, 0))]
+    return dict.fromkeys(started, node) | {each.id: each.owner.node for each in core.table.children.values()}
+
+
+@pytest.mark.parametrize("count", [64, 1024])
+def test_two_nodes_that_see_different_members_do_not_both_begin_a_shard(count):
+    ids = [shard_id(number, count) for number in range(count)]
+    begun = [begun_by(A, [B, C], ids), begun_by(B, [A], ids)]
+    assert all(begun) and not begun[0].keys() & begun[1].keys()
+    members = tuple(sorted([A, B, C]))
+    assert all(node == node_of_shard(child_id, members) for child_id, node in begun[0].items())
