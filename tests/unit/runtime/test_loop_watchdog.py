@@ -17,6 +17,7 @@ from zmqcluster.runtime.loop_watchdog import Watchdog
 
 LIMIT_MS = 20
 NAME = "a@127.0.0.1:7100"
+USLEEP = ctypes.PyDLL(None).usleep
 
 
 @pytest.fixture
@@ -46,7 +47,7 @@ def compute(is_over: Callable[[], bool]) -> None:
 
 def hold_the_gil(is_over: Callable[[], bool]) -> None:
     while not is_over():
-        ctypes.PyDLL(None).usleep(2 * LIMIT_MS * 1000)
+        USLEEP(2 * LIMIT_MS * 1000)
 
 
 @pytest.mark.parametrize("hang", [compute, hold_the_gil])
@@ -63,7 +64,7 @@ def test_blocked_loop_then_its_stack_is_logged_and_in_telemetry(
         watchdog.turned()
         caplog.clear()  # the start of the loop may take long too
         began_s = time.monotonic()
-        hang(lambda: bool(caplog.records))
+        hang(caplog.records.__len__)  # has no frame: without the GIL only the innermost one is logged
         hung_ms = ms_since(began_s)
         watchdog.turned()
         return hung_ms
