@@ -19,7 +19,6 @@ import asyncio
 import struct
 from collections.abc import Callable, Mapping, Set
 from contextvars import Context, copy_context
-from functools import cached_property
 
 from zmqcluster.errors import NameInUse
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable
@@ -131,6 +130,7 @@ class MemoryTransport:
         self.context: Context = network.context
         self.incoming: dict[bytes, MemoryConnection] = {}
         self._selected: Set[bytes] = {b""}  # the prefixes of the gossip frames that this node receives
+        self.prefixes: list[bytes] = []
         self._handler: Handler | None = None
         self._is_open = False
         self._dials: dict[MemoryDial, None] = {}
@@ -195,13 +195,11 @@ class MemoryTransport:
         self.network.subscriptions.get(endpoint, {}).pop(self, None)
 
     def select_gossip(self, prefixes: Set[bytes]) -> None:
-        self._selected = prefixes
-        vars(self).pop("prefixes", None)
+        self._selected, self.prefixes = prefixes, []
 
-    @cached_property
-    def prefixes(self) -> list[bytes]:
-        """See ``Subscriber``. They are sorted when a frame needs them, because each node that joins changes them."""
-        found: list[bytes] = []
+    def sort_prefixes(self) -> list[bytes]:
+        """Fill ``prefixes``. That waits until a frame needs them, because each node that joins changes them."""
+        found = self.prefixes
         for prefix in sorted(self._selected):
             if not found or not prefix.startswith(found[-1]):
                 found.append(prefix)

@@ -16,10 +16,9 @@ class Subscriber(Protocol):
 
     name: str
     context: Context
+    prefixes: list[bytes]  # sorted; none begins with another. Empty after a change, until ``sort_prefixes``
 
-    @property
-    def prefixes(self) -> list[bytes]:
-        """Of the frames that it receives. They are sorted, and none begins with another."""
+    def sort_prefixes(self) -> list[bytes]: ...
 
     def receive_gossip(self, frame: bytes) -> None: ...
 
@@ -43,8 +42,9 @@ class Subscription:
     def send(self, publisher: str, frame: bytes, now_s: float) -> None:
         """Send the frame if it begins with one of the subscriber's prefixes; it may be lost."""
         network, subscriber = self._network, self._subscriber
-        index = bisect_right(subscriber.prefixes, frame)
-        if now_s < self._active_from_s or not index or not frame.startswith(subscriber.prefixes[index - 1]):
+        prefixes = subscriber.prefixes or subscriber.sort_prefixes()
+        index = bisect_right(prefixes, frame)
+        if now_s < self._active_from_s or not index or not frame.startswith(prefixes[index - 1]):
             return
         for delay_ms, overtakes in network.faults.gossip_copies(publisher, subscriber.name):
             due_s = now_s + delay_ms / 1000
