@@ -167,10 +167,9 @@ class SavedState(CommitTracker):
             warn_of_unknown(server, self.extra_fields, self.store_key.name)
         self.writer.add(self)
         self.hide(server)
-        if self.extra_fields or self.alarms is not None:
-            begin_alarms(self)
-            if JOBS in self.extra_fields:
-                jobs_of(self).begin()
+        begin_alarms(self)
+        if JOBS in self.extra_fields:
+            jobs_of(self).begin()
         self.settle(server, None, None)
         self.has_begun = True
         self.writer.orphaned_casts.give(self.store_key)

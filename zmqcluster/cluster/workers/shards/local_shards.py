@@ -89,8 +89,7 @@ class LocalShards:
         if pid is None and self._may_start(number, key):
             key = str.__str__(key)  # a sender on this node may have a subclass, such as an enum
             start = WorkerStart(self, self._starter.server, key)
-            starting = start.initialise() if start.server.hibernate_after_s is None else start.run()
-            pid = self._scheduler.start_server(self._behaviour, start.server, starting, parent=self.pids[number])
+            pid = self._scheduler.start_server(self._behaviour, start.server, start.run(), parent=self.pids[number])
             table[key], self._starts[pid] = pid, start
         return pid
 
