@@ -18,7 +18,7 @@ __all__ = ["SHARD_PREFIX", "count_of", "node_of_shard", "shard_id"]
 SHARD_PREFIX = "zmqcluster.shard:"  # of their ids, which are part of the wire format
 BLOCK_SHARDS = 1_024  # that are spread together, in a few milliseconds
 BLOCKS_KEPT_MAX = 256  # the largest number of shards has 64
-MARGIN_SHARE, MARGIN_SHARDS = 0.01, 1  # with these, a join moves 1 to 3 % of the shards between the nodes that stay
+MARGIN_SHARE, MARGIN_SHARDS = 0.01, 1  # without a margin, a join would move more shards between the nodes that stay
 
 
 def shard_id(number: int, count: int) -> str:
@@ -34,21 +34,25 @@ def count_of(child_id: str) -> int | None:
 
 def node_of_shard(child_id: str, members: tuple[str, ...]) -> str | None:
     """Return the member that is to run a shard; None if the child is not one."""
-    count, number = count_of(child_id), child_id[len(SHARD_PREFIX) :].partition("/")[0]
-    if count is None or not number.isdecimal() or len(number) >= 10:
+    count, digits = count_of(child_id), child_id[len(SHARD_PREFIX) :].partition("/")[0]
+    if count is None or not digits.isdecimal() or len(digits) >= 10:
         return None
-    return _spread(int(number) // BLOCK_SHARDS, count, members).get(child_id)
+    if (number := int(digits)) >= count or child_id != shard_id(number, count):
+        return None
+    block, position = divmod(number, BLOCK_SHARDS)
+    return _spread(block, count, members)[position]
 
 
 @lru_cache(maxsize=BLOCKS_KEPT_MAX)
-def _spread(block: int, count: int, members: tuple[str, ...]) -> dict[str, str]:
+def _spread(block: int, count: int, members: tuple[str, ...]) -> list[str]:
+    """Return the node of each shard in a block."""
     numbers = range(count)[block * BLOCK_SHARDS :][:BLOCK_SHARDS]
     load_max = math.ceil(len(numbers) / len(members) * (1 + MARGIN_SHARE)) + MARGIN_SHARDS
-    ring, loads, nodes = Uniform(), Counter[str](), {}
+    ring, loads, nodes = Uniform(), Counter[str](), []
     for child_id in (shard_id(number, count) for number in numbers):
         node = ring.choose(child_id, members)
         if loads[node] >= load_max:
             node = next(each for each in ring.order(child_id, members) if loads[each] < load_max)
         loads[node] += 1
-        nodes[child_id] = node
+        nodes.append(node)
     return nodes
