@@ -4,8 +4,8 @@ steady strategy      chosen(x) = choose(x, members)     on every node; that node
 any other strategy   chosen(x) = the ring's node of x   on every node; that node alone asks the strategy, and gives
                                                         the child to the node that was chosen: ``host``
 
-On the plain ring, shards are ``spread`` evenly. But only about ``chosen`` do two connected nodes agree, whichever other
-members they see. So that node gives a new shard to its host, and itself takes over one whose node is lost.
+Shards run on the node that ``spread`` returns. Two connected nodes that see different members may disagree about that
+node, but not about ``chosen``. The chosen node therefore hands a new shard over, and takes over one whose node is lost.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The layout with shards: a message goes to the node of the key's shard, which starts the worker when it arrives.
 
-The first use of a shard starts that. Only a refused message and ``Workers.start`` also ask it for the worker.
+A shard starts at its first use. It is asked to start a worker only after a refused message, and by ``Workers.start``.
 """
 
 from __future__ import annotations
