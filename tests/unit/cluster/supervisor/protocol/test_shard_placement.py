@@ -47,3 +47,10 @@ def test_two_nodes_that_see_different_members_do_not_both_begin_a_shard(count):
     assert all(begun) and not begun[0].keys() & begun[1].keys()
     members = tuple(sorted([A, B, C]))
     assert all(node == node_of_shard(child_id, members) for child_id, node in begun[0].items())
+
+
+def test_node_of_the_ring_hands_over_the_new_shards_above_its_share():
+    ids, members = [shard_id(number, 1024) for number in range(1024)], (A, B, C)
+    begun = {node: begun_by(node, [each for each in members if each != node], ids) for node in members}
+    assert any(host != node for node, hosts in begun.items() for host in hosts.values())
+    assert begun[A] | begun[B] | begun[C] == {child_id: node_of_shard(child_id, members) for child_id in ids}
