@@ -325,11 +325,20 @@ class StateWriter(ChangeQueue):
         self._is_loading = bool(loads)
         self.queries.take()
         await self._save_changes()
+        if self._loads:
+            loads += self._take_independent_loads()
+            self._is_loading = bool(loads)
         await self._load(loads)
         self._is_loading = False
         await self.queries.answer()
         if self.queued_count or self._loads or self.queries.has_waiting:
             self.wake()
+
+    def _take_independent_loads(self) -> list[tuple[Key, StateReceiver]]:
+        """Take the loads that came during a commit, except those that must follow a change that is still queued."""
+        changed = {state.store_key for state in self.queued()}
+        loads, self._loads = self._loads, [load for load in self._loads if load[0] in changed]
+        return [load for load in loads if load[0] not in changed]
 
     # --- the stores of other nodes
 
