@@ -16,6 +16,11 @@
 
 ctypedef uint64_t Slot
 
+# Each page that is written for the first time blocks the loop for microseconds, so a large table grows in small steps,
+# and is never copied: glibc maps a block of MAPPED_BYTES separately, and only the pages in use take memory.
+cdef uint32_t GROWTH_SLOTS_MAX = 8192
+cdef size_t MAPPED_BYTES = 32 * 1024 * 1024
+
 cdef struct Table:
     Slot* slots
     uint32_t capacity
@@ -93,11 +98,14 @@ cdef void show_to_collector(object hidden) noexcept:
 
 
 cdef int table_grow(Table* table, Mutex* mutex) except -1:
-    """Double the table, by 32,768 slots at most: the page faults of more would block the loop for milliseconds."""
-    cdef uint32_t capacity = 64 if table.capacity == 0 else table.capacity + min(table.capacity, <uint32_t>32768)
+    """Double the table, by GROWTH_SLOTS_MAX at most."""
+    cdef uint32_t capacity = 64 if table.capacity == 0 else table.capacity + min(table.capacity, GROWTH_SLOTS_MAX)
+    cdef size_t size_bytes = capacity * sizeof(Slot)
     cdef uint32_t slot
+    if capacity > 2 * GROWTH_SLOTS_MAX:
+        size_bytes = max(size_bytes, MAPPED_BYTES)
     lock(mutex)
-    cdef Slot* slots = <Slot*>realloc(table.slots, capacity * sizeof(Slot))
+    cdef Slot* slots = <Slot*>realloc(table.slots, size_bytes)
     if slots == NULL:
         unlock(mutex)
         raise MemoryError
