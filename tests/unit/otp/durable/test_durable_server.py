@@ -365,6 +365,20 @@ async def test_a_copy_that_was_overtaken_ends_within_seconds_though_nobody_chang
     assert await zc.receive(zc.Down, timeout_s=6.0) == zc.Down(ref, old.pid, zc.Superseded("test donors", "aisha"))
 
 
+async def test_load_during_a_commit_waits_for_the_next_one_only_if_that_has_its_key(store: SlowStore) -> None:
+    aisha, writer = await Donor.start_link(name="aisha"), state_writer.current_writer()
+    aisha.note(1)
+    await asyncio.sleep(0.005)  # half of a commit
+    aisha.note(2)
+    await asyncio.sleep(0.001)
+    own, other = (asyncio.get_running_loop().create_future() for _ in range(2))
+    writer.load(Key("test donors", "aisha"), own)
+    writer.load(Key("test donors", "omar"), other)
+    await other
+    assert saved(store)["total"] == 1 and not own.done()
+    assert zc.decode((await own).state)["total"] == 3
+
+
 async def test_state_of_a_later_version_is_not_loaded(store: SlowStore) -> None:
     await store.save([Change(Key("test donors", "aisha"), "newer", 0, 2, zc.encode({"total": 5}))])
     with pytest.raises(zc.StartFailed, match="version 2"):
