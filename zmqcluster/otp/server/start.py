@@ -133,15 +133,15 @@ class ServerStart:
     is_ignored: bool = False
 
     async def run(self) -> None:
-        """Initialise the server; runs in the new process."""
-        if self.server.hibernate_after_s is not None:
-            hibernate_after(self.server.hibernate_after_s)
+        """Register and initialise the server; runs in the new process."""
         if self.name is not None:
             await self._register(self.name)
         await self.initialise()
 
     async def initialise(self) -> None:
         """Load the state of a durable server, and call ``init``."""
+        if self.server.hibernate_after_s is not None:
+            hibernate_after(self.server.hibernate_after_s)
         if self.server._durable is not None:
             try:
                 await load_state(self.server, self.name if self.child_id is None else self.child_id)

@@ -89,7 +89,8 @@ class LocalShards:
         if pid is None and self._may_start(number, key):
             key = str.__str__(key)  # a sender on this node may have a subclass, such as an enum
             start = WorkerStart(self, self._starter.server, key)
-            pid = self._scheduler.start_server(self._behaviour, start.server, start.run(), parent=self.pids[number])
+            shard = self.pids[number]
+            pid = self._scheduler.start_server(self._behaviour, start.server, start.initialise(), parent=shard)
             table[key], self._starts[pid] = pid, start
         return pid
 
