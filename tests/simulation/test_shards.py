@@ -26,6 +26,7 @@ from tests.simulation.sharded_workers import (
     starts,
 )
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
+from zmqcluster.cluster.workers.attempts import Attempts
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.shards import local_shards
@@ -434,6 +435,31 @@ def test_failover_restarts_shards_at_once_and_workers_on_demand(cluster: Simulat
     cluster.eventually(lambda: sum(counts(cluster, "shards_count").values()) == shards_count, 1_000)
     assert len(starts) == starts_count
     assert cluster.run_on("b", lambda: meters[key].add(2)) == 2
+
+
+@pytest.mark.parametrize("caller", "bc")
+def test_calls_in_a_failover_wait_for_their_shards_without_asking_for_them(cluster: Simulation, caller: str) -> None:
+    keys = [key_on(cluster, "a", f"moved {number}-") for number in range(8)]
+    with patch.object(ShardedLayout, "_ask_shard") as ask, patch.object(ShardedLayout, "start_shard") as start:
+        cluster.crash("a")
+        added = cluster.run_on(caller, lambda: asyncio.gather(*(meters[key].add.once("1")(1) for key in keys)))
+    assert (added, ask.call_count, start.call_count) == ([1] * 8, 0, 0)
+
+
+@pytest.mark.parametrize("is_moved", [False, True], ids=["waits for the shard", "finds the shard"])
+def test_failed_start_after_a_failover_does_not_hide_that_the_call_may_have_run(is_moved: bool, monkeypatch) -> None:
+    async def pause(_: object) -> None:
+        await asyncio.sleep(0.5 * is_moved)
+
+    with running() as cluster:
+        key = key_on(cluster, "a")
+        cluster.run_on("b", meters[key].read)
+        monkeypatch.setattr(Meter, "init", lambda self: zc.Ignore())
+        monkeypatch.setattr(Attempts, "_pause", pause)
+        cluster.crash("a")
+        with pytest.raises(zc.NoConnectionError) as raised:
+            cluster.run_on("b", lambda: meters[key].add.once("1")(1))
+    assert isinstance(raised.value.__cause__, zc.StartFailed)
 
 
 def test_duplicate_shards_end_after_a_partition_and_no_change_is_lost(cluster: Simulation) -> None:

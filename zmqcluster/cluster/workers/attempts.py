@@ -28,6 +28,7 @@ from zmqcluster.errors import (
     NotSaved,
     Overloaded,
     ServerExited,
+    StartFailed,
 )
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.durable.jobs.running_step import STEP
@@ -86,6 +87,8 @@ class Attempts:
     async def may_retry(self, error: ClusterError) -> bool:
         """Take the error of an attempt. False: the caller gets it. Raises another one if this one would mislead."""
         via, timeout_s, scheduler, unsure = self._method.dest, self._method.timeout_s, current_scheduler(), self._unsure
+        if isinstance(error, StartFailed) and error.server == self._starter.server.__name__:
+            self._is_called = False  # with shards, the call has waited in the mailbox of the failed instance
         is_ours = not self._is_called or _is_about(error, via, self._place)
         is_not_done = not self._is_called or isinstance(error, NOT_DONE)
         is_late = timeout_s is not None and scheduler.loop.time() >= self._began_s + timeout_s

@@ -6,12 +6,11 @@ import contextvars
 import itertools
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
 from zmqcluster.cluster.workers.outbox_budget import CAST_BYTES, OutboxBudget, bytes_of
-from zmqcluster.cluster.workers.route import Outgoing, WorkerRoute
+from zmqcluster.cluster.workers.route import Outgoing, Start, WorkerRoute
 from zmqcluster.cluster.workers.start_slots import StartSlots
 from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
 from zmqcluster.core import (
@@ -32,8 +31,6 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 
 __all__ = ["Outbox", "current_outbox", "gives_receipts"]
-
-Start = Callable[[str], Awaitable[Pid | None]]
 
 
 def current_outbox() -> Outbox:

@@ -19,7 +19,7 @@ import contextvars
 import copy
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.cluster.workers.outbox_budget import CAST_BYTES, OutboxBudget
 from zmqcluster.cluster.workers.start_slots import StartSlots
@@ -45,7 +45,7 @@ from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 
-__all__ = ["MAYBE_DONE", "NOT_DONE", "PAUSES_S", "Outgoing", "WorkerRoute"]
+__all__ = ["MAYBE_DONE", "NOT_DONE", "PAUSES_S", "Outgoing", "Start", "WorkerRoute"]
 
 NOT_DONE = (NoProcessError, NotRegistered, NotSaved, NoMember)  # errors of a call that had no effect
 MAYBE_DONE = (NoConnectionError, CallTimeout)
@@ -55,6 +55,12 @@ SENT_MAX = 256  # queued casts that may be in flight at once: each crash returns
 SENT_BYTES_MAX = 8 * 1024 * 1024  # of large unconfirmed casts, by ``bytes_of``: they must not fill the worker's node
 SMALL_BYTES_MAX = 2 * CAST_BYTES  # the budget alone limits such casts
 REFUSED_PAUSE_S = 0.5  # between two attempts to start a worker whose node is overloaded
+
+
+class Start(Protocol):
+    """See ``WorkerStarter.start``."""
+
+    def __call__(self, key: str, *, lazily: bool = ...) -> Awaitable[Pid | None]: ...
 
 
 class Outgoing(NamedTuple):
@@ -85,7 +91,7 @@ class WorkerRoute:
     def __init__(
         self,
         via: WorkerVia,
-        start: Callable[[str], Awaitable[Pid | None]],
+        start: Start,
         on_change: Callable[[WorkerRoute, int], None],
         budget: OutboxBudget,
         slots: StartSlots,
@@ -308,7 +314,8 @@ class WorkerRoute:
             self._is_start_late = False
             try:
                 if self._waiting:
-                    self._found = await self._start(self.via.key)
+                    may_use_address = not self.casts_count and self._ended is None and self._tries_count == 1
+                    self._found = await self._start(self.via.key, lazily=may_use_address)
                     if type(self._ended) is tuple:  # its shard takes messages again
                         self._ended = None
             except Overloaded as error:

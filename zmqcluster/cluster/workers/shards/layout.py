@@ -9,9 +9,10 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 
+from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
-from zmqcluster.cluster.replica_keys import REGISTRIES
+from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.make_spec import checked_id
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX, shard_id
 from zmqcluster.cluster.workers.named_layout import check_reachable, start_each
@@ -24,7 +25,15 @@ from zmqcluster.cluster.workers.shards.warm_up import WarmUp
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Place
 from zmqcluster.core import current_scheduler, hash64
-from zmqcluster.errors import CallTimeout, ConfigError, NoConnectionError, NoProcessError, Overloaded, ServerExited
+from zmqcluster.errors import (
+    CallTimeout,
+    ConfigError,
+    NameTimeout,
+    NoConnectionError,
+    NoProcessError,
+    Overloaded,
+    ServerExited,
+)
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.entries import PID
 from zmqcluster.runtime.current_node import node
@@ -34,6 +43,7 @@ __all__ = ["ShardedLayout"]
 
 SHARD_SHUTDOWN_S = 60.0  # a shard limits the time of its workers itself, but it may have very many to stop
 PAUSE_S_MAX = 0.05  # between two attempts while a shard moves, or an earlier instance drains
+MOVE_S = 0.1  # the longest wait for a shard that has lost its node, before the supervisor is asked for it
 
 
 class ShardedLayout:
@@ -128,8 +138,16 @@ class ShardedLayout:
         if node().is_client():
             if shard is None:
                 await start_remotely(RegistryVia(self._kind, self._ids[number]), key, timeout_s)
-        elif shard is None or is_retry:  # which also notices that there is no quorum, or no member
-            await self.start_shard(number, timeout_s)
+        elif is_retry or (shard is None and not await self._wait_for_move(number, timeout_s)):
+            await self.start_shard(number, timeout_s)  # which also notices that there is no quorum, or no member
+
+    async def _wait_for_move(self, number: int, timeout_s: float) -> bool:
+        """Return whether the shard has come back by itself. To ask for it would slow the node that is starting it."""
+        record = replica_core(SUPERVISORS[self._starter.supervisor.scope]).table.children.get(self._ids[number])
+        if record is not None and record.is_active:
+            with suppress(NameTimeout):
+                await ClusterRegistry(self._kind).wait_for(self._ids[number], min(MOVE_S, timeout_s))
+        return self._pid_of(number) is not None
 
     async def _ask_shard(self, key: str, deadline_s: float) -> Pid | None:
         """Have its shard start a worker. None: try again."""
