@@ -21,6 +21,7 @@ from tests.support.postgres_server import new_database, postgres_program, server
 
 IDLE_S = 10.0  # two rounds of everything that a node does periodically
 ROUNDS_COUNT = 3
+TURNS_COUNT = 5  # of two clusters that are compared: the speed of a shared machine drifts
 
 
 class Sizes(NamedTuple):
@@ -45,7 +46,7 @@ def growth(sizes: Sizes) -> Iterator[Figure]:
         one_us = _change_us(one, sizes.workers, sizes.workers)
     with cluster(8) as eight, cluster(8, shards=0) as plain:
         (plain_mb, plain_start_us), (eight_mb, start_us) = _load(plain, sizes.workers), _load(eight, sizes.workers)
-        turns = [each.change_us(sizes.workers, sizes.workers // 2) for each in (eight, plain) * 2 * ROUNDS_COUNT]
+        turns = [each.change_us(sizes.workers, sizes.workers // 2) for each in (eight, plain) * TURNS_COUNT]
     change_us, plain_change_us = statistics.median(turns[::2]), statistics.median(turns[1::2])
     yield Figure("one_node_mb", one_mb)
     yield Figure("largest_of_8_mb", eight_mb)
@@ -97,41 +98,52 @@ def idle(sizes: Sizes) -> Iterator[Figure]:
 
 def million(sizes: Sizes) -> Iterator[Figure]:
     """Four nodes with a hundredth of the awake workers, a tenth, and all; then one of them is killed."""
-    few, tenth = sizes.awake // 100, sizes.awake // 10
-    takeover_ms = _takeover_ms()
-    with cluster(4, stored_count=few) as nodes:
-        nodes.start_us(few)
-        small_us = _change_us(nodes, few, sizes.workers)
-        few_failover_ms, _ = nodes.failover_ms(few)
-    with cluster(4, stored_count=10 * sizes.awake) as nodes:
-        nodes.start_us(few)
-        few_us = _change_us(nodes, few, sizes.workers)
-        tenth_ms, tenth_gc_ms = _longest_turns_ms(nodes, tenth, sizes.workers)
-        turn_ms, gc_ms = _longest_turns_ms(nodes, sizes.awake, sizes.workers)
-        change_us = _change_us(nodes, sizes.awake, sizes.workers)
-        assert sum(nodes.ask_all("awake_count")) == sizes.awake
-        all_gb = sum(nodes.resident_bytes()) / 1e9
-        failover_ms, kernel_ms = nodes.failover_ms(sizes.awake)
+    few, takeover_ms = sizes.awake // 100, _takeover_ms()
+    with cluster(4, stored_count=few) as small:
+        small.start_us(few)
+        with cluster(4, stored_count=10 * sizes.awake) as nodes:
+            nodes.start_us(few)
+            _, few_over_small = _change_against(nodes, few, small, sizes)
+            (tenth_ms, tenth_gc_ms), *later = [_longest_turns_ms(nodes, sizes, part) for part in range(10)]
+            change_us, over_small = _change_against(nodes, sizes.awake, small, sizes)
+            assert sum(nodes.ask_all("awake_count")) == sizes.awake
+            all_gb = sum(nodes.resident_bytes()) / 1e9
+            failover_ms, kernel_ms = nodes.failover_ms(sizes.awake)
+        few_failover_ms, _ = small.failover_ms(few)
+    turns_ms, collections_ms = zip(*later, strict=True)
     yield Figure("all_gb", all_gb, 2)
     yield Figure("change_us", change_us)
-    yield Figure("change_over_hundredth", change_us / few_us, 1.5)
-    yield Figure("change_over_hundredth_in_small_store", change_us / small_us, 1.5)
+    yield Figure("change_over_hundredth", over_small / few_over_small, 1.5)
+    yield Figure("change_over_hundredth_in_small_store", over_small, 1.5)
     yield Figure("turn_ms_tenth", tenth_ms)
-    yield Figure("turn_ms", turn_ms, tenth_ms)
+    yield Figure("turn_ms_later_tenths", statistics.median(turns_ms), tenth_ms)
+    yield Figure("turn_ms", max(turns_ms))  # among nine times as many turns
     yield Figure("gc_ms_tenth", tenth_gc_ms)
-    yield Figure("gc_ms", gc_ms)
+    yield Figure("gc_ms", max(collections_ms))
     yield Figure("takeover_ms_no_shards", takeover_ms)
     yield Figure("failover_ms_hundredth", few_failover_ms, takeover_ms)
-    yield Figure("failover_ms", failover_ms, takeover_ms)
-    yield Figure("failover_ms_in_kernel", kernel_ms)
+    yield Figure("failover_ms", failover_ms)
+    yield Figure("failover_ms_in_kernel", kernel_ms)  # it frees the memory of a process before it closes its sockets
+    yield Figure("failover_ms_after_kernel", failover_ms - kernel_ms, takeover_ms)
 
 
-def _longest_turns_ms(nodes: Cluster, count: int, changes_count: int) -> tuple[float, float]:
-    """Return the longest turn and garbage collection of any node, while workers start, change and are idle."""
+def _change_against(nodes: Cluster, count: int, small: Cluster, sizes: Sizes) -> tuple[float, float]:
+    """Return the microseconds of a change among ``count`` workers, and their ratio to ``small``, measured by turns."""
+    changes_count, few = sizes.workers // 2, sizes.awake // 100
+    turns = [(nodes.change_us(count, changes_count), small.change_us(few, changes_count)) for _ in range(TURNS_COUNT)]
+    return statistics.median(own for own, _ in turns), statistics.median(own / other for own, other in turns)
+
+
+def _longest_turns_ms(nodes: Cluster, sizes: Sizes, part: int) -> tuple[float, float]:
+    """Return the longest turn and garbage collection of any node, while the next tenth of the workers starts.
+
+    With the first tenth and the last, the workers then change and are idle.
+    """
     nodes.ask_all("watch_turns")
-    nodes.start_us(count)
-    nodes.change_us(count, changes_count)
-    time.sleep(IDLE_S / 2)
+    nodes.start_us(sizes.awake // 10, first=10 * part)
+    if part in (0, 9):
+        nodes.change_us(sizes.awake // 10 * (part + 1), sizes.workers)
+        time.sleep(IDLE_S / 2)
     turns_s, collections_s = zip(*nodes.ask_all("longest_turns_s"), strict=True)
     return max(turns_s) * 1000, max(collections_s) * 1000
 
