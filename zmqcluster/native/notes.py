@@ -13,11 +13,11 @@ lost when the note is removed, as it is for a node without the capability ``note
 from __future__ import annotations
 
 import logging
+import sys
 from dataclasses import dataclass, field
 from datetime import datetime, time
 from functools import lru_cache
 from typing import Final
-from zoneinfo import ZoneInfo
 
 from zmqcluster.errors import DecodeError
 
@@ -46,12 +46,15 @@ def warn_once(text: str) -> None:
 
 def zone_note(value: datetime | time) -> list[object] | None:
     """Return the note of a time whose zone has a name, else None."""
-    zone = value.tzinfo
-    return [zone.key, value.fold] if isinstance(zone, ZoneInfo) and zone.key is not None else None
+    zone_class = getattr(sys.modules.get("zoneinfo"), "ZoneInfo", ())  # a program that has such a zone has imported it
+    key = getattr(value.tzinfo, "key", None) if isinstance(value.tzinfo, zone_class) else None
+    return None if key is None else [key, value.fold]
 
 
 def with_zone(value: datetime | time, key: str, fold: int) -> datetime | time:
     """Return the same local time in the zone with this name."""
+    from zoneinfo import ZoneInfo  # slow to import
+
     try:
         return value.replace(tzinfo=ZoneInfo(key), fold=fold)
     except (KeyError, ValueError, OSError, ImportError, TypeError, RecursionError):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import os
 import sys
-from pathlib import Path
 from typing import Any
 
 __all__ = ["wire_name"]
@@ -25,4 +25,4 @@ def _importable(module: str) -> str:
     spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
     if spec is not None:  # python -m shop.worker
         return str(spec.name)
-    return Path(file).stem if file else module
+    return os.path.splitext(os.path.basename(file))[0] if file else module
