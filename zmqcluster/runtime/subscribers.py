@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from typing import Any, Literal, cast
 
 from zmqcluster.core import Scheduler, UndroppableMessage, is_never_paused
-from zmqcluster.errors import MailboxFull
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.overload import report_overload
@@ -56,16 +55,13 @@ def publish_locally(scheduler: Scheduler, pids: Iterable[Pid], message: Any, sub
 
     The topic of a monitor of groups is its ref: the alias through which its process gets the message.
     """
-    deliver, alias = scheduler.deliver_unpaused, _alias_of(subscription)
     gaps = scheduler.node_local.get(GAPS)
     if gaps is None and scheduler.mailboxes_bytes * 100 > scheduler.mailbox_bytes_max * SUBSCRIBER_PERCENT:
         gaps = Gaps(scheduler)
-    for pid in pids:
-        if gaps is None or gaps.admit(pid, subscription):
-            try:
-                deliver(alias or pid, message)
-            except MailboxFull:  # by its own ``mailbox_bound``, which has reported it
-                continue
+    if gaps is not None:
+        pids = (pid for pid in pids if gaps.admit(pid, subscription))  # each after the delivery to the one before
+    alias = _alias_of(subscription)
+    scheduler.deliver_to_all(pids if alias is None else (alias for _ in pids), message)
 
 
 def _alias_of(subscription: Subscription) -> Ref | None:
