@@ -95,6 +95,11 @@ class ChildMoves:
             self.hand_over(run.record, host, now_ms)
         return True
 
+    def pass_on(self, record: ChildRecord, now_ms: int) -> None:
+        """Give a child that was handed to this node to the one that is to run it now, if there is one."""
+        if (host := self._selection.placed(record.id, record.spec)) is not None and host != self._me:
+            self._hosted.hand_over(record, host, record.failures, now_ms)
+
     def hand_over(self, record: ChildRecord, host: str, now_ms: int) -> None:
         """Give a child without a process to ``host``."""
         self._hosted.hand_over(record, host, 0, now_ms)

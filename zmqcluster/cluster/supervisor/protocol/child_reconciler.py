@@ -190,7 +190,11 @@ class ChildReconciler:
         run = self.runs.by_id.get(child_id)
         if run is not None:
             return self._reconcile_run(run, record, now_ms)
-        if record is None or not record.is_active or self.is_leaving or self.is_suspended:
+        if record is None or not record.is_active or self.is_suspended:
+            return []
+        if self.is_leaving:
+            if record.owner == self._me:  # its sender did not know yet that this node leaves
+                self._moves.pass_on(record, now_ms)
             return []
         if record.owner == self._me:
             return [self._hosted.start(ChildRun(record, (), record.failures, has_run=True))]

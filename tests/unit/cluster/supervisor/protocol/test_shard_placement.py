@@ -4,9 +4,10 @@ from collections import Counter
 
 import pytest
 
-from tests.support.cluster_supervisors import SPEC, A, B, C, among, starts
+from tests.support.cluster_supervisors import SPEC, A, B, C, among, record, replica, starts
 from zmqcluster.cluster.supervisor.protocol.placement import Uniform
 from zmqcluster.cluster.supervisor.protocol.shard_placement import node_of_shard, shard_id
+from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate
 
 
 def spread(count, nodes_count, host):
@@ -54,3 +55,11 @@ def test_node_of_the_ring_hands_over_the_new_shards_above_its_share():
     begun = {node: begun_by(node, [each for each in members if each != node], ids) for node in members}
     assert any(host != node for node, hosts in begun.items() for host in hosts.values())
     assert begun[A] | begun[B] | begun[C] == {child_id: node_of_shard(child_id, members) for child_id in ids}
+
+
+def test_node_that_has_begun_to_leave_passes_on_a_shard_that_is_handed_to_it():
+    leaving, given = among(B, C), record(shard_id(0, 8), replica(B)).given_to(replica(A), 0)
+    leaving.leave(0)
+    effects = leaving.on_message(B, ChildrenUpdate(1, [given]), 0)
+    assert not starts(effects) and leaving.table.children[given.id].owner.node in (B, C)
+    assert {each.peer for each in effects if type(getattr(each, "message", None)) is ChildrenUpdate} == {B, C}
