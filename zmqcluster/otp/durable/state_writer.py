@@ -69,6 +69,7 @@ DELAY_S_MAX = 100 * 365 * 86_400.0
 JUMP_S_MIN = 1.0  # smallest jump of the wall clock that restarts the timers of alarms
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
 SWEPT_MAX = 200  # servers in a step of the idle round: 1 ms, if so many are awake that none is in a processor cache
+STEPS_PER_COMMIT = ROWS_MAX // SWEPT_MAX
 SAVED_BYTES_MAX = 16 * 1024 * 1024  # per transaction, plus one state, so that it fits the store's timeout
 STARTED_BYTES_MAX = 1024 * 1024  # loaded states handed to their servers per turn of the loop: a few milliseconds
 START_BYTES = 8 * 1024  # fixed cost of starting a server, as a size of state
@@ -508,8 +509,9 @@ class StateWriter(ChangeQueue):
         for servers in list(self._kinds.values()):
             if has_jumped:
                 await self._restart_timers(servers)
-            for _ in IdleRound(servers, now_s).steps(SWEPT_MAX) if servers.count else ():
-                await self._let_callers_pass()
+            for step, _ in enumerate(IdleRound(servers, now_s).steps(SWEPT_MAX) if servers.count else (), 1):
+                # A commit after each step would let the round fall behind the servers that start meanwhile.
+                await (asyncio.sleep(0) if step % STEPS_PER_COMMIT else self._let_callers_pass())
         kinds = [each for each in self._kinds.values() if each.is_checked_periodically or self._checks_all]
         checked, self._checks_all = [state for each in kinds for state in each.states()], False
         for states in _batches(checked):
