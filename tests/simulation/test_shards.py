@@ -515,7 +515,7 @@ def test_minority_stops_its_workers_and_raises_no_quorum() -> None:
         cluster.run_ms(5_000)
         assert counts(cluster)["a"] == 0
         with pytest.raises(zc.NoQuorum):
-            cluster.run_on("a", safe[key].read)
+            cluster.run_on("a", safe[key].read, 10)
         assert cluster.run_on("b", lambda: safe[key].add(1)) == 1
 
 

@@ -1,6 +1,7 @@
 """The layout with shards: a message goes to the node of the key's shard, which starts the worker when it arrives.
 
-A shard starts at its first use. It is asked to start a worker only after a refused message, and by ``Workers.start``.
+A shard starts at its first use. It is asked to start a worker only if the pid or the reason for a refusal is needed:
+after a refused message, for several casts, and by ``Workers.start``.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ __all__ = ["ShardedLayout"]
 
 SHARD_SHUTDOWN_S = 60.0  # a shard limits the time of its workers itself, but it may have very many to stop
 PAUSE_S_MAX = 0.05  # between two attempts while a shard moves, or an earlier instance drains
-MOVE_S = 0.1  # the longest wait for a shard that has lost its node, before the supervisor is asked for it
+MOVE_S = 0.1  # the longest wait for a shard that fails over, moves or restarts, before the supervisor is asked
 
 
 class ShardedLayout:
@@ -138,16 +139,20 @@ class ShardedLayout:
         if node().is_client():
             if shard is None:
                 await start_remotely(RegistryVia(self._kind, self._ids[number]), key, timeout_s)
-        elif is_retry or (shard is None and not await self._wait_for_move(number, timeout_s)):
-            await self.start_shard(number, timeout_s)  # which also notices that there is no quorum, or no member
+        elif shard is None and not is_retry and self._is_moving(number):
+            wait_s = min(MOVE_S, timeout_s / 2)
+            try:  # to ask for it would slow the node that is starting it
+                await ClusterRegistry(self._kind).wait_for(self._ids[number], wait_s)
+            except NameTimeout:
+                await self.start_shard(number, timeout_s - wait_s)
+        elif shard is None or is_retry:  # which also notices that there is no quorum, or no member
+            await self.start_shard(number, timeout_s)
 
-    async def _wait_for_move(self, number: int, timeout_s: float) -> bool:
-        """Return whether the shard has come back by itself. To ask for it would slow the node that is starting it."""
-        record = replica_core(SUPERVISORS[self._starter.supervisor.scope]).table.children.get(self._ids[number])
-        if record is not None and record.is_active:
-            with suppress(NameTimeout):
-                await ClusterRegistry(self._kind).wait_for(self._ids[number], min(MOVE_S, timeout_s))
-        return self._pid_of(number) is not None
+    def _is_moving(self, number: int) -> bool:
+        """Whether a shard without a process will get one without being asked for."""
+        supervisor = replica_core(SUPERVISORS[self._starter.supervisor.scope])
+        record = supervisor.table.children.get(self._ids[number])
+        return supervisor.has_quorum and record is not None and record.is_active
 
     async def _ask_shard(self, key: str, deadline_s: float) -> Pid | None:
         """Have its shard start a worker. None: try again."""
