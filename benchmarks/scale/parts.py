@@ -109,22 +109,22 @@ def million(sizes: Sizes) -> Iterator[Figure]:
             assert sum(nodes.ask_all("awake_count")) == sizes.awake
             all_gb = sum(nodes.resident_bytes()) / 1e9
             failover_ms, kernel_ms = nodes.failover_ms(sizes.awake)
-        few_failover_ms, _ = small.failover_ms(few)
+        few_failover_ms, few_kernel_ms = small.failover_ms(few)
     turns_ms, collections_ms = zip(*later, strict=True)
     yield Figure("all_gb", all_gb, 2)
     yield Figure("change_us", change_us)
     yield Figure("change_over_hundredth", over_small / few_over_small, 1.5)
     yield Figure("change_over_hundredth_in_small_store", over_small, 1.5)
     yield Figure("turn_ms_tenth", tenth_ms)
-    yield Figure("turn_ms_later_tenths", statistics.median(turns_ms), tenth_ms)
-    yield Figure("turn_ms", max(turns_ms))  # among nine times as many turns
+    yield Figure("turn_ms_last_tenth", turns_ms[-1], tenth_ms)
+    yield Figure("turn_ms", max(tenth_ms, *turns_ms))  # among ten times as many turns
     yield Figure("gc_ms_tenth", tenth_gc_ms)
     yield Figure("gc_ms", max(collections_ms))
     yield Figure("takeover_ms_no_shards", takeover_ms)
     yield Figure("failover_ms_hundredth", few_failover_ms, takeover_ms)
-    yield Figure("failover_ms", failover_ms)
+    yield Figure("failover_ms", failover_ms, takeover_ms)
     yield Figure("failover_ms_in_kernel", kernel_ms)  # it frees the memory of a process before it closes its sockets
-    yield Figure("failover_ms_after_kernel", failover_ms - kernel_ms, takeover_ms)
+    yield Figure("failover_ms_after_kernel", failover_ms - kernel_ms, takeover_ms - few_kernel_ms)
 
 
 def _change_against(nodes: Cluster, count: int, small: Cluster, sizes: Sizes) -> tuple[float, float]:
