@@ -14,7 +14,13 @@ cdef extern from *:
     #define zc_text_bytes(text) (PyUnicode_GET_LENGTH(text) * PyUnicode_KIND(text))
     #define zc_is_code(object) (PyType_Check(object) || PyModule_Check(object) || PyFunction_Check(object))
     #define zc_visit_referents(object, visit, arg) (Py_TYPE(object)->tp_traverse((object), (visit), (arg)))
+    #ifdef Py_GIL_DISABLED
+    #define zc_collector_bytes 0
+    #else
+    #define zc_collector_bytes 16
+    #endif
     """
+    const int zc_collector_bytes    # in front of a container; without the GIL they are part of its basic size
     object PyObject_GenericGetDict(object value, void* context)
     Py_ssize_t zc_basic_bytes(object value)
     Py_ssize_t zc_text_bytes(object text)
@@ -86,11 +92,11 @@ cdef double content_bytes(object value, Estimate* estimate) noexcept:
     if isinstance(value, str):
         return zc_text_bytes(value)
     if FREE_THREADED and isinstance(value, (list, dict)):
-        return 16 + copied_bytes(value, estimate)
+        return copied_bytes(value, estimate)
     if isinstance(value, (tuple, list)):
-        return 16 + sequence_bytes(value, estimate)
+        return zc_collector_bytes + sequence_bytes(value, estimate)
     if isinstance(value, dict):
-        return 16 + dict_bytes(value, estimate)
+        return zc_collector_bytes + dict_bytes(value, estimate)
     if isinstance(value, Cast):
         return (share_of(<PyObject*>(<Cast>value).request, estimate)
                 + share_of(<PyObject*>(<Cast>value).keywords, estimate))
@@ -98,7 +104,8 @@ cdef double content_bytes(object value, Estimate* estimate) noexcept:
         return buffer_bytes(value)
     if not PyObject_IS_GC(<PyObject*>value) or zc_is_code(value) or isinstance(value, (Runnable, Scheduler)):
         return 0
-    return 32 + (copied_bytes(value, estimate) if FREE_THREADED else referents_bytes(value, estimate))
+    return 16 + zc_collector_bytes + (copied_bytes(value, estimate) if FREE_THREADED
+                                      else referents_bytes(value, estimate))
 
 
 cdef double copied_bytes(object value, Estimate* estimate) noexcept:
