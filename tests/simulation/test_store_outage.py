@@ -263,11 +263,11 @@ def test_few_routes_ask_for_a_start_at_a_time(world: World, monkeypatch) -> None
     monkeypatch.setattr(start_slots, "RETRIES_MAX", 5)
     start, asking, counts = carts._starter.start, set(), []
 
-    async def counted_start(key: str) -> None:
+    async def counted_start(key: str, *, lazily: bool = False) -> None:
         asking.add(key)
         counts.append(len(asking))
         try:
-            await start(key)
+            await start(key, lazily=lazily)
         finally:
             asking.remove(key)
 
