@@ -193,7 +193,7 @@ class ChildReconciler:
         if record is None or not record.is_active or self.is_suspended:
             return []
         if self.is_leaving:
-            if record.owner == self._me:  # its sender did not know yet that this node leaves
+            if record.owner == self._me and record.state in (STARTING, WAITING):  # handed over just too late
                 self._moves.pass_on(record, now_ms)
             return []
         if record.owner == self._me:

@@ -401,6 +401,20 @@ def test_loss_when_the_child_is_temporary_then_it_is_not_taken_over() -> None:
     assert core.requests.whereis("x") == process(B)
 
 
+def test_a_leaving_node_does_not_pass_on_a_temporary_child_that_has_run() -> None:
+    core = alone()
+    run = run_child(core, "x", replace(SPEC, restart="temporary"))
+    core.leave(2)
+    core.on_ended(run, Shutdown("leaving"), 3)  # there is no other node yet
+    core.on_node_up(B, 4)
+    core.on_message(B, hello(B, A), 4)
+    core.on_message(B, Members((replica(A), replica(B))), 4)
+
+    core.reconciler.reconcile("x", 5)
+
+    assert core.table.children["x"].owner == replica(A)
+
+
 def test_ensuring_an_unreachable_temporary_child_ends_its_old_life() -> None:
     core, child = temporary_child_away()
 
