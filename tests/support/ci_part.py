@@ -1,7 +1,7 @@
 """The part of the tests that one Python of CI runs: ZMQCLUSTER_PART=1/2 takes every other file of a folder.
 
 Tests of real processes and networks wait more than they compute, and those of networks take turns on a machine. The
-two Pythons of CI therefore share them. They also share the simulations, which take most of the CPU time.
+two Pythons of CI therefore share them. They also share the simulations and property tests, which need much CPU time.
 """
 
 from __future__ import annotations
