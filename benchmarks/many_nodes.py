@@ -3,6 +3,8 @@
 Each node is an OS process with ``Local`` and one class of ``Workers`` in a common SQLite file. Prints how long the
 cluster takes to form, the CPU time of each node while it is idle, and the outcome of a rolling restart of all nodes,
 AT_ONCE at a time, during which a client calls the workers. Exits with status 1 if a call failed or a count is wrong.
+
+Each line ends with the load of the host. If the nodes need all of its cores, they wait for them, and calls time out.
 """
 
 from __future__ import annotations
@@ -51,6 +53,22 @@ def serve() -> None:
         await zc.forever()
 
     zc.run(main, name=sys.argv[1], cookie=COOKIE, topologies=[zc.Local()], store=sys.argv[2])
+
+
+class HostLoad:
+    """How busy the cores of this host have been since the object was created."""
+
+    def __init__(self) -> None:
+        self._began = self._ticks()
+
+    @staticmethod
+    def _ticks() -> list[int]:
+        return [int(each) for each in Path("/proc/stat").read_text().split()[1:9]]
+
+    def __str__(self) -> str:
+        ticks = [now - began for began, now in zip(self._began, self._ticks(), strict=True)]
+        idle, stolen = ticks[3] / sum(ticks), ticks[7] / sum(ticks)
+        return f"{os.cpu_count()} cores {1 - idle:.0%} busy, {stolen:.0%} taken by the hypervisor"
 
 
 class Cluster:
@@ -102,24 +120,24 @@ class Cluster:
                 await asyncio.sleep(CALL_PAUSE_S)
 
     async def form(self) -> None:
-        began_s = time.monotonic()
+        began_s, load = time.monotonic(), HostLoad()
         for name in self.names:
             self.start(name)
         await self.joined(self.names)
         took_s, each_s = time.monotonic() - began_s, statistics.mean(self.cpu_s())
-        print(f"{len(self.names)} nodes formed one cluster in {took_s:.1f} s, with {each_s:.2f} s of CPU each")
+        print(f"{len(self.names)} nodes formed a cluster in {took_s:.1f} s, with {each_s:.2f} s of CPU each; {load}")
 
     async def idle(self) -> None:
         await asyncio.sleep(SETTLE_S)
-        before_s = self.cpu_s()
+        before_s, load = self.cpu_s(), HostLoad()
         await asyncio.sleep(IDLE_S)
         shares = [(after - before) / IDLE_S for before, after in zip(before_s, self.cpu_s(), strict=True)]
         descriptors = len(os.listdir(f"/proc/{self.processes[self.names[0]].pid}/fd"))
         mean, most = statistics.mean(shares), max(shares)
-        print(f"idle: {mean:.2%} of a core each, at most {most:.2%}; {descriptors} file descriptors each")
+        print(f"idle: {mean:.2%} of a core each, at most {most:.2%}; {descriptors} file descriptors each; {load}")
 
     async def restart(self, at_once: int) -> None:
-        began_s = time.monotonic()
+        began_s, load = time.monotonic(), HostLoad()
         calls = asyncio.gather(*(self.call(KEYS[number::CALLERS_COUNT]) for number in range(CALLERS_COUNT)))
         for first in range(0, len(self.names), at_once):
             names = self.names[first : first + at_once]
@@ -133,7 +151,7 @@ class Cluster:
         await calls
         print(
             f"rolling restart, {at_once} at a time, in {time.monotonic() - began_s:.1f} s: {self.answered.total()} "
-            f"calls, the slowest {self.longest_s:.2f} s, {len(self.problems)} failed or wrong"
+            f"calls, the slowest {self.longest_s:.2f} s, {len(self.problems)} failed or wrong; {load}"
         )
 
 
