@@ -27,10 +27,10 @@ class LoopLag:
         self._due_s = now_s + tick_s
         self._late_s = self._late_until_s = 0.0  # the last tick that was late by more than LATE_S
 
-    def ticked(self, now_s: float) -> None:
-        """Record a tick."""
+    def ticked(self, now_s: float, delay_s: float | None = None) -> None:
+        """Record a tick. The next one is due after ``delay_s``, by default a whole interval."""
         lag_s = now_s - self._due_s
-        self._due_s = now_s + self._tick_s
+        self._due_s = now_s + (delay_s or self._tick_s)
         self.counts[bisect_left(LAGS_S, lag_s)] += 1
         if lag_s > 0:
             self.total_s += lag_s

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 
 from zmqcluster.core import ChangeQueue
+from zmqcluster.protocol.aligned_timers import until_multiple
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.runtime.node import Node
@@ -60,7 +62,9 @@ class Staleness:
 
     def _tick_later(self) -> asyncio.TimerHandle:
         self._queue.awake_until_s = self._loop.time() + self._pause_s
-        return self._loop.call_later(self._pause_s / 2, self._tick, context=self._node.scheduler.context)
+        scheduler, interval_s = self._node.scheduler, self._pause_s / 2
+        delay_s = interval_s if scheduler.virtual else until_multiple(time.time(), interval_s)
+        return self._loop.call_later(delay_s, self._tick, context=scheduler.context)
 
     def _tick(self) -> None:
         if self._loop.time() > self._queue.awake_until_s or self._node.has_suspects():

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from zmqcluster.protocol.aligned_timers import until_multiple
+
 __all__ = ["DigestSchedule"]
 
 BACKOFF = frozenset((1, 2, 4, 8, 16))  # after a join all nodes publish at these intervals, which costs each n frames
@@ -28,6 +30,10 @@ class DigestSchedule:
         self.unheard: Collection[str] = ()
         self._digest: object = None
         self._unchanged = self._unsent = 0  # intervals
+
+    def interval_end_ms(self, now_ms: int, interval_ms: int) -> int:
+        """Return when the interval that begins now ends. In a large cluster, those of all replicas end together."""
+        return now_ms + (interval_ms if self.intervals_max == 1 else int(until_multiple(now_ms, interval_ms)))
 
     def is_due(self, digest: object) -> bool:
         """Count an interval at whose end the replica has ``digest``; return whether to publish it."""

@@ -232,7 +232,7 @@ class ReplicatedMap:
         if now_ms < self._next_digest_ms:
             return []
         self._now_ms = now_ms
-        self._next_digest_ms = now_ms + self._digest_ms
+        self._next_digest_ms = self.digests.interval_end_ms(now_ms, self._digest_ms)
         lost = [peer for peer in self._copies if peer not in self._up or self._crashed.get(peer, now_ms + 1) <= now_ms]
         dropped = [effect for peer in lost for effect in self._drop_copy(peer)]
         if not self._up:

@@ -160,16 +160,17 @@ class Network:
 
     def _start_ticks(self) -> None:
         each: list[Callable[[], object]] = [self._transport.turned, self._scheduler.acknowledge]
-        if not self._scheduler.virtual:  # a virtual clock is never late
+        is_real = not self._scheduler.virtual
+        if is_real:  # a virtual clock is never late
             each.append(self._measure_lag)
         if self._watchdog:
             each.append(self._watchdog.turned)
-        tick_s = self._timing.tick_ms / 1000
-        self._ticker = Ticker(self._scheduler.loop, tick_s, each, self.connections.on_tick, self.detector.on_tick)
+        tick_s, checks = self._timing.tick_ms / 1000, (self.connections.on_tick, self.detector.on_tick)
+        self._ticker = Ticker(self._scheduler.loop, tick_s, each, *checks, is_aligned=is_real)
         self._ticker()
 
     def _measure_lag(self) -> None:
-        self.loop_lag.ticked(time.monotonic())
+        self.loop_lag.ticked(time.monotonic(), self._ticker.delay_s if self._ticker else None)
 
     # --- callbacks of the transport; the first may come before ``open`` returns. ``on_gossip`` is one, too
 

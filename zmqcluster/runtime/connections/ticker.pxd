@@ -6,3 +6,5 @@ cimport cython
 cdef class Ticker:
     cdef object _time, _call_later, _tick_s, _check_sessions, _check_peers, _sessions_due_ms, _timer
     cdef tuple _each
+    cdef bint _is_aligned
+    cdef readonly object delay_s

@@ -35,3 +35,10 @@ def test_hurry_starts_the_backoff_again() -> None:
     assert sum(schedule.is_due(1) for _ in range(20)) == 5
     schedule.hurry()
     assert [schedule.is_due(1) for _ in range(4)] == [True, True, False, True]
+
+
+def test_intervals_end_together_only_in_a_large_cluster() -> None:
+    schedule = DigestSchedule()
+    assert schedule.interval_end_ms(1_230, 500) == 1_730
+    schedule.intervals_max = 60
+    assert [schedule.interval_end_ms(now_ms, 500) for now_ms in (999, 1_000, 1_002, 1_230)] == [1_500] * 4

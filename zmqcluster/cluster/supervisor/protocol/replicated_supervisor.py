@@ -258,7 +258,7 @@ class ReplicatedSupervisor:
         if self._resumes_ms is not None and self._resumes_ms <= now_ms:
             effects += self._check_quorum(now_ms)
         if self._next_digest_ms <= now_ms:
-            self._next_digest_ms = now_ms + self._digest_ms
+            self._next_digest_ms = self.digests.interval_end_ms(now_ms, self._digest_ms)
             effects += self._on_interval(now_ms)
         self._ticked_ms = None if self._is_idle() else now_ms
         return [*effects, *self.flush()]
