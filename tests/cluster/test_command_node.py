@@ -156,6 +156,18 @@ def test_ls_with_a_node_then_this_node_and_its_peers(pair: CommandHost) -> None:
     assert sum(int(line[-1]) for line in lines) == WORKERS
 
 
+def test_commands_on_another_host_reach_a_peer_that_listens_at_a_free_port(host: CommandHost) -> None:
+    name = f"a@127.0.0.1:{free_port()}"
+    first, second = host.node(name, "--local"), host.node("b@127.0.0.1", "--local")
+    assert first.ready and second.ready
+    first.await_log(f"{name}: b@127.0.0.1 is up")
+    elsewhere = {"ZMQCLUSTER_RUN_DIR": str(host.elsewhere())}
+    listed = host.run("ls", name, **elsewhere)
+    assert listed.err == "" and listed.lines[-1].split() == ["b@127.0.0.1", "up", "visible", "1", "1", "0"]
+    called = host.run("call", "--node", name, "donors/aisha", "give", **elsewhere)
+    assert "no node runs workers of the kind 'donors'" in called.err and "b@127.0.0.1" not in called.err
+
+
 # --- ping
 
 

@@ -116,9 +116,9 @@ async def _find_host(nodes: list[NodeName], kind: str, options: Options) -> str:
     problems: list[str] = []
     asked = set(map(str, nodes))
 
-    async def search(name: str) -> str | None:
+    async def search(name: str, known_to: str | None) -> str | None:
         try:
-            await connect_to(name, limit_s)
+            await connect_to(name, limit_s, known_to=known_to)
             answer = await inspect.ask_about_workers(name, ("store",), limit_s)
             own = {each["kind"] for each in answer.get("kinds", ())}
             if kind in own:
@@ -131,10 +131,10 @@ async def _find_host(nodes: list[NodeName], kind: str, options: Options) -> str:
             return None
         others = {peer.node for peer in peers if peer.node_type == "visible"} - asked
         asked.update(others)
-        return await first_of(others)
+        return await first_of(others, name)
 
-    async def first_of(names: set[str]) -> str | None:
-        searches = [asyncio.create_task(search(name)) for name in sorted(names)]
+    async def first_of(names: set[str], known_to: str | None = None) -> str | None:
+        searches = [asyncio.create_task(search(name, known_to)) for name in sorted(names)]
         try:
             for each in asyncio.as_completed(searches):
                 if found := await each:

@@ -112,16 +112,18 @@ def _check_nodes(options: Options) -> list[str]:
 async def _obstacles(names: list[str]) -> dict[str, str]:
     """Return, for these nodes and all that they are connected to, why each prevents the upgrade, or ""."""
     obstacles: dict[str, str] = {}
+    known_to: dict[str, str] = {}
     while names:
-        answers = await asyncio.gather(*map(_ask, names))
+        answers = await asyncio.gather(*(_ask(name, known_to.get(name)) for name in names))
         obstacles.update((name, obstacle) for name, (obstacle, _) in zip(names, answers, strict=True))
-        names = sorted({peer for _, peers in answers for peer in peers} - obstacles.keys())
+        known_to = {peer: name for name, (_, peers) in zip(names, answers, strict=True) for peer in peers}
+        names = sorted(known_to.keys() - obstacles.keys())
     return dict(sorted(obstacles.items()))
 
 
-async def _ask(name: str) -> tuple[str, list[str]]:
+async def _ask(name: str, known_to: str | None) -> tuple[str, list[str]]:
     try:
-        await connect_to(name)
+        await connect_to(name, known_to=known_to)
         if is_first_release(node(), name):
             return f"{name} runs 0.1.0: upgrade or stop it first", []
         overview = await inspect.at(name).overview()

@@ -19,6 +19,7 @@ from zmqcluster.dashboard.view import View
 from zmqcluster.errors import ClusterError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.inspect import NodeReport
+from zmqcluster.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.runtime.node import Node
 
 __all__ = ["ANSWER_S_MAX", "Watch"]
@@ -130,7 +131,11 @@ class Watch:
         if not self._own:
             self.targets = members or self.targets
         wanted = self._history.peers() - set(members) if members else self.targets or ()
-        await asyncio.gather(*(self.node.connect(name, timeout_s=ANSWER_S_MAX) for name in wanted))
+        await asyncio.gather(*(self._connect(name, members[0] if members else None) for name in wanted))
+
+    async def _connect(self, name: str, known_to: str | None) -> None:
+        endpoints = await endpoints_of(name, known_to, ANSWER_S_MAX)
+        await self.node.connect(name, timeout_s=ANSWER_S_MAX, endpoints=endpoints)
 
     async def _store(self, name: str) -> dict[str, Any]:
         try:

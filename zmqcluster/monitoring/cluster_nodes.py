@@ -28,10 +28,10 @@ class MemberRow:
     workers: int | None
 
 
-async def overviews(nodes: Iterable[str]) -> dict[str, Overview]:
-    """Return the overview of each of ``nodes`` that answers."""
+async def overviews(nodes: Iterable[str], known_to: str | None = None) -> dict[str, Overview]:
+    """Return the overview of each of ``nodes`` that answers. ``known_to`` is a connected node whose peers they are."""
     names = list(nodes)
-    answers = await asyncio.gather(*map(_overview_or_none, names))
+    answers = await asyncio.gather(*(_overview_or_none(name, known_to) for name in names))
     return {name: overview for name, overview in zip(names, answers, strict=True) if overview is not None}
 
 
@@ -49,7 +49,7 @@ async def list_members(target: str) -> list[MemberRow]:
         raise NoProcessError(f"{target}: it runs no inspector, start it with zc.run") from None
     own = own_node().name
     peers = [peer for peer in overview.peers if peer.node != own]
-    answers = await overviews(peer.node for peer in peers)
+    answers = await overviews((peer.node for peer in peers), target)
     rows = [MemberRow(target, "up", "this", None, len(peers), overview.workers)]
     for peer in peers:
         answer = answers.get(peer.node)
@@ -62,9 +62,9 @@ def _peers_count(overview: Overview, own: str | None) -> int:
     return sum(peer.node != own for peer in overview.peers)
 
 
-async def _overview_or_none(node: str) -> Overview | None:
+async def _overview_or_none(node: str, known_to: str | None) -> Overview | None:
     try:
-        await connect_to(node)
+        await connect_to(node, known_to=known_to)
         return await inspect.at(node).overview()
     except ClusterError:
         return None

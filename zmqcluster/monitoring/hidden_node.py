@@ -16,8 +16,9 @@ from typing import Any, TypeVar
 from zmqcluster.discovery.node_entries import NodeEntry, list_entries
 from zmqcluster.errors import ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
+from zmqcluster.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.protocol.timing import Timing
-from zmqcluster.runtime.current_node import connect, node
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop
 from zmqcluster.transport.addresses import is_loopback, source_address
 from zmqcluster.transport.run_directory import RunDirectories
@@ -102,12 +103,13 @@ def _has_short_name(entry: NodeEntry, name: str) -> bool:
     return entry.is_alive and entry.name.partition("@")[0] == name
 
 
-async def connect_to(target: str, timeout_s: float = TIMEOUT_S) -> None:
-    """Connect to ``target``.
+async def connect_to(target: str, timeout_s: float = TIMEOUT_S, *, known_to: str | None = None) -> None:
+    """Connect to ``target``. ``known_to`` is a connected node that has it as a peer, and so knows its port.
 
     Raises:
         ConnectionFailed: with the reason, such as that nobody listens there or that the cookies differ.
     """
-    if not await connect(target, timeout_s=timeout_s):
+    endpoints = await endpoints_of(target, known_to, timeout_s)
+    if not await node().connect(target, timeout_s=timeout_s, endpoints=endpoints):
         problem = node().last_problem(target) or f"no answer within {timeout_s:g} s"
         raise ConnectionFailed(target, f"{problem} (to find out: python -m zmqcluster doctor {target})")

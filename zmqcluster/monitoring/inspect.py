@@ -49,6 +49,7 @@ from zmqcluster.protocol.session.handshake import MAIL
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.process import monitor, receive, spawn, trap_exits
+from zmqcluster.transport.addresses import tcp_address
 
 __all__ = [
     "Branch",
@@ -406,6 +407,13 @@ class Inspector(SystemServer):
     def overview(self) -> Overview:
         """See ``overview``."""
         return overview()
+
+    @call
+    def address_of(self, peer: str) -> tuple[str, int] | None:
+        """Return the address and the TCP port at which a connected node listens."""
+        links = own_node().links
+        endpoints = links.up[peer].endpoints if links and peer in links.up else ()
+        return next(filter(None, map(tcp_address, endpoints)), None)
 
     @call
     def voter_problems(self) -> list[str]:
