@@ -7,10 +7,10 @@ from __future__ import annotations
 
 __all__ = ["until_multiple"]
 
-EARLY = 0.05  # a timer that fires early by this part of its interval does not fire again for the same multiple
+SHORTEST = 0.25  # part of the interval; a timer that fires early, or very late, skips the next multiple
 
 
 def until_multiple(now: float, interval: float) -> float:
     """Return the time from ``now`` to the next multiple of ``interval``, in the unit of both."""
     left = interval - now % interval
-    return left if left > EARLY * interval else left + interval
+    return left if left > SHORTEST * interval else left + interval

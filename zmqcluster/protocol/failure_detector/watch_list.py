@@ -267,7 +267,8 @@ class WatchList:
             self._check_partition(now_ms)
         if now_ms < self._next_review_ms:
             return []
-        self._next_review_ms = now_ms + self._limits.beat_ms - self._limits.tick_ms // 2
+        beat_ms, tick_ms = self._limits.beat_ms, self._limits.tick_ms
+        self._next_review_ms = now_ms + beat_ms // tick_ms * tick_ms - tick_ms // 2  # between two ticks, which jitter
         if not self.is_partial:
             return self._report_stalls(now_ms)
         self._release(now_ms)
@@ -322,7 +323,7 @@ class WatchList:
 
     def _ping_next(self, now_ms: int) -> list[Effect]:
         """Watch a peer that has not answered its PING, and ping the next one: this finds a cut between idle nodes."""
-        if now_ms - self._pinged_ms < PING_BEATS * self._limits.beat_ms:
+        if now_ms - self._pinged_ms < PING_BEATS * self._limits.beat_ms - self._limits.tick_ms // 4:
             return []
         peer = self._turn[1]
         if (known := self._detector.peers.get(peer)) and not known.is_watched and known.frame_ms < self._pinged_ms:

@@ -46,7 +46,7 @@ class Ticker:
         self._timer: asyncio.TimerHandle | None = None
 
     def __call__(self) -> None:
-        """Tick now, and every ``tick_s`` from now on."""
+        """Tick now, and set the timer for the next tick."""
         now_ms = int(self._time() * 1000)
         if self._is_aligned:
             self.delay_s = until_multiple(time.time(), self._tick_s)
