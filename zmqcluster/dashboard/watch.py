@@ -130,7 +130,9 @@ class Watch:
         members = self.members()
         if not self._own:
             self.targets = members or self.targets
-        wanted = self._history.peers() - set(members) if members else self.targets or ()
+        wanted = self._history.peers() - set(members) if members else (self.targets or ())[1:]
+        if not members and self.targets and await self.node.connect(self.targets[0], timeout_s=ANSWER_S_MAX):
+            members = [self.targets[0]]  # it knows the ports of the others
         await asyncio.gather(*(self._connect(name, members[0] if members else None) for name in wanted))
 
     async def _connect(self, name: str, known_to: str | None) -> None:
