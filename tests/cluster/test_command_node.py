@@ -12,9 +12,11 @@ import pytest
 
 from tests.support.commands import CommandHost, command_host
 from tests.support.node_process import free_port
+from zmqcluster.dashboard.watch import Watch
 from zmqcluster.discovery.local import Local
 from zmqcluster.monitoring import host_nodes
-from zmqcluster.monitoring.hidden_node import TIMEOUT_S
+from zmqcluster.monitoring.hidden_node import TIMEOUT_S, run_hidden_node
+from zmqcluster.runtime.current_node import node
 
 pytestmark = pytest.mark.cluster
 
@@ -156,7 +158,7 @@ def test_ls_with_a_node_then_this_node_and_its_peers(pair: CommandHost) -> None:
     assert sum(int(line[-1]) for line in lines) == WORKERS
 
 
-def test_commands_on_another_host_reach_a_peer_that_listens_at_a_free_port(host: CommandHost) -> None:
+def test_commands_on_another_host_reach_a_peer_that_listens_at_a_free_port(host: CommandHost, monkeypatch) -> None:
     name = f"a@127.0.0.1:{free_port()}"
     first, second = host.node(name, "--local"), host.node("b@127.0.0.1", "--local")
     assert first.ready and second.ready
@@ -166,6 +168,13 @@ def test_commands_on_another_host_reach_a_peer_that_listens_at_a_free_port(host:
     assert listed.err == "" and listed.lines[-1].split() == ["b@127.0.0.1", "up", "visible", "1", "1", "0"]
     called = host.run("call", "--node", name, "donors/aisha", "give", **elsewhere)
     assert "no node runs workers of the kind 'donors'" in called.err and "b@127.0.0.1" not in called.err
+
+    async def watched() -> list[str]:
+        return await Watch(node(), [name]).reachable_members()
+
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(host.elsewhere()))
+    cookie = host.environment()["ZMQCLUSTER_COOKIE"]
+    assert run_hidden_node(watched, purpose="dashboard", cookie=cookie) == [name, "b@127.0.0.1"]
 
 
 # --- ping

@@ -127,7 +127,7 @@ class Watch:
 
         If it has lost all, it tries those it knew: the network may be back, or the cluster has restarted.
         """
-        members = self.members()
+        members = sorted(self.members(), key=self.node.is_client)  # the name of a client does not say its port
         if not self._own:
             self.targets = members or self.targets
         wanted = self._history.peers() - set(members) if members else (self.targets or ())[1:]

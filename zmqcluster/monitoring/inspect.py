@@ -409,11 +409,11 @@ class Inspector(SystemServer):
         return overview()
 
     @call
-    def address_of(self, peer: str) -> tuple[str, int] | None:
-        """Return the address and the TCP port at which a connected node listens."""
+    def port_of(self, peer: str) -> int | None:
+        """Return the TCP port at which a connected node listens."""
         links = own_node().links
         endpoints = links.up[peer].endpoints if links and peer in links.up else ()
-        return next(filter(None, map(tcp_address, endpoints)), None)
+        return next((port for _, port in filter(None, map(tcp_address, endpoints))), None)
 
     @call
     def voter_problems(self) -> list[str]:

@@ -5,11 +5,12 @@ A member of a cluster is told the endpoints of all others. A hidden node is not,
 
 from __future__ import annotations
 
+from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring import inspect
 from zmqcluster.runtime.current_node import node as own_node
-from zmqcluster.transport.addresses import is_loopback, resolve, tcp_endpoint
+from zmqcluster.transport.addresses import resolve, tcp_endpoint
 from zmqcluster.transport.run_directory import local_endpoint
 
 __all__ = ["endpoints_of"]
@@ -17,17 +18,13 @@ __all__ = ["endpoints_of"]
 
 async def endpoints_of(peer: str, known_to: str | None, timeout_s: float) -> tuple[str, ...]:
     """Return where to dial ``peer``, as the connected node ``known_to`` says. Empty: where its name says."""
-    run_dirs = own_node().run_directories()
-    if known_to is None or not run_dirs:
-        return ()
-    name = NodeName.parse(peer)
-    if name.port or local_endpoint(name, run_dirs, NodeName.parse(own_node().name or peer).host):
+    if known_to is None:
         return ()
     try:
-        found = await inspect.at(known_to).address_of.within(timeout_s)(peer)
-        if found is None:
+        name, run_dirs = NodeName.parse(peer), own_node().run_directories()
+        if name.port or not run_dirs or local_endpoint(name, run_dirs, NodeName.parse(own_node().name or peer).host):
             return ()
-        address, port = found
-        return (tcp_endpoint(await resolve(name.host) if is_loopback(address) else address, port),)
+        port = await inspect.at(known_to).port_of.within(timeout_s)(peer)
+        return () if port is None or port == DEFAULT_PORT else (tcp_endpoint(await resolve(name.host), port),)
     except ClusterError:  # release 0.1.0 does not say; the attempt with the name reports what else is wrong
         return ()

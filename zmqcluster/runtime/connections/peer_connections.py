@@ -385,7 +385,7 @@ class PeerConnections:
             deadline_ms = peer.session.deadline_ms()
             if deadline_ms is not None and now_ms >= deadline_ms:
                 self._driver.perform(peer, peer.session.on_tick(now_ms))
-        return now_ms + self._timing.beat_ms
+        return now_ms + self._timing.beat_ms - self._timing.tick_ms // 4  # ticks jitter
 
 
 def split_neighbours(neighbours: Iterable[Neighbour]) -> Iterator[tuple[Neighbour, ...]]:
