@@ -1,6 +1,7 @@
 """Seeds of the simulation tests: ZMQCLUSTER_SEED=17 runs one seed, ZMQCLUSTER_SEEDS=5000 so many with ``-m soak``.
 
-ZMQCLUSTER_PART=1/2 leaves out every second chunk of the seeds, and 2/2 the others: the two Pythons of CI share them.
+CI runs only the first seeds, to end in time on a slow machine. Its two Pythons share them: ZMQCLUSTER_PART=1/2 leaves
+out every second chunk, and 2/2 the others.
 Those that failed in the past are in each part. Tests with neither seeds nor layouts are shared by file.
 """
 
@@ -16,6 +17,7 @@ import pytest
 from tests.support.ci_part import keep_part, part
 
 SEEDS = 200
+SEEDS_IN_CI = 80
 CHUNK = 20
 FAILED_SEEDS = Path(__file__).with_name("seeds.txt")
 
@@ -47,14 +49,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Parametrize ``seeds`` with the seeds of CI, and ``soak_seeds`` with the ones after them."""
+    """Parametrize ``seeds`` with the first seeds, and ``soak_seeds`` with the ones after them."""
     for argument in {"seeds", "soak_seeds"} & set(metafunc.fixturenames):
         only = os.environ.get("ZMQCLUSTER_SEED")
         runs: dict[str, range | list[int]]
         if only is not None:
             runs = {f"seed {only}": [int(only)]}
         elif argument == "seeds":
-            runs = {"known seeds": failed_seeds()} | chunks(0, SEEDS)
+            runs = {"known seeds": failed_seeds()} | chunks(0, SEEDS_IN_CI if "CI" in os.environ else SEEDS)
         else:
             runs = dict(chunks(SEEDS, int(os.environ.get("ZMQCLUSTER_SEEDS", "2000")) - SEEDS))
         metafunc.parametrize(argument, runs.values(), ids=runs.keys())

@@ -1,7 +1,8 @@
 """The part of the tests that one Python of CI runs: ZMQCLUSTER_PART=1/2 takes every other file of a folder.
 
 Tests of real processes and networks wait more than they compute, and those of networks take turns on a machine. The
-two Pythons of CI therefore share them. They also share the simulations and property tests, which need much CPU time.
+two Pythons of CI therefore share them. They also share the simulations, the property tests and the conformance
+tests, which need much CPU time.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from pathlib import Path
 import pytest
 
 __all__ = ["keep_part", "own_share", "part"]
+
+IN_EACH_PART = "test_asyncio"  # these files test what differs most between versions of Python
 
 
 def part() -> tuple[int, int]:
@@ -32,9 +35,9 @@ def own_share(numbers: range) -> range:
 def keep_part(folder: Path, config: pytest.Config, items: list[pytest.Item], *, unless: Set[str] = frozenset()) -> None:
     """Deselect the tests of ``folder`` that are in files of another part, ``unless`` they use one of these fixtures."""
     number, count = part()
-    files = sorted(folder.glob("test_*.py"))
-    others = [item for item in items if item.path.parent == folder and files.index(item.path) % count != number - 1]
-    others = [item for item in others if unless.isdisjoint(item.fixturenames)]
+    files = [file for file in sorted(folder.glob("test_*.py")) if not file.name.startswith(IN_EACH_PART)]
+    foreign = set(files) - set(files[number - 1 :: count])
+    others = [item for item in items if item.path in foreign and unless.isdisjoint(item.fixturenames)]
     if others:
         config.hook.pytest_deselected(items=others)
         left_out = set(others)
