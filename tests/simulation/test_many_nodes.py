@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import random
+import statistics
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -230,6 +231,46 @@ def test_idle_node_receives_few_heartbeats_and_few_digests_and_replicas_stay_rig
         simulation.run_ms(T + LATE_MS + 100)
         (successor,) = simulation.children()["many children/child"]
         assert successor.node != pid.node
+
+
+def test_graceful_leave_costs_each_node_a_few_frames_and_not_one_from_each_other() -> None:
+    with started(main=replicas) as cluster:
+        simulation, ms = cluster.simulation, 10 * TIMING.digest_ms
+        simulation.run_on("n0", lambda: children.ensure("child", Child))
+        (pid,) = simulation.children()["many children/child"]
+        leaver = pid.node.partition("@")[0]
+        simulation.run_ms(2 * ms)
+        transports = [simulation.node(name).transport for name in cluster.others([leaver])]
+        for transport in transports:
+            transport.kinds.clear()
+
+        simulation.stop(leaver)
+        simulation.run_ms(ms)
+
+        (successor,) = simulation.children()["many children/child"]
+        assert successor.node != pid.node
+        assert statistics.median(each.kinds[Kind.DATA] for each in transports) < NODES_COUNT / 2
+        assert max(each.kinds[Kind.DELTA] for each in transports) < 2 * NODES_COUNT
+
+
+def test_record_that_a_cut_has_kept_from_one_node_reaches_it_by_digests() -> None:
+    with started(main=replicas) as cluster:
+        simulation = cluster.simulation
+        simulation.cut(["n0"], ["n1"])
+        simulation.run_on("n0", partial(zc.send, ("nobody", simulation.full_name("n1")), "hello"))
+        simulation.run_ms(3 * T)
+        assert cluster.downs.keys() == across(["n0"], ["n1"])
+        members = tuple(sorted(map(simulation.full_name, cluster.ring)))
+        ids = (f"child {number}" for number in range(1_000))
+        child_id = next(each for each in ids if zc.Uniform().choose(each, members) == simulation.full_name("n0"))
+
+        simulation.run_on("n0", lambda: children.ensure(child_id, Child))
+        simulation.run_ms(100)
+        assert simulation.run_on("n1", children.which_children) == []
+        simulation.run_ms(5 * TIMING.digest_ms)
+
+        assert len(simulation.children()[f"many children/{child_id}"]) == 1
+        assert {len(simulation.run_on(name, children.which_children)) for name in cluster.ring} == {1}
 
 
 def test_node_that_gets_no_gossip_fetches_changes_as_often_as_in_a_small_cluster() -> None:

@@ -14,7 +14,7 @@ from zmqcluster.protocol.aligned_timers import until_multiple
 
 __all__ = ["DigestSchedule"]
 
-BACKOFF = frozenset((1, 2, 4, 8, 16))  # after a join all nodes publish at these intervals, which costs each n frames
+BACKOFF = frozenset((1, 2, 4, 8, 16))
 
 
 class DigestSchedule:
@@ -44,7 +44,3 @@ class DigestSchedule:
             return False
         self._unsent = 0
         return True
-
-    def hurry(self) -> None:
-        """Publish at the next interval, and then as after a change."""
-        self._unchanged = 0

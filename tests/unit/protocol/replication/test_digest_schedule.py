@@ -29,14 +29,6 @@ def test_replica_that_always_changes_still_publishes() -> None:
     assert published(range(25), 10) == [9, 19]
 
 
-def test_hurry_starts_the_backoff_again() -> None:
-    schedule = DigestSchedule()
-    schedule.intervals_max = 100
-    assert sum(schedule.is_due(1) for _ in range(20)) == 5
-    schedule.hurry()
-    assert [schedule.is_due(1) for _ in range(4)] == [True, True, False, True]
-
-
 def test_intervals_end_together_only_in_a_large_cluster() -> None:
     schedule = DigestSchedule()
     assert schedule.interval_end_ms(1_230, 500) == 1_730

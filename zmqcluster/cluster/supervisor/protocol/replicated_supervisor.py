@@ -11,6 +11,7 @@ Records are sent to every member over its session. A periodic digest finds any t
     members      the replicas, and whom they reach    recent    what a lost member may have sent to some members only
     requests     of callers                           restarts  after a crash, or a start that failed
     reconciler   the processes on this node           moves     children that another node is to run
+    reports      when the members are reported        exchange  when digests are published, and tables compared
 
 Invariant: the owner of each child follows from the records alone, so replicas with equal records agree on it.
 Rules: a child is taken over only from a replica that no member reaches. When a caller gets a reply about a child, at
@@ -31,8 +32,10 @@ from zmqcluster.cluster.supervisor.protocol.child_reconciler import ChildReconci
 from zmqcluster.cluster.supervisor.protocol.child_record import TERMINATED, ChildRecord, check_records
 from zmqcluster.cluster.supervisor.protocol.child_restarts import ChildRestarts, RestartBackoff
 from zmqcluster.cluster.supervisor.protocol.child_updates import updates_to
+from zmqcluster.cluster.supervisor.protocol.digest_exchange import DigestExchange
 from zmqcluster.cluster.supervisor.protocol.host_selection import DEFAULT_PROFILE, HostProfile, HostSelection
 from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildren
+from zmqcluster.cluster.supervisor.protocol.member_reports import MemberReports
 from zmqcluster.cluster.supervisor.protocol.placement import Placement, quorum_of
 from zmqcluster.cluster.supervisor.protocol.quorum import Quorum, RosterAccepted, RosterAgreed, RosterProposed
 from zmqcluster.cluster.supervisor.protocol.recent_updates import RECENT_MS, RecentUpdates
@@ -58,8 +61,6 @@ __all__ = ["DIGEST_MS", "STABLE_DIGESTS", "ReplicatedSupervisor"]
 
 DIGEST_MS = 500  # tables that differ while no record is in flight converge within two intervals
 STABLE_DIGESTS = 4  # intervals after the last membership change until the tables have converged
-REPORTS_AT_ONCE_MAX = 20  # with more peers, changes of the members are reported in batches: n reports have n² pids
-LOSS_BATCH_MS = 10  # the batch of a lost member, whose children wait for the reports; one that joins waits an interval
 PAUSE_MS = 2_000  # in a data centre, peers consider a silent node down after this time
 
 
@@ -96,6 +97,8 @@ class ReplicatedSupervisor:
         self.table = ReplicatedTable()
         self.digests = DigestSchedule()
         self.members = SupervisorMembers(me, hosts=hosts)
+        self._reports = MemberReports(self.members, digest_ms)
+        self._exchange = DigestExchange(self.digests)
         self._absent = AbsentMembers()
         self._updates = UpdateSender()
         self._recent = RecentUpdates(recent_ms)
@@ -126,7 +129,6 @@ class ReplicatedSupervisor:
             self.restarts.problems,
         )
         self.ensure, self.terminate = self.requests.ensure, self.requests.terminate
-        self._differing: dict[str, tuple[int, int]] = {}  # by node, its last digest that was not ours, and ours then
         self._redistributes = redistributes
         self._has_workers = revives
         self._problems = self.restarts.problems
@@ -138,7 +140,6 @@ class ReplicatedSupervisor:
         self._resumes_ms: int | None = None  # when its children may start again, now that there is a quorum
         self._next_digest_ms = 0
         self._members_changed_ms = 0
-        self._reports_ms: int | None = None  # when the next batch of changed members is reported
         self._is_stable = False  # whether an interval has found the present members stable
         self._crashed: dict[Pid, int] = {}  # by replica, until when the next one on its node is waited for
 
@@ -199,7 +200,7 @@ class ReplicatedSupervisor:
 
     def on_node_down(self, peer: str, now_ms: int) -> list[Effect]:
         self.members.on_session_ended(peer)
-        self._differing.pop(peer, None)
+        self._exchange.on_node_down(peer)
         self.selection.profiles.pop(peer, None)
         recent, ends = self._recent.pop(peer, now_ms), self._recent_ends.pop(peer, now_ms)
         self._notice_pause(now_ms)
@@ -208,7 +209,7 @@ class ReplicatedSupervisor:
         self._absent.on_left(peer, now_ms)
         self.reconciler.relay(recent)
         self.reconciler.relay_ends(ends)
-        return self._on_members_changed(now_ms)
+        return self._on_lost(now_ms)
 
     def on_message(self, peer: str, message: Any, now_ms: int) -> list[Effect]:
         """Handle a message of the replica on ``peer``. Raises if it is invalid; then no record of it is merged."""
@@ -223,20 +224,21 @@ class ReplicatedSupervisor:
             case UpdateAcknowledged(number):
                 return self._updates.on_acknowledged(number)
             case TableDigest(digest):
-                return self._on_digest(peer, digest)
+                if self._exchange.must_compare(peer, digest, self.table.digest()):
+                    return [Send(peer, CompareTables(self.table.buckets))]
             case SupervisorHello():
                 return self._on_hello(peer, message, now_ms)
             case Members(members):
                 self.members.on_report(peer, members, has_sent_records=True)  # before this answer to our hello
-                return [*self._check_quorum(now_ms), *self.reconciler.reconcile_orphans(now_ms), *self.flush()]
+                return [*self._reports.on_report(peer), *self._follow_members(now_ms)]
             case CompareTables(buckets):
                 return updates_to(peer, self.table.differing_records(buckets))
             case ReplicaLeaving(replica) if self.members.by_node.get(peer) == replica:
-                self.members.leave(peer)
+                unaware = self.members.on_left(replica)
                 self.reconciler.relay_ends(self._recent_ends.pop(peer, now_ms))
                 if self.quorum is not None:
                     self.quorum.on_left(peer)
-                return self._on_members_changed(now_ms)
+                return [*self._reports.on_left(unaware), *self._on_members_changed(now_ms)]
             case ChildProblems(dict() as problems):
                 self._problems.update(problems)
             case HostProfile(tuple(), int()):
@@ -251,10 +253,9 @@ class ReplicatedSupervisor:
         effects = self.reconciler.on_tick(now_ms)
         if self.members.awaited and self._listens_until_ms <= now_ms:
             self.members.awaited.clear()
-            effects += self._on_members_changed(now_ms)
+            effects += self._on_lost(now_ms)
         effects += self._remove_crashed(now_ms)
-        if self._reports_ms is not None and self._reports_ms <= now_ms:
-            effects += self._report_members()
+        effects += self._reports.on_tick(now_ms)
         if self._resumes_ms is not None and self._resumes_ms <= now_ms:
             effects += self._check_quorum(now_ms)
         if self._next_digest_ms <= now_ms:
@@ -280,7 +281,9 @@ class ReplicatedSupervisor:
         if self.quorum is not None:
             effects += self.quorum.propose(self.members.nodes, self.members.reached(), is_stable=is_stable)
             effects += self._check_quorum(now_ms)
-        if self.members.peers and self.digests.is_due(digest := self.table.digest()):
+        nodes, digest = self.members.nodes, self.table.digest()
+        is_due = self._exchange.is_due(digest, now_ms // self._digest_ms, nodes.index(self.me.node), len(nodes))
+        if is_due and self.members.peers:
             effects.append(Broadcast(TableDigest(digest)))
         return effects
 
@@ -300,8 +303,8 @@ class ReplicatedSupervisor:
             due_ms = min(due_ms, self._listens_until_ms)
         if self._resumes_ms is not None:
             due_ms = min(due_ms, self._resumes_ms)
-        if self._reports_ms is not None:
-            due_ms = min(due_ms, self._reports_ms)
+        if self._reports.due_ms is not None:
+            due_ms = min(due_ms, self._reports.due_ms)
         if self._crashed or self.reconciler.runs.waiting:
             due_ms = min([due_ms, *self._crashed.values(), *self.restarts.deadlines_ms()])
         return due_ms
@@ -323,7 +326,8 @@ class ReplicatedSupervisor:
             *self._introduce(peer),
             *updates_to(peer, self._records_for(hello)),
             *self.restarts.on_joined(peer, now_ms),
-            *self._on_members_changed(now_ms, joined=peer),
+            *self._reports.on_joined(peer, now_ms),
+            *self._on_members_changed(now_ms),
         ]
 
     def _on_update(self, peer: str, number: int, children: list[ChildRecord], now_ms: int) -> list[Effect]:
@@ -378,15 +382,6 @@ class ReplicatedSupervisor:
                 self._hosted.end_life(record, TERMINATED, now_ms)
         return kept
 
-    def _on_digest(self, peer: str, digest: int) -> list[Effect]:
-        """Compare the tables if both digests differ and have not changed for an interval: no record is in flight."""
-        pair = (digest, self.table.digest())
-        if pair[0] == pair[1] or self._differing.get(peer) != pair:
-            self._differing[peer] = pair
-            return []
-        self.digests.hurry()  # the peer may be the one that lacks records
-        return [Send(peer, CompareTables(self.table.buckets))]
-
     # --- quorum
 
     def _on_roster(self, quorum: Quorum, peer: str, message: Any) -> list[Effect]:
@@ -434,20 +429,16 @@ class ReplicatedSupervisor:
             del self._crashed[replica]
             if self.members.by_node.get(replica.node) == replica:
                 self.members.leave(replica.node)
-        return self._on_members_changed(now_ms) if overdue else []
+        return self._on_lost(now_ms) if overdue else []
 
-    def _report_members(self) -> list[Effect]:
-        self._reports_ms = None
-        report = Members(self.members.report())
-        return [Send(peer, report) for peer in self.members.peers]
+    def _on_lost(self, now_ms: int) -> list[Effect]:
+        return [*self._reports.on_lost(now_ms), *self._on_members_changed(now_ms)]
 
-    def _on_members_changed(self, now_ms: int, *, joined: str | None = None) -> list[Effect]:
+    def _on_members_changed(self, now_ms: int) -> list[Effect]:
         self._members_changed_ms, self._is_stable = now_ms, False
         self._updates.repeat(self.table.children)
-        if len(self.members.peers) <= REPORTS_AT_ONCE_MAX:
-            reports = self._report_members()
-        else:
-            reports = [] if joined is None else [Send(joined, Members(self.members.report()))]
-            due_ms = now_ms + (LOSS_BATCH_MS if joined is None else self._digest_ms)
-            self._reports_ms = due_ms if self._reports_ms is None else min(due_ms, self._reports_ms)
-        return [*reports, *self._check_quorum(now_ms), *self.reconciler.reconcile_orphans(now_ms), *self.flush()]
+        return self._follow_members(now_ms)
+
+    def _follow_members(self, now_ms: int) -> list[Effect]:
+        """Act on who is reached now, by this replica or by the others."""
+        return [*self._check_quorum(now_ms), *self.reconciler.reconcile_orphans(now_ms), *self.flush()]

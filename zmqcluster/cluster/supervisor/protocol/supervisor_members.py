@@ -3,9 +3,9 @@
     a -- b -- c       a and c are cut. b reports to a that it reaches c, so a does not take over the children of c
 
 A replica is identified by its pid: after a restart on the same node it is another replica. It is gone if neither this
-replica nor any that it reaches has a session with it, or if there is a newer one on its node. A replica reports only
-its own sessions, so after one message from each all agree on what is gone. A report without any replica, not even the
-sender, means that the sender takes no children: it is leaving, or only calls them.
+replica nor any that it reaches has a session with it, if there is a newer one on its node, or if it has said that it
+has left. A replica reports only its own sessions, so after one message from each all agree on what is gone. A report
+without any replica, not even the sender, means that the sender takes no children: it is leaving, or only calls them.
 
 A node that was paused for long loses all its peers when it resumes. They are alive, and will reconnect soon:
 until then they are ``awaited``, and count as alive.
@@ -21,6 +21,8 @@ from zmqcluster.protocol.restart_policy import TEMPORARY
 
 __all__ = ["SupervisorMembers"]
 
+LEFT_MAX = 1_000  # replicas that are remembered after they have left, for the reports that were in flight then
+
 
 class SupervisorMembers:
     """The replicas that the replica ``me`` reaches, itself included."""
@@ -31,6 +33,7 @@ class SupervisorMembers:
         "_has_joined",
         "_hosts",
         "_last_report",
+        "_left",
         "_nodes_count_max",
         "_reached",
         "_reports",
@@ -60,6 +63,7 @@ class SupervisorMembers:
         self._has_joined = False
         self._reports: dict[str, frozenset[Pid]] = {}
         self._last_report: tuple[tuple[Pid, ...], frozenset[Pid]] = (), frozenset()
+        self._left: dict[Pid, None] = {}  # the earliest first
         self._reached: dict[str, None] | None = None  # the result of ``reached``, until something changes
 
     def on_session(self, node: str, until_ms: int) -> None:
@@ -112,6 +116,18 @@ class SupervisorMembers:
         self.is_minority = self.is_minority or 2 * len(self.nodes) < self._nodes_count_max
         return True
 
+    def on_left(self, replica: Pid) -> list[str]:
+        """Remove a member that has stopped gracefully, also from all reports. Return the peers that do not reach it."""
+        self.leave(replica.node)
+        unaware = [node for node in self.peers if replica not in self._reports.get(node, ())]
+        without = {reached: reached - {replica} for reached in set(self._reports.values())}
+        self._reports = {node: without[reached] for node, reached in self._reports.items()}
+        self._last_report = (), frozenset()
+        self._left[replica] = None
+        if len(self._left) > LEFT_MAX:
+            del self._left[next(iter(self._left))]
+        return unaware
+
     def on_stable(self) -> None:
         """Treat the current members as the whole cluster: none has joined or left for a while.
 
@@ -136,7 +152,7 @@ class SupervisorMembers:
     def on_report(self, node: str, replicas: tuple[Pid, ...], *, has_sent_records: bool = False) -> None:
         """Record that the replica on ``node`` reaches ``replicas``."""
         if replicas != self._last_report[0]:  # most are equal, and then share their memory
-            self._last_report = replicas, frozenset(replicas)
+            self._last_report = replicas, frozenset(replica for replica in replicas if replica not in self._left)
         reached = self._reports[node] = self._last_report[1]
         self._reached = None
         if not reached or node in self._declined:
