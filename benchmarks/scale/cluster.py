@@ -47,14 +47,14 @@ class Cluster:
     def resident_bytes(self) -> list[int]:
         return [size_bytes for _, size_bytes in self.ask_all("usage")]
 
-    def start_us(self, count: int, first: int = 0) -> float:
+    def start_us(self, count: int, first: int = 0, settle_s: float = SETTLE_S) -> float:
         """Change ``count`` devices from the number ``first`` on, each node calling its share. Return the CPU of one."""
         before_s, (end, step) = self.cpu_s(), self._range(count)
         for index in self._indexes:
-            self._tell(index, "change", first + index * step, end, len(self._indexes) * step)
+            self._tell(index, "change", first + index * step, first + end, len(self._indexes) * step)
         for index in self._indexes:
             self._answer(index)
-        time.sleep(SETTLE_S)  # without shards, the other nodes still hear of the starts
+        time.sleep(settle_s)  # without shards, the other nodes still hear of the starts
         return (self.cpu_s() - before_s) / count * 1e6
 
     def change_us(self, count: int, changes_count: int) -> float:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.fleet import cpu_s
+from benchmarks.scale.bare_sqlite import bare_change_us
 from benchmarks.scale.cluster import SHARDS, Cluster, cluster
 from tests.support.postgres_server import new_database, postgres_program, server
 
@@ -57,7 +58,18 @@ def growth(sizes: Sizes) -> Iterator[Figure]:
     yield Figure("change_us", change_us, plain_change_us)
     yield Figure("start_us_no_shards", plain_start_us)
     yield Figure("start_us", start_us, plain_start_us)
-    yield Figure("start_over_change", start_us / change_us, 1.5)
+    yield Figure("start_over_change", _start_over_change(sizes.workers), 1.5)
+
+
+def _start_over_change(count: int) -> float:
+    """Start ``count`` workers on 8 new nodes, and change as many, by turns. The starts of the shards count too."""
+    part = count // TURNS_COUNT
+    with cluster(8) as nodes:
+        turns = [
+            (nodes.start_us(part, first=turn * part, settle_s=0), nodes.change_us((turn + 1) * part, part))
+            for turn in range(TURNS_COUNT)
+        ]
+    return sum(start_us for start_us, _ in turns) / sum(change_us for _, change_us in turns)
 
 
 def _load(nodes: Cluster, count: int) -> tuple[float, float]:
@@ -104,20 +116,26 @@ def million(sizes: Sizes) -> Iterator[Figure]:
         with cluster(4, stored_count=10 * sizes.awake) as nodes:
             nodes.start_us(few)
             _, few_over_small = _change_against(nodes, few, small, sizes)
-            (tenth_ms, tenth_gc_ms), *later = [_longest_turns_ms(nodes, sizes, part) for part in range(10)]
+            tenths = [_longest_turns_ms(nodes, sizes, part) for part in range(10)]
             change_us, over_small = _change_against(nodes, sizes.awake, small, sizes)
             assert sum(nodes.ask_all("awake_count")) == sizes.awake
             all_gb = sum(nodes.resident_bytes()) / 1e9
             failover_ms, kernel_ms = nodes.failover_ms(sizes.awake)
         few_failover_ms, few_kernel_ms = small.failover_ms(few)
-    turns_ms, collections_ms = zip(*later, strict=True)
+    (tenth_ms, *turns_ms), common_ms, (tenth_gc_ms, *collections_ms) = zip(*tenths, strict=True)
     yield Figure("all_gb", all_gb, 2)
     yield Figure("change_us", change_us)
     yield Figure("change_over_hundredth", over_small / few_over_small, 1.5)
     yield Figure("change_over_hundredth_in_small_store", over_small, 1.5)
+    yield Figure("change_us_more_than_in_small_store", change_us - change_us / over_small)
+    bare_us = bare_change_us(10 * sizes.awake, sizes.awake, sizes.workers) - bare_change_us(few, few, sizes.workers)
+    yield Figure("change_us_more_in_bare_sqlite", bare_us)
     yield Figure("turn_ms_tenth", tenth_ms)
     yield Figure("turn_ms_last_tenth", turns_ms[-1], tenth_ms)
     yield Figure("turn_ms", max(tenth_ms, *turns_ms))  # among ten times as many turns
+    yield Figure("turn_ms_on_all_nodes_tenth", common_ms[0])
+    yield Figure("turn_ms_on_all_nodes_last_tenth", common_ms[-1])
+    yield Figure("turn_ms_on_all_nodes", max(common_ms))
     yield Figure("gc_ms_tenth", tenth_gc_ms)
     yield Figure("gc_ms", max(collections_ms))
     yield Figure("takeover_ms_no_shards", takeover_ms)
@@ -134,8 +152,8 @@ def _change_against(nodes: Cluster, count: int, small: Cluster, sizes: Sizes) ->
     return statistics.median(own for own, _ in turns), statistics.median(own / other for own, other in turns)
 
 
-def _longest_turns_ms(nodes: Cluster, sizes: Sizes, part: int) -> tuple[float, float]:
-    """Return the longest turn and garbage collection of any node, while the next tenth of the workers starts.
+def _longest_turns_ms(nodes: Cluster, sizes: Sizes, part: int) -> tuple[float, float, float]:
+    """Start another tenth of the workers. Return the longest turn of any node and of all, and the longest GC run.
 
     With the first tenth and the last, the workers then change and are idle.
     """
@@ -145,7 +163,7 @@ def _longest_turns_ms(nodes: Cluster, sizes: Sizes, part: int) -> tuple[float, f
         nodes.change_us(sizes.awake // 10 * (part + 1), sizes.workers)
         time.sleep(IDLE_S / 2)
     turns_s, collections_s = zip(*nodes.ask_all("longest_turns_s"), strict=True)
-    return max(turns_s) * 1000, max(collections_s) * 1000
+    return max(turns_s) * 1000, min(turns_s) * 1000, max(collections_s) * 1000
 
 
 def _takeover_ms() -> float:
