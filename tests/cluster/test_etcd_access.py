@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import shutil
 import ssl
@@ -10,6 +11,7 @@ import subprocess
 import time
 from base64 import b64encode
 from collections.abc import Iterator
+from importlib.metadata import version
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -30,9 +32,18 @@ pytestmark = [
     needs_etcd,
     pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed: it makes the certificates"),
 ]
+if tuple(map(int, version("aiohttp").split(".")[:2])) < (3, 12):  # its close does not wait for the end of TLS
+    pytestmark.append(pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"))
 
 ANSWER_S = 30.0
 HOST: Any = SimpleNamespace(name="shop@127.0.0.1:7100", incarnation=1, endpoints=["tcp://127.0.0.1:7100"])
+
+
+@pytest.fixture(autouse=True)
+def collected() -> Iterator[None]:
+    """Let an unclosed connection warn in its own test, and not in a later one."""
+    yield
+    gc.collect()
 
 
 class SecuredEtcd:
