@@ -59,7 +59,7 @@ from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 
 __all__ = ["DIGEST_MS", "STABLE_DIGESTS", "ReplicatedSupervisor"]
 
-DIGEST_MS = 500  # tables that differ while no record is in flight converge within two intervals
+DIGEST_MS = 500  # with no record in flight, tables converge within two intervals; in a large cluster, five
 STABLE_DIGESTS = 4  # intervals after the last membership change until the tables have converged
 PAUSE_MS = 2_000  # in a data centre, peers consider a silent node down after this time
 
