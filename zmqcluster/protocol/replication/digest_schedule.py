@@ -4,6 +4,7 @@
     digest                                x  x     x           x      x         then one in ``intervals_max``
 
 ``intervals_max`` grows with the number of nodes, so each of them receives the same number of digests in any cluster.
+A cluster supervisor takes only its intervals from here: its replicas publish in turn, see its ``digest_exchange``.
 """
 
 from __future__ import annotations
