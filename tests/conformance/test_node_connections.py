@@ -21,19 +21,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import (
-    DEADLINES,
-    ERRORS,
-    HIDDEN,
-    MAIL,
-    MESH,
-    NOTES,
-    PRESSURE,
-    RECEIPTS,
-    SHARDS,
-    WATCH,
-    Terms,
-)
+from zmqcluster.protocol.session.handshake import HIDDEN, MESH, WATCH, Terms
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN
 from zmqcluster.runtime.current_node import monitor_node, monitor_nodes, nodes
 from zmqcluster.runtime.lifecycle.first_process import start_first_process
@@ -42,8 +30,10 @@ from zmqcluster.runtime.process import forever, link, monitor, receive, send, tr
 
 D = "d@10.0.0.4:7100"
 SETTLED_MS = 100  # more than any handshake on this network
-RELEASED = ("failures", "signed", "metadata", "hosts", "strong", "trace")  # nodes of the last release look for these
-CAPABILITIES = (*RELEASED, ERRORS, RECEIPTS, NOTES, DEADLINES, PRESSURE, MAIL, SHARDS)
+CAPABILITIES = (  # nodes of the last release look for these
+    *("failures", "signed", "metadata", "hosts", "strong", "trace"),
+    *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards"),
+)
 
 
 def subscribe(cluster: MemoryCluster, node: Node, **options: Any) -> list[Any]:

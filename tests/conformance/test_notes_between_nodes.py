@@ -1,22 +1,21 @@
-"""Values between nodes: fields travel by name, and a node without the capability ``notes`` gets what it can read."""
+"""Values between nodes: fields travel by name, and times with their zones."""
 
 from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
 
 import zmqcluster as zc
-from tests.support.memory_cluster import TIMING, A, B, MemoryCluster
+from tests.support.memory_cluster import A, B, MemoryCluster
 from tests.support.memory_cluster import cluster as cluster
 from tests.support.releases import Releases
 from tests.support.releases import release as release
 from zmqcluster.native.notes import Undecoded
-from zmqcluster.protocol.session.handshake import NOTES
 from zmqcluster.runtime.node import Node
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -43,23 +42,14 @@ class Echo(zc.GenServer):
         self.seen.append(value)
 
 
-def peer(cluster: MemoryCluster, reads_notes: bool) -> Node:
-    node = Node(B, transport=cluster.network.transport(B), timing=TIMING, incarnation=9)
-    node.capabilities = tuple(each for each in node.capabilities if reads_notes or each != NOTES)
-    cluster.nodes.append(node)
-    cluster.loop.run(node.start())
-    return node
-
-
 def on(cluster: MemoryCluster, node: Node, main: Any) -> None:
     node.scheduler.spawn(main)
     cluster.loop.run_ms(50)
 
 
 @pytest.mark.parametrize("is_connected", [True, False], ids=["connected", "pending"])
-@pytest.mark.parametrize("reads_notes", [True, False], ids=["notes", "older"])
-def test_only_a_node_that_reads_notes_gets_them(cluster: MemoryCluster, reads_notes: bool, is_connected: bool) -> None:
-    here, there = cluster.node(A), peer(cluster, reads_notes)
+def test_notes_arrive_with_every_kind_of_message(cluster: MemoryCluster, is_connected: bool) -> None:
+    here, there = cluster.node(A), cluster.node(B)
     inbox, seen = cluster.inbox(there)
     on(cluster, there, Echo.start(seen, name="echo"))
     if is_connected:
@@ -76,9 +66,8 @@ def test_only_a_node_that_reads_notes_gets_them(cluster: MemoryCluster, reads_no
     there.subscribe("news", inbox)
     on(cluster, here, send())
     seen[-1] = seen[-1].message
-    expected = (BERLIN, "bring tea") if reads_notes else (timezone(timedelta(hours=1)), "")
     assert seen == [meeting] * 4
-    assert [(each.at.tzinfo, each.memo) for each in seen] == [expected] * 4
+    assert [(each.at.tzinfo, each.memo) for each in seen] == [(BERLIN, "bring tea")] * 4
 
 
 def test_argument_and_reply_of_another_release_arrive_by_name(cluster: MemoryCluster, release: Releases) -> None:
@@ -99,17 +88,9 @@ def test_argument_and_reply_of_another_release_arrive_by_name(cluster: MemoryClu
     assert [vars(each) for each in seen] == [{"payer": "ada", "payee": "bob", "memo": ""}] * 2
 
 
-@pytest.mark.parametrize(
-    ("reads_notes", "reason", "text"),
-    [
-        (False, deque([1]), "deque([1])"),
-        (True, Undecoded(zc.encode(deque([1])).replace(b"deque", b"queue")), "unknown tag 'python.queue'"),
-    ],
-)
-def test_exit_reason_that_the_peer_cannot_read_arrives_as_text(
-    cluster: MemoryCluster, reads_notes: bool, reason: object, text: str
-) -> None:
-    here, there = cluster.node(A), peer(cluster, reads_notes)
+def test_exit_reason_that_the_peer_cannot_read_arrives_as_text(cluster: MemoryCluster) -> None:
+    reason = Undecoded(zc.encode(deque([1])).replace(b"deque", b"queue"))
+    here, there = cluster.node(A), cluster.node(B)
     cluster.joined(here, there)
     pid, _ = cluster.inbox(here)
     reasons: list[Any] = []
@@ -123,4 +104,4 @@ def test_exit_reason_that_the_peer_cannot_read_arrives_as_text(
 
     on(cluster, there, watch())
     on(cluster, here, end())
-    assert len(reasons) == 1 and text in reasons[0]
+    assert len(reasons) == 1 and "unknown tag 'python.queue'" in reasons[0]

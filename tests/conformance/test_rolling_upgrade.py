@@ -18,7 +18,7 @@ from tests.support.scheduler_network import Echo, Recorder, SchedulerNetwork, ou
 from zmqcluster import errors
 from zmqcluster.core import encode
 from zmqcluster.native.codec import encode_varint
-from zmqcluster.protocol.session.handshake import MESH, Terms
+from zmqcluster.protocol.session.handshake import Terms, is_too_old
 from zmqcluster.runtime.connections import session_driver
 from zmqcluster.runtime.node import Node
 from zmqcluster.testing import Simulation
@@ -123,22 +123,27 @@ def test_new_frame_to_an_old_node_then_dropped_and_the_session_stays(
     assert old.counters["control_malformed"] == 1 and old.nodes() == [B]
 
 
+@pytest.mark.parametrize("lacking", ["errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards"])
 @pytest.mark.parametrize("dialler", ["old", "new", "both"])
 def test_node_before_the_last_release_then_refused_with_the_release_to_pass_through(
-    cluster: MemoryCluster, dialler: str, caplog: pytest.LogCaptureFixture
+    cluster: MemoryCluster, dialler: str, lacking: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     old = Node(A, transport=cluster.network.transport(A), timing=TIMING)
-    old.capabilities = (MESH,)
+    old.capabilities = tuple(each for each in old.capabilities if each != lacking)
     cluster.start(old)
     new = cluster.node(B)
     dials = {"old": [(old, B)], "new": [(new, A)], "both": [(old, B), (new, A)]}[dialler]
     for attempt in [cluster.loop.create_task(node.connect(peer)) for node, peer in dials]:
         assert not cluster.run(asyncio.wait_for(attempt, 10))
     cluster.loop.run_ms(50)
-    advice = f"{A} is too old for {B}: upgrade the cluster to release d315de1f first"
+    advice = (
+        f"{A} runs a release before 0.2.0: upgrade the cluster to zmqcluster 0.2.0 first, "
+        "or stop all nodes of the older release before you start this one"
+    )
     assert {f"{B} refused {A}: {advice}", f"{A} was refused by {B}: {advice}"} <= set(caplog.messages)
     node, peer = dials[0]
     assert advice in str(node.last_problem(peer)) and old.nodes() == new.nodes() == []
+    assert is_too_old(str(node.last_problem(peer))) and not is_too_old("nobody listens there")
 
 
 def test_unknown_envelope_then_only_it_is_dropped() -> None:

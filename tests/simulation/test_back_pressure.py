@@ -13,7 +13,6 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.constants import MAILBOX_BYTES_MAX, UNACKED_MESSAGES_MAX
 from zmqcluster.core import _core
-from zmqcluster.protocol.session.handshake import PRESSURE
 from zmqcluster.testing import Simulation
 
 BUDGET_BYTES = 16 * 2**20
@@ -306,20 +305,6 @@ def test_a_pause_ends_with_the_receiver_or_its_node(cluster: Simulation) -> None
         end(pid)
         cluster.run_ms(300)
         assert flood.count == 150
-
-
-def test_a_node_without_the_capability_is_served_as_before() -> None:
-    with Simulation(0, 2) as cluster:
-        cluster.start("b").scheduler.mailbox_bytes_max = BUDGET_BYTES // 4
-        cluster.start("a")
-        cluster.run_ms(2_000)
-        pid = cluster.spawn("b", never_reads)
-        connection = cluster.node("b").scheduler.connection_to(cluster.full_name("a"))
-        assert connection is not None and connection.reads_pressure and PRESSURE in cluster.node("a").capabilities
-        connection.reads_pressure = False
-        cluster.spawn("a", Flood([pid]).run, FITTING_COUNT)
-        cluster.run_ms(500)
-        assert waiting(cluster, pid) == FITTING_COUNT
 
 
 @pytest.mark.parametrize("kind", ["small", "shared", "huge"])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -12,8 +11,6 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.test_load_shedding import reports
 from tests.support.layouts import both_layouts
-from zmqcluster.protocol.session.handshake import DEADLINES
-from zmqcluster.runtime import node_identity
 from zmqcluster.testing import Simulation
 
 NODES = pytest.mark.parametrize("node", ["a", "b"], ids=["local", "remote"])
@@ -212,31 +209,6 @@ def test_handler_reads_the_time_that_is_left(simulation: Simulation, desk: Desk,
 def test_calls_of_a_handler_do_not_inherit_its_deadline(simulation: Simulation, desk: Desk) -> None:
     other = simulation.run_on("b", Desk.start)
     assert simulation.run_on("b", lambda: desk.ask.within(1.5)(other.pid)) == pytest.approx(5.0, abs=0.02)
-
-
-def test_node_without_the_capability_is_served_as_before(
-    simulation: Simulation, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def flood() -> None:
-        await asyncio.gather(*(call(number) for number in range(100)))
-
-    async def call(number: int) -> None:
-        await asyncio.sleep(number / 1000)
-        with suppress(zc.CallTimeout):
-            await desk.work.within(0.1)(number, 0.01)
-
-    monkeypatch.setattr(node_identity, "DEADLINES", f"not {DEADLINES}")
-    simulation.start("c")
-    simulation.run_ms(1_000)
-    desk = simulation.run_on("a", Desk.start)
-    connection = simulation.node("c").scheduler.connection_to(desk.pid.node)
-    assert connection is not None
-    connection.reads_deadlines = False  # as such a node sends none
-    simulation.run_on("c", flood)
-    assert simulation.run_on("c", desk.left) is None
-    assert ran == list(range(100))
-    with pytest.raises(zc.CallTimeout, match="No reply from another"):
-        simulation.run_on("c", desk.pass_on)
 
 
 @NODES

@@ -15,7 +15,6 @@ from tests.support.layouts import both_layouts
 from zmqcluster.cluster.workers.follow import follower, publisher
 from zmqcluster.cluster.workers.follow.follower import CHECK_S, FOLLOWERS
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
@@ -352,20 +351,3 @@ def test_hosts_that_start_later_push_too(cluster: Cluster, caplog: pytest.LogCap
     for count in range(1, 4):
         cluster.say("x")
         cluster.eventually(lambda count=count: readers == [["x"] * count] * 2, PROMPT_MS, step_ms=10)
-
-
-def test_node_of_the_first_release_gets_no_message(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster.stop("d")
-    with monkeypatch.context() as patch:
-        patch.setattr("zmqcluster.runtime.node_identity.MAIL", MESH)
-        old = cluster.restart("d").name
-        cluster.run_ms(1_000)
-    destinations: list[Any] = []
-    monkeypatch.setattr(publisher, "send", lambda to, message: (destinations.append(to), zc.send(to, message)))
-    seen = cluster.follow("c")
-    cluster.stop("b")
-    cluster.restart("b")
-    cluster.say("a")
-    cluster.run_ms(CHECK_MS)
-    assert seen == ["a"] and old in cluster.node("c").nodes() and destinations
-    assert not [to for to in destinations if to[1] == old]

@@ -9,10 +9,9 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.support.layouts import both_layouts, only_without_shards
+from tests.support.layouts import both_layouts
 from zmqcluster.cluster.workers import alarm_clock
 from zmqcluster.cluster.workers.mail import bell, enqueuer, inbox_scan
-from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
@@ -124,20 +123,6 @@ def test_a_node_that_starts_finds_the_letters(cluster: Simulation) -> None:
         cluster.stop(name)
     enqueue(cluster, "d", 1)
     cluster.restart("a")
-    wait_until_handled(cluster, 1_000)
-
-
-@only_without_shards
-def test_a_node_without_the_capability_gets_no_hint(cluster: Simulation, monkeypatch: Any, caplog: Any) -> None:
-    cluster.stop("b")
-    with monkeypatch.context() as patch:
-        patch.setattr("zmqcluster.runtime.node_identity.MAIL", MESH)
-        cluster.restart("b")
-    cluster.run_ms(1_000)
-    enqueue(cluster, "a", 1)
-    cluster.run_ms(1_000)
-    assert 0 < len(handled) < len(KEYS) and caplog.text.count("whose release does not read them") == 1
-    cluster.stop("b")
     wait_until_handled(cluster, 1_000)
 
 

@@ -18,7 +18,6 @@ from zmqcluster.otp import sys
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.replication import reader_window
 from zmqcluster.protocol.replication.replication_messages import ReadMark, StreamDelta, StreamSnapshot
-from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.runtime.process import forever, spawn
 from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation
@@ -187,18 +186,3 @@ def test_a_writer_waits_for_the_replica_of_its_own_node(cluster: Simulation, mon
     cluster.spawn("c", write)
     cluster.run_ms(10)
     assert seen == [True, 301]
-
-
-def test_a_node_without_the_capability_gets_all_changes_and_no_marks(reader: SlowReader) -> None:
-    done: list[int] = []
-    with Simulation(1, 2, conditions=Conditions(gossip_loss=0.0)) as simulation:
-        simulation.start("a", main)
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("zmqcluster.runtime.node_identity.PRESSURE", MESH)
-            simulation.start("b", main)
-        simulation.spawn("b", reader.run)
-        simulation.run_ms(1_000)
-        simulation.spawn("a", flood, join, done)
-        simulation.run_ms(400)
-        assert len(done) == WRITES and not reader.marks
-        simulation.eventually(lambda: simulation.at("b", COUNTS[join]) == WRITES, 10_000)

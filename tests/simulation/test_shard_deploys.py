@@ -22,7 +22,6 @@ from zmqcluster.cluster.workers.switch.server import LayoutServer
 from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.otp.durable.staleness import SETTLE_S
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.protocol.session.handshake import MESH
 
 KIND = "test switched tills"
 KEYS = [f"till {number}" for number in range(12)]
@@ -188,21 +187,6 @@ def test_replies_are_confirmed_by_the_store_until_after_a_switch(shop: Shop) -> 
     assert shop.at("a", current_writer).trusted_from_s < shop.loop.time()
     shop.wait_for("ab", 8)
     assert shop.at("a", current_writer).trusted_from_s > shop.loop.time() + SETTLE_S - 1
-
-
-def test_a_node_without_the_capability_ends_the_shards_and_gets_no_report(
-    shop: Shop, reports: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    shop.deploy("ab", 8)
-    assert shop.call_all("a") == {1}
-    with monkeypatch.context() as patch:
-        patch.setattr("zmqcluster.runtime.node_identity.SHARDS", MESH)
-        shop.deploy("c", None)
-    shop.wait_for("ab", 0)
-    assert shop.call_all("c") == {2} and "c" not in reports
-    shop.stop("c")
-    shop.wait_for("ab", 8)
-    assert shop.call_all("a") == {3}
 
 
 @pytest.mark.parametrize(("hosts", "client"), [(None, 8), (8, None), (8, 3)])

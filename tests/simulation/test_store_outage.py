@@ -21,7 +21,6 @@ from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.testing import Simulation
 
 pytestmark = both_layouts
@@ -187,20 +186,6 @@ def test_kept_replies_of_calls_that_count_once_are_in_the_bound(world: World) ->
     world.cluster.run_ms(1_000)
     world.recover()
     assert 0 < world.total(key) == world.outcomes["CallTimeout"] <= SERVER_BYTES_MAX // REPLY_BYTES // 2 + 1
-
-
-@pytest.fixture
-def without_deadlines(monkeypatch) -> None:
-    monkeypatch.setattr("zmqcluster.runtime.node_identity.DEADLINES", MESH)
-
-
-def test_callers_on_a_node_without_deadlines_are_bounded_too(without_deadlines: None, world: World) -> None:
-    (key,) = world.keys_on("a", 1)
-    world.lose_store()
-    world.flood(lambda _: carts[key].add.within(0.5)(), 300, 6)
-    world.cluster.run_ms(1_000)
-    assert world.held_bytes() < SERVER_BYTES_MAX + 2 * REPLY_BYTES and world.outcomes == {"CallTimeout": 300}
-    world.recover()
 
 
 def test_a_burst_on_a_healthy_store_is_slowed_down_and_not_refused(world: World) -> None:

@@ -16,7 +16,6 @@ from tests.support.layouts import both_layouts, node_of, only_without_shards
 from tests.unit.otp.durable.slow_store import saved_fields
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
-from zmqcluster.protocol.session.handshake import MESH
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.testing import Simulation
@@ -243,20 +242,6 @@ def test_casts_to_a_node_that_is_killed_are_not_repeated_and_are_logged(cluster:
     cluster.run_ms(1_000)
     assert begun == [0] and f"10 casts to {KIND} 'x' may be lost" in caplog.text
     assert cluster.node(caller).scheduler.dropped_messages >= 10
-
-
-def test_a_node_without_receipts_gets_plain_casts_in_order(monkeypatch) -> None:
-    monkeypatch.setattr("zmqcluster.runtime.node_identity.RECEIPTS", MESH)
-    monkeypatch.setattr("zmqcluster._core.cast_with_receipt", None)
-
-    async def write() -> list[int]:
-        for number in range(10):
-            ledgers["x"].note(number)
-        return await ledgers["x"].read()
-
-    monkeypatch.setattr(Ledger, "_add", lambda self, entry: asyncio.sleep(0, self.entries.append(entry)))
-    with running() as cluster:
-        assert cluster.run_on(home_of(cluster)[1], write) == list(range(10))
 
 
 def test_forget_ends_the_instance_on_another_node(cluster: Simulation) -> None:

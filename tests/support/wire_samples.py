@@ -263,6 +263,7 @@ def envelopes() -> dict[str, bytes]:
         _signals(envelope_log)
         _traced_requests(envelope_log)
         _pressure(envelope_log)
+        _timeout_and_error_copy(envelope_log)
         return envelope_log.samples
 
 
@@ -291,7 +292,13 @@ def _requests(envelope_log: EnvelopeLog) -> None:
     envelope_log.record_reply("FAIL error", lambda: held.fail(CallTimeout("server", 5.0)))
     envelope_log.record("CALL that another error ends", lambda: a.call(server, "hold", None))
     other = envelope_log.echo.held[-1]
-    envelope_log.record_reply("FAIL refused", lambda: other.fail(ValueError("not today")))
+    envelope_log.record_reply("FAIL refused", lambda: other.fail(_without_copy(ValueError("not today"))))
+
+
+def _without_copy(error: Exception) -> Exception:
+    """Give the error an attribute whose name cannot be encoded, so that only its class and text can be sent."""
+    vars(error)[object()] = None
+    return error
 
 
 class TraceSample:
@@ -350,7 +357,6 @@ def _signals(envelope_log: EnvelopeLog) -> None:
 def _pressure(envelope_log: EnvelopeLog) -> None:
     network = envelope_log.network
     network["b"].mailbox_bytes_max = 2**20
-    network.connection("b", "a").reads_pressure = True
     envelope_log.remote.run(core.pause_self)
     for _ in range(10):
         network["b"].deliver(envelope_log.remote.pid, bytes(50_000))
@@ -360,6 +366,13 @@ def _pressure(envelope_log: EnvelopeLog) -> None:
         network["b"].feed_bytes(b"a>b", frame)
     network.wires["a", "b"].frames.clear()
     envelope_log.record_reply("PRESSURE", lambda: None)
+
+
+def _timeout_and_error_copy(envelope_log: EnvelopeLog) -> None:
+    a, server = envelope_log.network["a"], envelope_log.server
+    envelope_log.record("CALL with a timeout", lambda: a.call(server, "hold", 5.0))
+    held = envelope_log.echo.held[-1]
+    envelope_log.record_reply("FAIL raised", lambda: held.fail(ValueError("not today")))
 
 
 if __name__ == "__main__":

@@ -142,10 +142,7 @@ class Campaign:
 
     async def _flood(self, target: NodeProcess, seconds: float) -> None:
         """Flood the server of ``target``, and compare what its callers were told with what ran."""
-        if not target.knows_floods:
-            self._say(f"          skipped: {target.name} runs a release without this fault")
-            return
-        callers = [node for node in self.nodes.values() if node.knows_floods]
+        callers = list(self.nodes.values())
         load = {"target": target.name, "per_s": CALLS_PER_S / len(callers), "seconds": seconds}
         await asyncio.gather(*(node.order("flood", **load) for node in callers))
         accounts = {node.name: await node.order("account", target=target.name) for node in callers}

@@ -33,7 +33,6 @@ class NodeProcess:
     def __init__(self, settings: dict[str, Any], log: Path, on_journal: Callable[[JsonLine], None]) -> None:
         self.name: str = settings["name"]
         self.endpoints: list[str] = []
-        self.knows_floods = False  # False for a node of the previous release
         self._settings = settings
         self._log = log
         self._on_journal = on_journal
@@ -55,7 +54,7 @@ class NodeProcess:
         self._reading = asyncio.create_task(self._read(self._process, self._answers))
         self._write(self._settings)
         ready = await self._answer("start")
-        self.endpoints, self.knows_floods = ready["endpoints"], ready.get("floods", False)
+        self.endpoints = ready["endpoints"]
 
     async def order(self, do: str, **fields: Any) -> JsonLine:
         """Send an order to the node, and return its answer. Raises Unresponsive."""

@@ -1,7 +1,4 @@
-"""The readers of a replica: it sends each of them no more than its mailbox may hold, see ``ReaderWindow``.
-
-A node without the capability ``PRESSURE`` returns no marks. It has no window, and gets all changes.
-"""
+"""The readers of a replica: it sends each of them no more than its mailbox may hold, see ``ReaderWindow``."""
 
 from __future__ import annotations
 
@@ -13,7 +10,6 @@ from zmqcluster.core import message_bytes
 from zmqcluster.errors import LinkBusy
 from zmqcluster.protocol.replication.reader_window import ReaderWindow, share_bytes
 from zmqcluster.protocol.replication.replication_messages import MarkReached, StreamDelta
-from zmqcluster.protocol.session.handshake import PRESSURE
 from zmqcluster.runtime.node import Node
 
 __all__ = ["ReplicaReaders"]
@@ -29,8 +25,7 @@ class ReplicaReaders:
 
     def add(self, peer: str) -> None:
         """A new replica runs on ``peer``: nothing waits in its mailbox."""
-        terms = self._node.terms(peer)
-        if terms is not None and PRESSURE in terms.capabilities:
+        if self._node.terms(peer) is not None:
             self._windows[peer] = ReaderWindow()
 
     def remove(self, peer: str) -> None:

@@ -68,7 +68,7 @@ def _return(letter: Letter) -> Letter:
     if body.error or letter.sender.kind.startswith("zc."):
         raise Unsuitable("it is an Undelivered" if body.error else "no worker has sent it")
     refusal = CallRefused(letter.to.name, "Returned", body.problem or "an operator has returned the message")
-    undelivered = Body(body.method, body.arguments, body.life, error=encode(failure_code(refusal, True, True, False)))
+    undelivered = Body(body.method, body.arguments, body.life, error=encode(failure_code(refusal, True)))
     return Letter(letter.sender, letter.id, letter.to, 0, undelivered.encoded())
 
 

@@ -100,7 +100,7 @@ async def _details(watch: Watch, name: str) -> dict[str, Any]:
         inspector.node(),
         inspector.tree(CHILDREN_SHOWN),
         inspector.processes("queued", QUEUES_SHOWN),
-        inspect.overload_at(name),
+        inspect.at(name).overload(),
         inspect.ask_about_workers(name, ("store",), STORE_S_MAX),
     )
     return {

@@ -97,7 +97,7 @@ class KindRow:
     Attributes:
         scope, server: the scope of their supervisor, and the name of their class.
         in_use: the numbers of shards that are in force: several during a switch.
-        configured: by node, the number with which it was started. It includes the nodes of release 0.1.0.
+        configured: by node, the number with which it was started. For a silent node, as its peers report it.
         shards, awake: by node, those that run there.
         max_awake: the settings of the nodes that have one.
         evicted_per_s: how many workers ``max_awake`` has put to sleep, in the last ten seconds.

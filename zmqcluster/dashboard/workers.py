@@ -22,7 +22,7 @@ async def worker_page(members: Sequence[str], kind: str, key: str, *, reads_stor
     answers, unasked = await _ask_all(members, "instance", kind, key)
     hosts = {name: each for name, each in answers.items() if each["server"]}
     if not hosts:
-        left_out = f" Not answering, or of release 0.1.0: {', '.join(unasked)}." if unasked else ""
+        left_out = f" Not answering: {', '.join(unasked)}." if unasked else ""
         return {"problem": f"No node runs workers of the kind {kind!r}.{left_out}"}
     running = {name: each["process"] for name, each in hosts.items() if each["process"]}
     running |= {each["found_on"]: None for each in hosts.values() if each["found_on"] in unasked}

@@ -31,7 +31,7 @@ from zmqcluster.core import (
     current_scheduler,
     message,
 )
-from zmqcluster.errors import ConfigError, NoSuchMethod, Refusal
+from zmqcluster.errors import ConfigError, Refusal
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.child_search import ChildPlace, find_children
@@ -45,7 +45,6 @@ from zmqcluster.otp.gen_server import call, reply
 from zmqcluster.otp.registry import Registry
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
-from zmqcluster.protocol.session.handshake import MAIL
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.process import monitor, receive, spawn, trap_exits
@@ -75,7 +74,6 @@ __all__ = [
     "find_children",
     "node",
     "overload",
-    "overload_at",
     "overview",
     "process",
     "processes",
@@ -474,19 +472,8 @@ async def diagnose_at(name: str, target: str, timeout_s: float) -> Diagnosis:
 
 async def ask_about_workers(name: str, request: tuple[Any, ...], timeout_s: float) -> dict[str, Any]:
     """Return the answer of the node ``name`` to a request of monitoring/worker_requests.py."""
-    terms = None if name == own_node().name else own_node().terms(name)
-    if terms is not None and MAIL not in terms.capabilities:
-        return {"problem": f"{name} runs release 0.1.0, which does not answer requests about workers"}
     found: dict[str, Any] = await call((NAME, name), ("workers", request), timeout_s=timeout_s)
     return found
-
-
-async def overload_at(name: str) -> list[OverloadInfo]:
-    """Return the ``overload`` of the node ``name``; empty for the previous release, which does not count it."""
-    try:
-        return await at(name).overload()
-    except NoSuchMethod:
-        return []
 
 
 async def _voter_problems(name: str) -> list[str]:

@@ -26,5 +26,5 @@ async def endpoints_of(peer: str, known_to: str | None, timeout_s: float) -> tup
             return ()
         port = await inspect.at(known_to).port_of.within(timeout_s)(peer)
         return () if port is None or port == DEFAULT_PORT else (tcp_endpoint(await resolve(name.host), port),)
-    except ClusterError:  # release 0.1.0 does not say; the attempt with the name reports what else is wrong
+    except ClusterError:  # the attempt with the name reports what is wrong
         return ()

@@ -107,7 +107,7 @@ async def _connect_and_show(show: Callable[[TakeSnapshot], Awaitable[None]], tar
                 inspector.tree(CHILDREN_SHOWN),
                 inspector.processes(order, PROCESSES_SHOWN),
                 inspector.report(),
-                inspect.overload_at(target),
+                inspect.at(target).overload(),
                 inspect.ask_about_workers(target, ("store",), ANSWER_S_MAX),
             )
         except NoProcessError:

@@ -108,7 +108,7 @@ def _server_class(key: Key) -> type[Any] | None:
 
 
 def _instance(key: Key) -> Fields:
-    """``found_on`` is from the registry, which also knows the workers on nodes of release 0.1.0."""
+    """``found_on`` is from the registry, which also knows the workers on nodes that do not answer."""
     scheduler, server, host = current_scheduler(), _server_class(key), _hosts().get(key.kind)
     state = None if (writer := _writer()) is None else writer.instance_of(key)
     process = None if state is None else scheduler.describe(state.pid)

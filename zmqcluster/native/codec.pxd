@@ -93,8 +93,6 @@ cdef int encode_value(Buffer* buffer, object value, int depth) except -1
 # result, and a ``try`` would take as long as encoding a short string. raise_current_error() raises the error.
 ctypedef int (*unchecked_put)(Buffer* buffer, object value, int depth) noexcept
 cdef int raise_current_error() except -1
-# Remove the notes up to a rank from the values after ``start``. Returns whether one of a higher rank is left.
-cdef bint strip_notes(Buffer* buffer, size_t start, int rank_max) except -1
 cdef object decode_value(Cursor* cursor, int depth)
 cdef int64_t get_number(Cursor* cursor, int depth) except? -1
 cdef str get_text(Cursor* cursor)  # a str; short ones come from a cache, because names repeat

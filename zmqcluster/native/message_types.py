@@ -224,7 +224,7 @@ def _message_type(cls: type, tag: str, is_declared: bool) -> MessageType | None:
     positional = None if is_declared else _positional_type(cls, tag)
     if shape is None:
         return positional
-    if positional is not None:  # nodes without the capability ``notes`` know this class
+    if positional is not None:  # values of this class can be read without their notes
         shape.rank = DETAIL if shape.has_hooks else LAYOUT
     return MessageType(tag, cls, shape.names, shape=shape, is_declared=is_declared)
 

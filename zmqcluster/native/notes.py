@@ -7,7 +7,7 @@
     9:00 in Berlin               1 | 9:00+01:00   | ["Europe/Berlin", 0]         the zone and the fold
 
 The note of a message has the name of each value in it, then pairs of a name and a further value. The rank says what is
-lost when the note is removed, as it is for a node without the capability ``notes``: see encoding/strip_notes.pxi.
+lost when the note is removed, as it is from keys and from the values of a saved state: see encoding/strip_notes.pxi.
 """
 
 from __future__ import annotations

@@ -6,19 +6,7 @@ import time
 from random import SystemRandom
 
 from zmqcluster.ids import NodeName
-from zmqcluster.protocol.session.handshake import (
-    DEADLINES,
-    ERRORS,
-    HIDDEN,
-    MAIL,
-    MESH,
-    NOTES,
-    PRESSURE,
-    RECEIPTS,
-    REQUIRED,
-    SHARDS,
-    WATCH,
-)
+from zmqcluster.protocol.session.handshake import HIDDEN, MESH, REQUIRED, WATCH
 
 __all__ = ["INCARNATION_RANDOM_BITS", "NO_NAME", "capabilities_of", "new_incarnation"]
 
@@ -33,7 +21,6 @@ def new_incarnation() -> int:
 
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
-    common = (*REQUIRED, ERRORS, RECEIPTS, NOTES, DEADLINES, PRESSURE, MAIL, SHARDS)
     if hidden:
-        return (HIDDEN, *common)
-    return (MESH, *common, WATCH) if connect_all else common
+        return (HIDDEN, *REQUIRED)
+    return (MESH, *REQUIRED, WATCH) if connect_all else REQUIRED

@@ -227,7 +227,7 @@ async def test_node_fixture_shows_what_another_node_gets(node: zc.Node) -> None:
 
 
 def copy_of(error: Exception, change: Callable[[list[Any]], object] = len) -> Any:
-    code, detail = failure_code(error, True, True, True)
+    code, detail = failure_code(error, True, True)
     change(fields := list(detail))
     return failure_error(code, tuple(fields), "bank")
 
@@ -272,7 +272,6 @@ def test_only_builtin_exceptions_that_can_be_built_are(name: str) -> None:
     assert type(failure_error("raised", ((f"builtins:{name}",), name, "text", (), {}, True), "bank")) is zc.CallRefused
 
 
-def test_node_without_the_capability_gets_and_sends_kind_and_text() -> None:
-    assert failure_code(KeyError("ada"), True, False) == ("refused", ("KeyError", "'ada'"))
+def test_error_that_arrives_as_kind_and_text_keeps_its_builtin_class() -> None:
     error = failure_error("refused", ("KeyError", "'ada'"), "bank")
     assert isinstance(error, KeyError) and isinstance(error, zc.CallRefused) and str(error) == "'ada'"

@@ -14,7 +14,7 @@ import asyncio
 import contextvars
 from typing import Any
 
-from zmqcluster.cluster.workers.outbox import current_outbox, gives_receipts
+from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.outbox_budget import CALL_BYTES, bytes_of
 from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S, Outgoing
 from zmqcluster.cluster.workers.starter import WorkerStarter
@@ -128,7 +128,7 @@ class Attempts:
     def _send_to(self, place: Place | None) -> Any:
         """Send the call, with its stamp if it has an idempotency key: see otp/durable/once.py."""
         keywords = self._keywords
-        if self._stamp and place is not None and gives_receipts(place):
+        if self._stamp and place is not None:
             keywords = {**keywords, TRY: (self._stamp, self._unsure is not None)}
         return self._method(*self._arguments, **keywords)
 

@@ -12,7 +12,7 @@ from typing import Any
 from zmqcluster.cluster.workers.outbox_budget import CAST_BYTES, OutboxBudget, bytes_of
 from zmqcluster.cluster.workers.route import Outgoing, Start, WorkerRoute
 from zmqcluster.cluster.workers.start_slots import StartSlots
-from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
+from zmqcluster.cluster.workers.via import Place, WorkerVia
 from zmqcluster.core import (
     cast_with_receipt,
     copy_arguments,
@@ -25,12 +25,10 @@ from zmqcluster.errors import UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.forgetting import OUTBOX
 from zmqcluster.otp.durable.state_writer import END_S_MAX
-from zmqcluster.protocol.session.handshake import RECEIPTS
-from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 
-__all__ = ["Outbox", "current_outbox", "gives_receipts"]
+__all__ = ["Outbox", "current_outbox"]
 
 
 def current_outbox() -> Outbox:
@@ -39,13 +37,6 @@ def current_outbox() -> Outbox:
     if not isinstance(outbox, Outbox):
         outbox = node_local[OUTBOX] = Outbox()
     return outbox
-
-
-def gives_receipts(pid: Place) -> bool:
-    """Whether the node of ``pid`` confirms casts, and takes the stamps of calls; the previous release does not."""
-    links = node().links
-    peer = None if links is None else links.up.get(node_at(pid))
-    return peer is None or RECEIPTS in peer.capabilities
 
 
 class Outbox:
@@ -118,6 +109,4 @@ class Outbox:
 
 
 def _send_cast(method: str, arguments: tuple[Any, ...], keywords: dict[str, Any] | None, pid: Place) -> Any:
-    if gives_receipts(pid):
-        return cast_with_receipt(pid, method, arguments, keywords)
-    return current_scheduler().cast(pid, arguments, method, keywords)
+    return cast_with_receipt(pid, method, arguments, keywords)

@@ -13,7 +13,6 @@ from contextlib import suppress
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.supervisor.handle import NAME_FETCH_S, NAME_PAUSE_GROWTH, NAME_PAUSE_S, NAME_S_MAX
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
-from zmqcluster.cluster.workers.mail.relay import reads_mail
 from zmqcluster.cluster.workers.via import DIRECTORIES, LayoutChanged
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import NoMember, NotExported, RemoteBusy, RemoteError, RemoteExit
@@ -34,7 +33,7 @@ async def start_remotely(name: RegistryVia, key: str, timeout_s: float) -> None:
     """
     here, before = node(), name.whereis()
     peers = here.nodes_without_clients()
-    for peer in sorted(filter(reads_mail, peers), key=lambda peer: hash64(f"{peer} {name.key}".encode())):
+    for peer in sorted(peers, key=lambda peer: hash64(f"{peer} {name.key}".encode())):
         with suppress(NotExported, RemoteBusy, RemoteExit):  # it has no workers, is too busy, or stops
             try:
                 in_use, pid = await erpc.call(peer, START_FOR_CLIENT, name.scope, key, timeout_s=timeout_s)
@@ -47,7 +46,7 @@ async def start_remotely(name: RegistryVia, key: str, timeout_s: float) -> None:
                     raise LayoutChanged
                 return await _wait_for_name(name, pid, before)
     if peers:
-        why = f"{', '.join(peers)}: connected, but without these Workers, stopping, or of release 0.1.0"
+        why = f"{', '.join(peers)}: connected, but without these Workers, or stopping"
     else:
         why = "; ".join(here.reasons_to_be_alone()) or "it is connected to no node that could"
     raise NoMember(

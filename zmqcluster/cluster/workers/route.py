@@ -68,7 +68,7 @@ class Outgoing(NamedTuple):
 
     Attributes:
         number: sequence number on this node, assigned at the first attempt.
-        send: sends it to a pid, as its sender. Returns the call, or the receipt; None if no receipt will come.
+        send: sends it to a pid, as its sender. Returns the call, or the receipt.
         turn: for a call, the promise that it has been sent.
         size_bytes: the memory of a cast, see outbox_budget.py.
     """
@@ -191,10 +191,7 @@ class WorkerRoute:
         self._budget.count_cast(self, size_bytes)
         self._on_change(self, change)
 
-    def _track(self, outgoing: Outgoing, pid: Place, receipt: Call | None) -> None:
-        if receipt is None:
-            self._count(outgoing, -1)
-            return
+    def _track(self, outgoing: Outgoing, pid: Place, receipt: Call) -> None:
         if outgoing.size_bytes > SMALL_BYTES_MAX:
             self._sent_bytes += outgoing.size_bytes
         self._pid, self._sent[receipt] = pid, outgoing

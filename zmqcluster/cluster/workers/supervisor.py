@@ -34,7 +34,6 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.awake_limit import AwakeLimit
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.session.handshake import RECEIPTS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -163,12 +162,11 @@ def work_if_stopping(kinds: list[str]) -> int | None:
 
 
 async def _work_of_stopping(peers: set[str], kinds: list[str]) -> dict[str, int]:
-    """Return the peers that stop too, with what each has left to do. The previous release does not report this."""
+    """Return the peers that stop too, with what each has left to do."""
 
     async def ask(peer: str) -> int | None:
-        terms = node().terms(peer)
-        if terms is None or RECEIPTS not in terms.capabilities:
-            return 0 if terms is None else None
+        if node().terms(peer) is None:
+            return 0
         try:
             return await erpc.call(peer, work_if_stopping, kinds, timeout_s=node().timing.goodbye_ms / 1000)
         except (NoConnectionError, NoProcessError):

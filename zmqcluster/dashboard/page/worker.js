@@ -37,7 +37,7 @@ function draw(found) {
   return [
     element("div", { class: "lead" }, ...place(found), saved.problem && element("p", { class: "bad" }, saved.problem),
       saved.hidden_by && element("p", { class: "note" }, HIDDEN[saved.hidden_by]),
-      found.unasked.length > 0 && element("p", { class: "note" }, `Not answering, or of release 0.1.0: ${found.unasked.join(", ")}. Crashes there are not shown.`)),
+      found.unasked.length > 0 && element("p", { class: "note" }, `Not answering: ${found.unasked.join(", ")}. Crashes there are not shown.`)),
     element("div", { class: "column" }, ...sections[0]), element("div", { class: "column" }, crash(found.crash, when), ...sections[1]),
     element("footer", { class: "faint" }, `Its last commit, read at ${new Date(clock_ms).toLocaleTimeString()}`),
   ]

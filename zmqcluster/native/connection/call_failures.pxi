@@ -7,17 +7,16 @@ cdef uint64_t REASON_BYTES_MAX = constants.MESSAGE_BYTES_MAX // 2   # the rest i
 cdef Py_ssize_t REASON_TEXT_MAX = 10_000
 
 
-cpdef tuple failure_code(object error, bint is_refusal=False, bint reads_errors=True, bint is_declared=False,
-                         bint reads_overloaded=False):
+cpdef tuple failure_code(object error, bint is_refusal=False, bint is_declared=False):
     """Return the code and the details of the exception of a failed call.
+
+    The caller's node builds copies of errors that are not ours, see error_copies.py.
 
     Args:
         is_refusal: the server passes the error on, so it is about another process.
-        reads_errors: the caller's node builds copies of errors that are not ours, see error_copies.py.
         is_declared: by the method that has raised the error.
-        reads_overloaded: the caller's node knows that error. Another one gets a plain CallTimeout.
     """
-    if type(error) is Overloaded and not reads_overloaded:
+    if type(error) is Overloaded and is_refusal:    # it would say that this call did not run
         error = CallTimeout(error.server, error.timeout_s)
     if type(error) is ServerExited and not is_refusal:
         return "exited", error.reason
@@ -27,7 +26,7 @@ cpdef tuple failure_code(object error, bint is_refusal=False, bint reads_errors=
         fields = tuple([portable(field) for field in error.args])
         if len(encode(fields)) <= REASON_BYTES_MAX:
             return "error", (type(error).__name__, fields)
-    elif reads_errors:
+    else:
         try:
             description = describe_error(error, text_of(str, error), is_declared)
             if len(encode(description)) <= REASON_BYTES_MAX:
@@ -50,7 +49,7 @@ cdef object copy_failure(Call call, object error):
     """Return the error of a local call as another node would raise it. Ours keep their details."""
     if is_own_error(error) or isinstance(call.request, LocalMessage):
         return error
-    code, detail = failure_code(error, True, True, call.is_declared)
+    code, detail = failure_code(error, True, call.is_declared)
     return failure_error(code, detail, call.server)
 
 

@@ -28,24 +28,6 @@ cdef PeerConnection open_connection(Scheduler scheduler, str node):
     return connection
 
 
-cdef int strip_envelope(Buffer* out, size_t mark) except -1:
-    """Remove the notes from the last envelope, which was written before the capabilities of the peer were known."""
-    cdef uint8_t kind = <uint8_t>out.bytes[mark + 4]
-    cdef uint64_t number = 0
-    cdef Cursor cursor = Cursor(at=out.bytes + mark + 5, end=out.bytes + out.used, origin=out.bytes + mark)
-    if kind & 31 > CAST_METHOD:
-        return 0                                    # a signal: see put_reason
-    if not kind & BY_NAME:
-        get_varint(&cursor, &number)
-    else:
-        get_text(&cursor)
-    if kind & 31 == CALL or kind & 31 == CALL_METHOD:
-        get_varint(&cursor, &number)
-    strip_notes(out, cursor.at - out.bytes, DETAIL)
-    store32(out.bytes + mark, <uint32_t>(out.used - mark - 4))
-    return 0
-
-
 cdef int connection_up(Scheduler scheduler, PeerConnection connection, FrameSender frame_sender, uint64_t epoch,
                        bytes source, uint64_t incarnation) except -1:
     """The session is established: send what waited for it, except to processes of another incarnation."""
@@ -77,8 +59,6 @@ cdef int connection_up(Scheduler scheduler, PeerConnection connection, FrameSend
         at = reserve(&connection.out, len(envelope))
         memcpy(at, <const char*><bytes>envelope, len(envelope))
         connection.out.used += len(envelope)
-        if connection.strips_notes:
-            strip_envelope(&connection.out, mark)
         connection.sent_count += 1
         if connection.out.used - mark > <size_t>LONG_ENVELOPE_BYTES \
                 or (connection.sender_queues is not None and sender in connection.sender_queues):

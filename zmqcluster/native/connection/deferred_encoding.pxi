@@ -38,7 +38,7 @@ cdef int defer_envelope(PeerConnection connection, uint64_t sender, Py_ssize_t m
         connection.out.used = 0
     if call is not None:
         call.deferred = deferred
-        deferred.timeout_ms = timeout_to_send(call) if connection.reads_deadlines else 0
+        deferred.timeout_ms = timeout_to_send(call)
     if connection.status == PENDING:
         connection.pending_envelopes.append((incarnation_of(dest), sender, deferred))
         connection.deferred_bytes += deferred.size_bytes

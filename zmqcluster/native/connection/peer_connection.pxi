@@ -26,8 +26,6 @@
 # the same time could disagree forever on whether they are linked. Source: UNLINK_ID and UNLINK_ID_ACK of Erlang's
 # distribution protocol.
 
-from zmqcluster.native.codec cimport DETAIL, strip_notes
-
 cdef enum:
     DATA = 1
     HEADER_BYTES = 33
@@ -115,11 +113,7 @@ cdef class PeerConnection:
     cdef dict pending_unlinks               # (local id, remote Pid) -> number of the UNLINK that is not answered yet
     cdef dict outgoing_monitors             # Ref -> (id of the local watcher, destination)
     cdef dict incoming_monitors             # Ref of the peer -> id of the local process
-    cdef public bint reads_errors           # the peer understands the code "raised" of FAIL
-    cdef public bint reads_pressure         # the peer understands PRESSURE
     cdef dict pressures                     # key of a mailbox of the peer -> (level, length); None if empty
-    cdef public bint reads_deadlines        # the peer understands the timeout after a call, and Overloaded
-    cdef public bint strips_notes           # the peer does not read the notes of values: see notes.py
 
     def __dealloc__(self):
         free(self.out.bytes)
@@ -193,11 +187,8 @@ cdef class PeerConnection:
 
     cdef int put(self, Py_ssize_t mark, object value) except -1:
         """Encode a value. On an error the envelope is discarded, and the error names the path to the value."""
-        cdef size_t start = self.out.used
         if (<unchecked_put>encode_value)(&self.out, value, 0) < 0:
             return self.discard_unencodable(mark, value)
-        if self.strips_notes:
-            strip_notes(&self.out, start, DETAIL)
         return 0
 
     cdef int discard_unencodable(self, Py_ssize_t mark, object value) except -1:
@@ -209,18 +200,17 @@ cdef class PeerConnection:
             raise
 
     cdef int put_carrier(self, Py_ssize_t mark, dict carrier) except -1:
-        if carrier and self.status != PENDING:      # strip_envelope cannot skip a carrier
+        if carrier:
             self.out.bytes[mark + 4] |= <char>TRACE
             self.put(mark, carrier)
         return 0
 
     cdef int put_reason(self, Py_ssize_t mark, object reason) except -1:
-        """Encode an exit reason, or its repr where it cannot be sent or decoded: signals must always arrive."""
+        """Encode an exit reason, or its repr where it cannot be sent: signals must always arrive."""
         cdef size_t before = self.out.used
         try:
             encode_value(&self.out, reason, 0)
-            is_unknown = (self.strips_notes or self.status == PENDING) and strip_notes(&self.out, before, DETAIL)
-            if self.out.used - before <= REASON_BYTES_MAX and not is_unknown:
+            if self.out.used - before <= REASON_BYTES_MAX:
                 return 0
         except Exception:
             pass
@@ -323,7 +313,7 @@ cdef class PeerConnection:
 
     cdef int send_call(self, object dest, Call call) except -1:
         cdef Py_ssize_t mark, start
-        cdef uint64_t timeout_ms = timeout_to_send(call) if self.reads_deadlines else 0
+        cdef uint64_t timeout_ms = timeout_to_send(call)
         if self.is_other_incarnation(dest):
             return not_sent(call, NoProcessError(dest))
         mark = self.begin_envelope(CALL if call.method is None else CALL_METHOD, dest)
@@ -359,7 +349,7 @@ cdef class PeerConnection:
         if self.status != UP:
             return 0
         if call.state != REPLIED:
-            if self.reads_deadlines and is_own_refusal(call):
+            if is_own_refusal(call):
                 return self.send_refusal(sender, call, call.value.queue_length, call.value.cause,
                                          call.value.store_problem)
             return self.send_failure(sender, call.number, call.failure(), call.is_refused, call.is_declared)
@@ -384,7 +374,7 @@ cdef class PeerConnection:
 
     cdef int send_failure(self, uint64_t sender, uint64_t number, object error, bint is_refusal=False,
                           bint is_declared=False) except -1:
-        code, detail = failure_code(error, is_refusal, self.reads_errors, is_declared, self.reads_deadlines)
+        code, detail = failure_code(error, is_refusal, is_declared)
         return self.send_failure_code(sender, number, code, detail)
 
     cdef int send_refusal(self, uint64_t sender, Call call, queue_length, cause, store_problem) except -1:

@@ -5,7 +5,7 @@
 # The key is the id of the process, its name, or minus the id of an alias; 0 is the node as a whole.
 # The first message that meets a pressure is answered with it, and each change follows until it is none again. The peer
 # treats its senders as if the mailbox were its own (back_pressure.pxi). The connection itself keeps flowing, so other
-# processes get their messages, and messages in flight are delivered. A peer without the capability gets no reports.
+# processes get their messages, and messages in flight are delivered.
 
 cdef object NODE_KEY = 0
 cdef uint64_t NO_SENDER = <uint64_t>-1
@@ -17,7 +17,7 @@ cdef uint64_t UNACKED_MESSAGES_MAX = constants.UNACKED_MESSAGES_MAX
 cdef int press_peer(PeerConnection connection, Process process, const char* envelope, const char* end) except -1:
     """Measure the message that ``envelope`` has just delivered, and report any pressure to the peer."""
     cdef MailboxBacklog backlog = sample_arrival(process)
-    if backlog is None or not connection.reads_pressure:
+    if backlog is None:
         return 0
     if backlog.pressure:
         tell_once(backlog, connection, key_in(envelope, end))
@@ -126,10 +126,10 @@ cdef inline int limit_burst(PeerConnection connection) except -1:
 
 
 cdef int refuse_burst(PeerConnection connection) except -1:
-    cdef uint64_t count = 0
+    cdef uint64_t count
     if connection.status == PENDING:
         count = len(connection.pending_envelopes)
-    elif connection.reads_pressure:
+    else:
         count = connection.sent_count - connection.acked_count
     if count < UNACKED_MESSAGES_MAX or (running is not None and running.never_paused):
         return 0

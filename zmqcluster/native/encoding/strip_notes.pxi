@@ -15,7 +15,6 @@ cdef class Rewriter:
 
     cdef Buffer out
     cdef int rank_max
-    cdef bint has_left_note
     cdef dict numbers  # of the removed notes, each the rank and the array; None: they are dropped
     cdef list indexes
     cdef list table  # the notes to add; None: notes are removed
@@ -67,7 +66,6 @@ cdef class Rewriter:
         if code == 15:
             rank = get_unsigned(&payload)
             if self.table is not None or rank > <uint64_t>self.rank_max:
-                self.has_left_note = True
                 return self.copy(start, cursor.at)
             code = get_extension_header(&payload, &inner)
             if self.numbers is not None:
@@ -136,17 +134,18 @@ cdef bint may_have_notes(const char* start, size_t size_bytes) noexcept:
     return memchr(start, 15, size_bytes) != NULL
 
 
-cdef bint strip_notes(Buffer* buffer, size_t start, int rank_max) except -1:
+cdef int strip_notes(Buffer* buffer, size_t start, int rank_max) except -1:
+    """Remove the notes up to a rank from the values after ``start``."""
     cdef Rewriter rewriter
     if not may_have_notes(buffer.bytes + start, buffer.used - start):
-        return False
+        return 0
     rewriter = Rewriter.__new__(Rewriter)
     rewriter.rank_max = rank_max
     rewriter.rewrite_all(buffer.bytes + start, buffer.used - start)
     buffer.used = start
     memcpy(reserve(buffer, rewriter.out.used), rewriter.out.bytes, rewriter.out.used)
     buffer.used += rewriter.out.used
-    return rewriter.has_left_note
+    return 0
 
 
 def without_notes(bytes encoded not None, int rank_max):

@@ -17,7 +17,6 @@ from zmqcluster.otp.durable.mail.inbox import find_inbox
 from zmqcluster.otp.durable.row_sweep import names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, current_writer
-from zmqcluster.protocol.session.handshake import RECEIPTS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Change, Key, Saved, Store
@@ -96,15 +95,14 @@ def _may_have_rows(deleted: Saved) -> bool:
 
 
 async def _end_on_other_nodes(key: Key) -> None:
-    """Nodes of an older release, or that do not answer, find the tombstone at their next change or periodic check."""
+    """Nodes that do not answer find the tombstone at their next change or periodic check."""
     here, scheduler = node(), current_scheduler()
     calls = []
     for peer in here.nodes():
-        if (terms := here.terms(peer)) is not None and RECEIPTS in terms.capabilities:
-            try:
-                calls.append(scheduler.call((LISTENER, peer), tuple(key), END_S_MAX))
-            except ClusterError as error:
-                log.warning("%s %r is forgotten, and %s could not be notified: %s", *key, peer, error)
+        try:
+            calls.append(scheduler.call((LISTENER, peer), tuple(key), END_S_MAX))
+        except ClusterError as error:
+            log.warning("%s %r is forgotten, and %s could not be notified: %s", *key, peer, error)
     for call in calls:
         try:
             await call

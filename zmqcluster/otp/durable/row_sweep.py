@@ -1,6 +1,6 @@
 """Garbage collection of rows: removes those of the lives that have ended. See stores/row_store.py for lives.
 
-``forget`` removes the rows itself. They are left if it is killed, or runs on a node of release 0.1.0. Each node
+``forget`` removes the rows itself. They are left if it is killed, or if release 0.1.0 has forgotten the key. Each node
 therefore sweeps the kinds that it runs, slowly. It reads only the states of servers that have rows.
 
 Rows are committed with a state that names their life. A life that had rows, and that a later read of the state does not

@@ -7,7 +7,7 @@
     several peers are suspected, as in a partition ──> this node watches all
 
 A peer is released when a heartbeat of it has arrived, it is neither suspected nor stalled, and nothing has asked for it
-within ``silence_ms``. Peers that are not on the ring, such as tools and nodes of older releases, are always watched.
+within ``silence_ms``. Peers that are not on the ring, such as tools and other hidden nodes, are always watched.
 
 Silence from before the watch began is *presumed*, so that all nodes reach their verdict together with the watchers. It
 is presumed if a watcher reports it, or if all watchers of the peer are silent too. In that case the ring has a run of

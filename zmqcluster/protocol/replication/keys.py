@@ -33,7 +33,7 @@ def encode_key(key: Any) -> Key:
 
 
 def key_bytes(key: Any) -> bytes:
-    """Return the bytes of a key, without notes: equal keys may differ in them, and older nodes write none."""
+    """Return the bytes of a key, without notes: equal keys may differ in them."""
     return without_notes(encode(key), ESSENTIAL)
 
 

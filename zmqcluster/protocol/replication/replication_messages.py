@@ -73,7 +73,7 @@ class StreamFetch:
 
 @message(tag="stream.mark")
 class ReadMark(NamedTuple):
-    """The sender has sent this many bytes before this. Needs the capability PRESSURE."""
+    """The sender has sent this many bytes before this."""
 
     pushed_bytes: int
     answered_bytes: int

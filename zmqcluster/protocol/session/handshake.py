@@ -35,6 +35,7 @@ __all__ = [
     "Terms",
     "Welcome",
     "common_version",
+    "is_too_old",
     "terms",
 ]
 
@@ -43,22 +44,23 @@ VERSION_MAX = 1
 
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
-OLDEST_RELEASE = "d315de1f"
-REQUIRED = ("failures", "signed", "metadata", "hosts", "strong", "trace")  # see docs/internals/wire-format.md
+OLDEST_RELEASE = "0.2.0"
+RECEIPTS = "receipts"
+REQUIRED = (  # see docs/internals/wire-format.md
+    *("failures", "signed", "metadata", "hosts", "strong", "trace"),
+    *("errors", RECEIPTS, "notes", "deadlines", "pressure", "mail", "shards"),
+)
+TOO_OLD = (
+    f"runs a release before {OLDEST_RELEASE}: upgrade the cluster to zmqcluster {OLDEST_RELEASE} first, "
+    "or stop all nodes of the older release before you start this one"
+)
 
 # Optional capabilities. Two nodes use one only if both have it.
 HIDDEN = "hidden"  # not listed by nodes(). Source: the hidden nodes of Erlang
 MESH = "mesh"  # sends and reads NEIGHBOURS
 COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and reads the messages ``copies.*``
 VIEWS = "views"  # has ``store="copies"``, and reads the message ``copies.view``
-ERRORS = "errors"  # reads failures with the code ``raised``, and the messages ``cycle.*``
-NOTES = "notes"  # reads the notes of values, which have the names of fields and time zones: see native/notes.py
-RECEIPTS = "receipts"  # its durable servers confirm casts, accept marked retries, and stop when forgotten
-DEADLINES = "deadlines"  # reads calls that carry their remaining time, and the error ``Overloaded``
-PRESSURE = "pressure"  # pauses its senders when a mailbox of the peer is full
-MAIL = "mail"  # its workers read their inboxes, and it takes the hints for them: see cluster/workers/mail/bell.py
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
-SHARDS = "shards"  # runs shards of workers, and reads ``workers.layout``: see cluster/workers/switch/
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 
 # Reasons of REFUSED for a node that is misconfigured or can't be reached. Both nodes log them.
@@ -182,6 +184,11 @@ def terms(ours: NodeDescription, theirs: NodeDescription) -> Terms | None:
     version = common_version(ours.versions, theirs.versions)
     common = sorted(set(ours.capabilities) & set(theirs.capabilities))
     return None if version is None else Terms(version, tuple(common))
+
+
+def is_too_old(problem: str) -> bool:
+    """Whether a refusal's detail, or the problem of a failed connection, says that a node predates OLDEST_RELEASE."""
+    return TOO_OLD in problem
 
 
 def common_version(ours: tuple[int, int], theirs: tuple[int, int]) -> int | None:

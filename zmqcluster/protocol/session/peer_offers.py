@@ -5,9 +5,9 @@ from __future__ import annotations
 from zmqcluster.protocol.session.handshake import (
     EARLIER_INCARNATION,
     NO_COMMON_VERSION,
-    OLDEST_RELEASE,
     OWN_NAME,
     REQUIRED,
+    TOO_OLD,
     WRONG_CLUSTER,
     WRONG_NAME,
     Hello,
@@ -48,11 +48,7 @@ class PeerOffers:
                 common_version(own.versions, their.versions) is not None,
                 f"this node speaks versions {own.versions}, not {their.versions}",
             ),
-            (
-                NO_COMMON_VERSION,
-                set(REQUIRED) <= set(their.capabilities),
-                f"{their.name} is too old for {own.name}: upgrade the cluster to release {OLDEST_RELEASE} first",
-            ),
+            (NO_COMMON_VERSION, set(REQUIRED) <= set(their.capabilities), f"{their.name} {TOO_OLD}"),
             (EARLIER_INCARNATION, not is_replaced, f"another {their.name} has taken over the name"),
         )
         return next(((reason, detail) for reason, is_fine, detail in checks if not is_fine), None)

@@ -20,11 +20,10 @@ from typing import Any
 from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.ids import Pid
-from zmqcluster.native.codec import encode_noted, without_notes
-from zmqcluster.native.notes import DETAIL
+from zmqcluster.native.codec import encode_noted
 from zmqcluster.protocol.node_events import BlockedHeartbeat, Gossip
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
-from zmqcluster.protocol.session.handshake import HIDDEN, NOTES, WATCH, NodeDescription
+from zmqcluster.protocol.session.handshake import HIDDEN, WATCH, NodeDescription
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.transport.interface import Transport
 from zmqcluster.wire.frames import (
@@ -108,9 +107,7 @@ class GossipChannel:
 
     def publish(self, topic: str, message: Any) -> None:
         """Send ``message`` to the subscribers of ``topic`` on all connected nodes. It may be lost."""
-        encoded, has_notes = encode_noted(message)
-        if has_notes and not all(NOTES in peer.capabilities for peer in self._up.values()):
-            encoded = without_notes(encoded, DETAIL)
+        encoded, _ = encode_noted(message)
         self._transport.publish(delta_frame(self._name, self._incarnation, topic, encoded))
 
     def pace(self, digests: DigestSchedule) -> None:

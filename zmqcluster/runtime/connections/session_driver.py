@@ -26,11 +26,7 @@ from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.session import handshake, nodedown_reasons, session_events
 from zmqcluster.protocol.session.handshake import (
     CLIENT,
-    DEADLINES,
-    ERRORS,
     HIDDEN,
-    NOTES,
-    PRESSURE,
     Control,
     Hello,
     Neighbour,
@@ -252,10 +248,6 @@ class SessionDriver:
         assert peer.dial is not None
         if peer.connection is None:
             peer.connection = self._scheduler.open_connection(peer.name)
-        peer.connection.reads_pressure = PRESSURE in up.node.capabilities
-        peer.connection.reads_errors = ERRORS in up.node.capabilities
-        peer.connection.reads_deadlines = DEADLINES in up.node.capabilities
-        peer.connection.strips_notes = NOTES not in up.node.capabilities
         self._scheduler.connection_up(peer.connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation)
         self.up[peer.name] = up.node
         self.all_down.clear()

@@ -4,7 +4,7 @@
                                                   └─ on another node: CycleProbe ──> ... ──> CycleFound to the caller
 
 The search begins in the last quarter of the timeout, so the error is not late, and calls that are answered in time pay
-nothing. It only explains: no call fails sooner because of it. Only nodes with the capability ``ERRORS`` are asked.
+nothing. It only explains: no call fails sooner because of it.
 Source: Chandy, Misra and Haas, "Distributed Deadlock Detection", 1983.
 """
 
@@ -19,7 +19,6 @@ from zmqcluster.core import Call, Scheduler, current_scheduler, message
 from zmqcluster.errors import LinkBusy
 from zmqcluster.ids import Pid
 from zmqcluster.native.brief_text import brief_call
-from zmqcluster.protocol.session.handshake import ERRORS
 from zmqcluster.runtime.remote.service import NodeMessage, node_pid
 
 __all__ = ["CycleSearch"]
@@ -128,8 +127,8 @@ class CycleSearch:
         return self._steps_count <= STEPS_PER_S_MAX
 
     def _may_ask(self, node: str) -> bool:
-        terms = self._scheduler.owner.terms(node)
-        return terms is not None and ERRORS in terms.capabilities
+        """A search opens no connection."""
+        return self._scheduler.owner.terms(node) is not None
 
     def _send(self, node: str, inner: NodeMessage) -> None:
         with suppress(LinkBusy):  # then the timeout has no explanation

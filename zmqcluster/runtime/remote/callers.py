@@ -19,7 +19,6 @@ from zmqcluster.core import Call, current_scheduler, failure_code, failure_error
 from zmqcluster.errors import AlreadyReplied, Refusal, ServerExited, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_stand_in
-from zmqcluster.protocol.session.handshake import ERRORS
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.remote.process_contents import may_have
 from zmqcluster.runtime.remote.remote_errors import portable_reason
@@ -93,11 +92,9 @@ class Caller:
 
     def _fail(self, error: Exception, crashed: Pid | None) -> None:
         owner: Any = current_scheduler().owner
-        terms = owner.terms(self.node)
-        if self.node != owner.name and terms is None:
+        if self.node != owner.name and owner.terms(self.node) is None:
             raise UsageError(f"{self.node} cannot be told of {error!r}: it is not connected; reply with a value")
-        reads_errors = terms is None or ERRORS in terms.capabilities
-        self._deliver(Failure(self.incarnation, self.id, *failure_code(error, False, reads_errors), crashed))
+        self._deliver(Failure(self.incarnation, self.id, *failure_code(error, crashed is None), crashed))
 
     def _deliver(self, answer: CallerReply | Failure) -> None:
         if self.node == current_scheduler().node:

@@ -17,7 +17,7 @@ STABLE_MS = 2_000
 
 
 class Cluster:
-    """The cores of some members. A name in upper case is a member of release 0.1.0, which has no core."""
+    """The cores of some members."""
 
     def __init__(self, **wanted: int) -> None:
         self.now_ms, self.sent_count = 1_000, 0
@@ -30,8 +30,7 @@ class Cluster:
     def start(self, name: str, wanted: int) -> None:
         self.now_ms += 1
         self.members[name] = SupervisorMembers(Pid(name, self.now_ms, 1))
-        if name.islower():
-            self.cores[name] = LayoutAgreement(self.members[name], wanted, str.isupper, STABLE_MS, self.now_ms)
+        self.cores[name] = LayoutAgreement(self.members[name], wanted, STABLE_MS, self.now_ms)
 
     def join(self, name: str, wanted: int = 0) -> None:
         self.start(name, wanted)
@@ -42,16 +41,14 @@ class Cluster:
     def connect(self, one: str, other: str) -> None:
         for node, peer in ((one, other), (other, one)):
             self.members[peer].on_session(node, 0)
-            if node in self.cores:
-                self._send(node, self.cores[node].greet(peer))
+            self._send(node, self.cores[node].greet(peer))
         self._deliver()
         for node, peer in ((one, other), (other, one)):
             self.members[node].join(self.members[peer].me)
 
     def cut(self, one: str, other: str) -> None:
         for node, peer in ((one, other), (other, one)):
-            if node in self.cores:
-                self.cores[node].on_node_down(peer, self.now_ms)
+            self.cores[node].on_node_down(peer, self.now_ms)
             self.members[node].on_session_ended(peer)
             self.members[node].leave(peer)
 
@@ -60,8 +57,7 @@ class Cluster:
             if is_graceful:
                 self.members[peer].leave(name)
             self.cut(name, peer)
-        del self.members[name]
-        self.cores.pop(name, None)
+        del self.members[name], self.cores[name]
         self.run_ms(0)
 
     def run_ms(self, ms: int) -> None:
@@ -88,7 +84,7 @@ class Cluster:
     def _deliver(self) -> None:
         while self._in_flight:
             name, send = self._in_flight.popleft()
-            self.cores[send.peer].on_report(name, send.message)  # KeyError: it went to release 0.1.0
+            self.cores[send.peer].on_report(name, send.message)
 
 
 @pytest.mark.parametrize(("old", "new"), [(0, 64), (64, 8), (8, 64), (64, 0)])
@@ -105,7 +101,7 @@ def test_the_old_number_stays_until_the_last_member_wants_the_new(old: int, new:
 
 
 def test_members_without_shards_send_nothing() -> None:
-    cluster = Cluster(a=0, b=0, C=0)
+    cluster = Cluster(a=0, b=0, c=0)
     cluster.run_ms(LOST_MS)
     assert cluster.sent_count == 0 and all(core.is_unused for core in cluster.cores.values())
 
@@ -115,15 +111,6 @@ def test_equal_members_agree_with_one_report_each_and_then_are_silent() -> None:
     assert all(core.is_agreed and not core.former() for core in cluster.cores.values())
     cluster.run_ms(LOST_MS)
     assert cluster.sent_count == 4 * 3
-
-
-def test_a_member_of_the_release_ends_the_shards_until_it_is_gone() -> None:
-    cluster = Cluster(a=8, b=8, C=0)
-    cluster.run_ms(LOST_MS)
-    assert cluster.used() == {0} and cluster.cores["a"].differing() == {"C": 0}
-    cluster.stop("C")
-    cluster.run_ms(STABLE_MS)
-    assert cluster.used() == {8}
 
 
 def test_a_lost_member_that_differs_delays_the_switch() -> None:

@@ -10,7 +10,6 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of
-from zmqcluster.protocol.session.handshake import ERRORS
 from zmqcluster.runtime.remote import call_cycles
 from zmqcluster.testing import Simulation
 
@@ -118,12 +117,6 @@ def test_slow_server_behind_another_is_no_cycle(three: Simulation) -> None:
     one, other = server_on(three, "b", "one"), server_on(three, "c", "other")
     three.spawn("a", lambda: handle(other).nap.within(None)())
     assert three.run_on("a", lambda: timeout_of(handle(one).audit, 1.0, other)).circle == ()
-
-
-def test_node_without_the_capability_is_not_asked(three: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(call_cycles, "ERRORS", f"not {ERRORS}")
-    one, other = server_on(three, "a", "one"), server_on(three, "b", "other")
-    assert three.run_on("a", lambda: timeout_of(handle(one).pay, 0.5, "await", other, one)).circle == ()
 
 
 def test_searches_of_an_overloaded_node_are_limited(three: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:

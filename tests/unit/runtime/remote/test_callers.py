@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.running import run
 from zmqcluster.core import Call, NoReply
-from zmqcluster.errors import EncodeError, NotRegistered, Refusal, UsageError
+from zmqcluster.errors import CallTimeout, EncodeError, NotRegistered, Overloaded, Refusal, UsageError
 from zmqcluster.otp.gen_server import GenServer, call, reply
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive, send, spawn
@@ -78,6 +78,19 @@ def test_refusal_as_a_reply_then_the_caller_gets_its_error(clerk_at: str) -> Non
                 await call(office.pid, "hello")
 
         simulation.run_on("a", ask)
+
+
+def test_overload_that_is_passed_on_then_the_caller_is_not_told_that_nothing_ran() -> None:
+    async def main() -> None:
+        office = await Office.start(this_process())
+        asked = call(office.pid, "hello")
+        caller, _ = await receive()
+        reply(caller, Refusal(Overloaded("another", 1.0, 7, "it is slow")))
+        with pytest.raises(CallTimeout) as raised:
+            await asked
+        assert type(raised.value) is CallTimeout
+
+    run(main, copy_messages=True)
 
 
 def test_refusal_for_a_node_that_takes_none_then_who_refuses_is_told() -> None:

@@ -5,8 +5,7 @@
     a member leaves     only to those that may not know: the member has told all that it reaches
 
 A peer may not know of a leave if its last report lacks that member. If it is cut off from the member just then, it
-reports the loss. The first report of a peer after a leave is therefore answered. Nodes of 0.1.0 need a report after
-every leave; they send one themselves, and so get the answer.
+reports the loss. The first report of a peer after a leave is therefore answered.
 """
 
 from __future__ import annotations

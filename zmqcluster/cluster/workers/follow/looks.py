@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from zmqcluster.cluster.workers.follow.log_pages import Address, Cursor, LogPage, read_pages
 from zmqcluster.cluster.workers.follow.publisher import PUBLISHER, READ_S_MAX
-from zmqcluster.cluster.workers.mail.relay import reads_mail
+from zmqcluster.cluster.workers.mail.relay import is_connected
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ClusterError
 from zmqcluster.runtime.current_node import node
@@ -80,7 +80,7 @@ class Looks:
         while True:
             self._has_new_host.clear()
             for host in sorted(hosts, key=lambda host: (host != self._host, hash64(f"{me} {host}".encode()))):
-                if reads_mail(host) and (pages := await self._ask_host(host, wanted)):
+                if is_connected(host) and (pages := await self._ask_host(host, wanted)):
                     self._host = host
                     return pages
             if asyncio.get_running_loop().time() >= warned_from_s:

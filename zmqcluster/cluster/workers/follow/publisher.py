@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import Any
 
 from zmqcluster.cluster.workers.follow.log_pages import Address, Cursor, life_of, read_pages
-from zmqcluster.cluster.workers.mail.relay import reads_mail
+from zmqcluster.cluster.workers.mail.relay import is_connected
 from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import Call, Down, NoReply, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
@@ -66,14 +66,14 @@ def publisher_specs(server: type[Any]) -> list[ChildSpec]:
 
 def nodes_that_follow() -> list[str]:
     """Return this node, and the connected ones of a release that has Logs."""
-    return [current_scheduler().node, *filter(reads_mail, node().nodes("connected"))]
+    return [current_scheduler().node, *filter(is_connected, node().nodes("connected"))]
 
 
 def tell(name: str, peer: str, message: object) -> bool:
     """Send to a named process, if its node is connected; return whether it was sent."""
     is_here = peer == current_scheduler().node
     with suppress(LinkBusy, NotRegistered):
-        if is_here or reads_mail(peer):
+        if is_here or is_connected(peer):
             send(name if is_here else (name, peer), message)
             return True
     return False

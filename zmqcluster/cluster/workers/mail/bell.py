@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
-from zmqcluster.cluster.workers.mail.relay import PREFIX, Relay, reads_mail
+from zmqcluster.cluster.workers.mail.relay import PREFIX, Relay, is_connected
 from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.core import at_end, current_scheduler, hash64
@@ -29,7 +29,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.mail.posting import BELL, ring
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.row_store import InboxRange, Letter, Page
@@ -47,7 +46,6 @@ TIMERS_MAX = 10_000
 TIMER_S_MAX = 60.0  # a letter with a longer delay is left to the scan
 DETOUR_PAUSE_S = 0.01  # before a hint follows a worker that has left: the registries of two nodes may disagree
 NOT_STARTED = "Workers of %r: letters wait in the store, because %r does not start: %s"
-ON_OLD_NODE = "Workers of %r: letters wait in the store, because %r runs on %s, whose release does not read them"
 
 
 class Host(NamedTuple):
@@ -143,7 +141,7 @@ class Bell:
         if not names or self.host is None or is_stopping():
             return []
         try:
-            peers = list(filter(reads_mail, self.host.supervisor.members()))
+            peers = list(filter(is_connected, self.host.supervisor.members()))
         except UsageError:  # the supervisor restarts
             return []
 
@@ -176,10 +174,8 @@ class Bell:
         for name, due_ms in hints[:HINTS_AT_ONCE]:
             home, pid = self._whereis(name)
             if home is not None and home != self._scheduler.node:
-                if reads_mail(home):
+                if is_connected(home):
                     forwarded.setdefault(home, {})[name] = due_ms
-                elif node().terms(home) is not None:
-                    self._log_once(ON_OLD_NODE, name, home)
             elif pid is not None:
                 self._ring(name, pid)
             elif self.host is None or is_stopping():

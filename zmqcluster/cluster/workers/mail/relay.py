@@ -9,21 +9,18 @@ from contextlib import suppress
 
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ClusterError
-from zmqcluster.protocol.session.handshake import MAIL
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import register
 
-__all__ = ["PREFIX", "Relay", "reads_mail"]
+__all__ = ["PREFIX", "Relay", "is_connected"]
 
 PREFIX = "zmqcluster.bell:"  # of the name of the process that takes the hints of other nodes, see bell_server.py
 ANSWER_S_MAX = 1.0
 
 
-def reads_mail(peer: str) -> bool:
-    """Whether ``peer`` is connected, and takes hints; release 0.1.0 does not."""
+def is_connected(peer: str) -> bool:
     links = node().links
-    their = None if links is None else links.up.get(peer)
-    return their is not None and MAIL in their.capabilities
+    return links is not None and peer in links.up
 
 
 class Relay:
@@ -60,5 +57,6 @@ class Relay:
 
     async def _is_accepted(self, peer: str, hints: dict[str, int]) -> bool:
         with suppress(ClusterError):
-            return reads_mail(peer) and await current_scheduler().call((PREFIX + self._kind, peer), hints, ANSWER_S_MAX)
+            bell = (PREFIX + self._kind, peer)
+            return is_connected(peer) and await current_scheduler().call(bell, hints, ANSWER_S_MAX)
         return False

@@ -42,15 +42,15 @@ class FormerChildren:
     def have_ended(self) -> bool:
         return not self._waiting and not any(map(self._is_here, self._ending))
 
-    def begin(self, shards: int, now_ms: int, *, is_urgent: bool) -> list[Effect]:
-        """Begin to terminate all children that do not belong to ``shards``; if it is urgent, all at once.
+    def begin(self, shards: int, now_ms: int) -> list[Effect]:
+        """Begin to terminate all children that do not belong to ``shards``.
 
         A child that is still starting is terminated at once, which writes a record: the other members may have none.
         """
         self._waiting, self._ending = deque(), []
         for child_id, run in self._runs.items():
             if not run.record.has_ended and self._layout_of(child_id, spec_of(run.record)) not in (None, shards):
-                (self._ending if is_urgent or run.phase is not RunPhase.RUNNING else self._waiting).append(run)
+                (self._ending if run.phase is not RunPhase.RUNNING else self._waiting).append(run)
         return [*(effect for run in self._ending for effect in self.terminate(run, now_ms)), *self.step(now_ms)]
 
     def step(self, now_ms: int) -> list[Effect]:

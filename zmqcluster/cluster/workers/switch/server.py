@@ -4,9 +4,8 @@
         ──> those children are terminated ──> each key may start in the new layout once its own has ended
         ──> no member has any left: the switch is over
 
-Invariant: connected members never start a second instance of a key. After a partition, or when a node of release 0.1.0
-joins, two layouts may have one each: the store refuses the changes of the stale one, and confirms each reply until the
-switch is over.
+Invariant: connected members never start a second instance of a key. After a partition, two layouts may have one each:
+the store refuses the changes of the stale one, and confirms each reply until the switch is over.
 """
 
 from __future__ import annotations
@@ -32,7 +31,6 @@ from zmqcluster.cluster.workers.via import LayoutChanged
 from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_scheduler
 from zmqcluster.exits import Shutdown
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.protocol.session.handshake import SHARDS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send, send_after
 
@@ -77,7 +75,7 @@ class LayoutServer(SupervisorServer):
         members, stable_ms = self._supervisor.members, STABLE_DIGESTS * node().timing.digest_ms
         now_ms = int((current_scheduler().loop.time() if current_scheduler().virtual else time.time()) * 1000)
         self._children = FormerChildren(self._supervisor, self._layout_of)
-        self.agreement = LayoutAgreement(members, self._directory.shards, _is_old, stable_ms, now_ms)
+        self.agreement = LayoutAgreement(members, self._directory.shards, stable_ms, now_ms)
         super().run_core(name, core)
 
     # --- which children may start
@@ -176,8 +174,7 @@ class LayoutServer(SupervisorServer):
         agreement = self.agreement
         log.info("Workers of %r: switching from %s to %s", self.kind, _setting(before), _setting(agreement.shards))
         agreement.own_former = tuple(sorted({before, *agreement.own_former} - {agreement.shards}))
-        is_urgent = any(map(_is_old, self.peers))  # that node starts workers without waiting for their shards
-        self.perform(self._children.begin(agreement.shards, now_ms, is_urgent=is_urgent))
+        self.perform(self._children.begin(agreement.shards, now_ms))
         self.flush_now()
 
     def _use(self, former: tuple[int, ...]) -> None:
@@ -211,8 +208,3 @@ class LayoutServer(SupervisorServer):
 
 def _setting(shards: int) -> str:
     return f"shards={shards or None}"
-
-
-def _is_old(peer: str) -> bool:
-    terms = node().terms(peer)
-    return terms is not None and SHARDS not in terms.capabilities

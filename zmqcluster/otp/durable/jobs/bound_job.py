@@ -34,7 +34,7 @@ __all__ = ["CANCEL", "LIST", "WAIT", "BoundJob"]
 
 CANCEL, LIST, WAIT = "@job cancel", "@job list", "@job wait"  # calls that ``@job`` adds to its class
 RETRY_S = 0.25
-# NoSuchMethod: the worker runs on a node whose release has no jobs.
+# NoSuchMethod: the worker runs on a node whose release of its class has no jobs.
 IN_FAILOVER = (
     *(CallTimeout, ConnectionFailed, NoMember, NoProcessError, NoQuorum),
     *(NoSuchMethod, NotRegistered, NotSaved, ServerExited),

@@ -11,8 +11,7 @@
 The first rows of a job are stored inline, in its record, while they fit INLINE_BYTES_MAX. So a small job writes,
 reads and deletes no rows but its outcome.
 
-The entry in "zc.timeouts" has a server with jobs started when it sleeps. Release 0.1.0 keeps it and computes the same
-time from it, and only a state machine fires it.
+The entry in "zc.timeouts" has a server with jobs started when it sleeps. Only a state machine would fire it.
 """
 
 from __future__ import annotations

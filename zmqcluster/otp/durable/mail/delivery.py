@@ -124,7 +124,7 @@ class Delivery:
             self._after_commit(ring_bell, self.letter.to, None)
         else:
             self.consume()
-            failure = encode(failure_code(error, True, True, is_declared))
+            failure = encode(failure_code(error, True, is_declared))
             post_body(self._state, sender, Body(body.method, body.arguments, body.life, error=failure))
 
     def _replace(self, due_ms: int | None = 0, **fields: Any) -> None:
@@ -155,6 +155,8 @@ def _call(function: Callable[..., Any], server: Any, arguments: tuple[Any, ...],
 
 def _text_of(error: Exception) -> str:
     """Return the class and the text of an error, even if its ``__str__`` raises or has lone surrogates."""
-    code, detail = failure_code(error, True, False)
-    text = detail[1] if code == "refused" else str(error).encode(errors="replace").decode()
+    try:
+        text = str(error).encode(errors="replace").decode()
+    except Exception:
+        text = f"<{type(error).__name__}>"
     return f"{type(error).__name__}: {text}"[:PROBLEM_LENGTH_MAX]

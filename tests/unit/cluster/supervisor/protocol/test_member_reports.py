@@ -49,7 +49,7 @@ def test_leave_is_reported_at_once_to_a_peer_that_may_not_have_heard_of_it(last_
 
 
 def test_first_report_of_a_peer_after_a_leave_is_answered_and_no_later_one() -> None:
-    """The peer has lost the member without its last words, or is of 0.1.0: it waits for the reports of all."""
+    """The peer has lost the member without its last words: it waits for the reports of all."""
     core = among(B, C)
     core.on_message(C, ReplicaLeaving(replica(C)), 2)
 

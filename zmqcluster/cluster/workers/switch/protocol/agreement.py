@@ -4,7 +4,6 @@ Each member *wants* the number in its code, and *uses* the number with the highe
 
     a member starts                                 uses what it wants, at a rank below that of all earlier members
     all members have wanted another for a while     any of them gives that number the next rank
-    a member of release 0.1.0 joins                 any of the others gives 0 the next rank
 
 A member that changes its number starts no child of a *former* layout again, and sends the records of those that it has
 before its report. A member that has the same number from all others (``is_agreed``) therefore knows every child that
@@ -16,7 +15,6 @@ Source: a last-writer-wins register.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
@@ -55,7 +53,6 @@ class LayoutAgreement:
     """The part of one member. After each input, and each change of ``members``, call ``decide``, then ``report``.
 
     Args:
-        is_old: whether a peer is of release 0.1.0, which has no shards and reads no reports.
         stable_ms: how long the members and their numbers must stay the same before a switch.
 
     Attributes:
@@ -64,14 +61,11 @@ class LayoutAgreement:
         is_agreed: whether all members use ``shards``.
     """
 
-    def __init__(
-        self, members: SupervisorMembers, wanted: int, is_old: Callable[[str], bool], stable_ms: int, now_ms: int
-    ) -> None:
+    def __init__(self, members: SupervisorMembers, wanted: int, stable_ms: int, now_ms: int) -> None:
         self.wanted = self.shards = wanted
         self.own_former: tuple[int, ...] = ()
         self.is_agreed = True
         self._members = members
-        self._is_old = is_old
         self._stable_ms = stable_ms
         self._rank = -now_ms
         self._heard: dict[str, LayoutReport] = {}  # by peer
@@ -99,14 +93,12 @@ class LayoutAgreement:
         for report in reports:
             if (report.rank, -report.shards) > (self._rank, -self.shards):
                 self._rank, self.shards = report.rank, report.shards
-        if self.shards and any(map(self._is_old, members.peers)):
-            self._switch_to(0)
         if self._view != (members.nodes, self.shards):
             self._view, self._stable_at_ms = (members.nodes, self.shards), now_ms + self._stable_ms
         lost = self._lost_until_ms.items()
         self._lost_until_ms = {peer: ms for peer, ms in lost if ms > now_ms and peer not in members.by_node}
         if self.wanted != self.shards and has_quorum and self.is_stable(now_ms) and self._may_switch():
-            self._switch_to(self.wanted)
+            self._rank, self.shards = max(self._rank, 0) + 1, self.wanted
         self.is_agreed = all(self._used_by(peer) == self.shards for peer in members.peers)
 
     def _may_switch(self) -> bool:
@@ -114,9 +106,6 @@ class LayoutAgreement:
         members = self._members
         is_complete = not members.awaited and len(members.reached()) == len(members.nodes)
         return is_complete and not self.former() and not self.differing()
-
-    def _switch_to(self, shards: int) -> None:
-        self._rank, self.shards = max(self._rank, 0) + 1, shards
 
     # --- outputs
 
@@ -132,7 +121,7 @@ class LayoutAgreement:
     def _tell(self, peer: str, own: LayoutReport) -> list[Effect]:
         told, heard = self._told.get(peer), self._heard.get(peer)
         if told is None:
-            is_due = (heard is not None or any(own.news)) and not self._is_old(peer)
+            is_due = heard is not None or any(own.news)
         else:
             is_due = told.news != own.news or (told != own and self._used_by(peer) != own.shards)
         if not is_due:
