@@ -22,6 +22,7 @@ __all__ = [
     "CallingSelf",
     "ChildPresent",
     "ClusterError",
+    "CommitTooLarge",
     "ConfigError",
     "ConnectionFailed",
     "CookieFileError",
@@ -231,6 +232,10 @@ class EncodeError(LocalProtocolError, TypeError):
 
 class StateNotEncodable(EncodeError):
     """Cannot save {0.path}: {0.problem}. The last saved state remains."""
+
+
+class CommitTooLarge(StateNotEncodable):
+    """Cannot add {0.path}: {0.problem}. It was not added; if the handler catches this, the rest of its change stays."""
 
 
 class DecodeError(RemoteProtocolError, ValueError):

@@ -75,8 +75,8 @@ def figures() -> dict[str, list[float]]:
             of("native.process.durable_backlog.TURN_REPLY_BYTES") / MIB,
             of("native.process.durable_backlog.BACKLOG_LATE_S"),
         ],
-        "rows that one handler": [
-            of("otp.durable.rows.collection.WRITTEN_BYTES_MAX") / MIB,
+        "what one handler adds": [of("constants.COMMIT_BYTES_MAX") / MIB],
+        "a row of": [
             of("otp.durable.rows.collection.VALUE_BYTES_MAX") / MIB,
             of("otp.durable.rows.table_keys.KEY_BYTES_MAX"),
         ],

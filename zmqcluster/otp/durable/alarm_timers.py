@@ -13,8 +13,9 @@ import logging
 from dataclasses import dataclass, field
 from typing import Any, cast
 
+from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import UndroppableMessage, current_scheduler, hide_from_collector, is_exiting, message
-from zmqcluster.errors import find_process_exit
+from zmqcluster.errors import CommitTooLarge, find_process_exit
 from zmqcluster.ids import Ref
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.alarm_retries import retry_later
@@ -31,6 +32,8 @@ log = logging.getLogger("zmqcluster.durable")
 
 SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
 LOOP_MS = 1_000  # see ``Alarms.may_loop``
+ALARM_BYTES = 10  # in the saved state, beside its name
+TOO_MANY = "the alarms of a server are part of its state, which has at most {} bytes"
 NOTED: NodeKey[set[str]] = NodeKey("durable.repeating_kinds")
 CONTINUED = "%s %r: the repeating alarm %r continues, after a node of an older release has rung or cancelled it"
 
@@ -59,7 +62,7 @@ class AlarmDue(UndroppableMessage):
 class Alarms:
     """The alarms of one running server. Their timers start with ``begin``, after ``init``."""
 
-    __slots__ = ("_loaded", "_restarted_ms", "_ringing", "_state", "_timers", "last_fired", "may_loop")
+    __slots__ = ("_loaded", "_restarted_ms", "_ringing", "_size_bytes", "_state", "_timers", "last_fired", "may_loop")
 
     def __init__(self, state: TrackedState) -> None:
         self._state = state
@@ -70,6 +73,7 @@ class Alarms:
         self.last_fired: tuple[str, str, int] | None = None  # table, name and time of an alarm or timeout
         # Whether the restart itself may reset the failing alarm. Then there is no backoff, so max_restarts must apply.
         self.may_loop = False
+        self._size_bytes = sum(map(_bytes_of, self._saved))
 
     @property
     def _saved(self) -> dict[str, int]:
@@ -116,6 +120,8 @@ class Alarms:
 
     def arm(self, name: str, wake_ms: int, schedule: Schedule | None, *, is_relative: bool) -> None:
         """Schedule ``Alarm(name)``. ``init`` runs at each start, so it must not postpone a saved alarm."""
+        if self._size_bytes + _bytes_of(name) > STATE_BYTES_MAX and name not in self._saved:
+            raise CommitTooLarge(f"the alarm {name!r:.80}", TOO_MANY.format(STATE_BYTES_MAX))
         if schedule is not None:
             _note_repeats(self._state.store_key.kind)
         if self._loaded and name in self._loaded:
@@ -155,6 +161,7 @@ class Alarms:
             self._ringing = None
         if self._loaded:
             self._loaded.discard(name)
+        self._size_bytes += _bytes_of(name) * ((wake_ms is not None) - (name in self._saved))
         self._state.put(ALARMS, name, wake_ms)
         self._state.put(REPEATS, name, schedule and [wake_ms, *schedule])
         self._state.put(RETRIES[ALARMS], name, None)
@@ -247,6 +254,10 @@ async def _finish_later(server: Any, alarms: Alarms, result: Any) -> Any:
         raise
     alarms.finish()
     return returned
+
+
+def _bytes_of(name: object) -> int:
+    return ALARM_BYTES + len(str(name))
 
 
 def _note_repeats(kind: str) -> None:

@@ -35,6 +35,7 @@ def set_alarm(
             once. A period of whole days keeps the local time of ``at`` across daylight saving time.
     Raises:
         ConfigError: no time is given, or both ``after_s`` and ``at``, or one is invalid. The alarm stays as it was.
+        CommitTooLarge: the alarms alone would exceed the limit of a state. This one is not set.
     """
     alarms, writer = alarms_of(own_state("set_alarm()")), current_writer()
     _check_time(after_s, at, every_s)

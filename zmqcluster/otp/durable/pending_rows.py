@@ -10,16 +10,19 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
+from zmqcluster.constants import COMMIT_BYTES_MAX
 from zmqcluster.core import hash64
+from zmqcluster.errors import CommitTooLarge
 from zmqcluster.otp.durable.store_requests import Request
 from zmqcluster.otp.durable.tracked_state import TrackedState
-from zmqcluster.otp.durable.write_set import WriteSet
+from zmqcluster.otp.durable.write_set import ROW_BYTES, WriteSet
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change
 
 __all__ = ["LIFE", "PendingRows"]
 
 LIFE = "zc.life"  # entry of the state: which rows are its own, see stores/row_store.py
+TOO_LARGE = "one commit has at most {} bytes of rows, messages and jobs; write them in several messages"
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -52,6 +55,22 @@ class PendingRows:
             self.unsettled = WriteSet()
             self._state.extra_fields[LIFE] = self.life
         return self.unsettled
+
+    def reserve(self, size_bytes: int, what: str, name: str) -> WriteSet:
+        """As ``writes``, for one thing that the program adds: ``what`` and ``name`` describe it in the error.
+
+        Each such operation calls this before it changes anything. What we add to end a handler, such as its reply to
+        ``once`` or the deletion of its letter, is bounded by itself, and is never refused.
+
+        Raises:
+            CommitTooLarge: the write set is full.
+        """
+        writes = self.unsettled or self.writes()
+        added_bytes = writes.added_bytes + ROW_BYTES + size_bytes
+        if added_bytes > COMMIT_BYTES_MAX:
+            raise CommitTooLarge(f"{what} {name}", TOO_LARGE.format(COMMIT_BYTES_MAX))
+        writes.added_bytes = added_bytes
+        return writes
 
     def discard(self) -> None:
         """Drop what the running handler has written."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from zmqcluster.stores.row_store import Letter, RowWrites
 from zmqcluster.stores.store import Key
 
-__all__ = ["WriteSet"]
+__all__ = ["ROW_BYTES", "WriteSet"]
 
 ROW_BYTES = 128  # memory of a waiting row or letter beside its contents
 
@@ -18,7 +18,7 @@ class WriteSet:
     ``deleted`` and ``consumed`` become lists at their first entry, because each list costs garbage collection.
     """
 
-    __slots__ = ("callbacks", "consumed", "deleted", "sent", "size_bytes", "written")
+    __slots__ = ("added_bytes", "callbacks", "consumed", "deleted", "sent", "size_bytes", "written")
 
     def __init__(self) -> None:
         self.deleted: tuple[tuple[str, bytes, bytes], ...] | list[tuple[str, bytes, bytes]] = ()
@@ -27,6 +27,7 @@ class WriteSet:
         self.sent: dict[tuple[Key, bytes], Letter] = {}
         self.callbacks: list[Callable[[], object]] = []
         self.size_bytes = 0  # an upper bound
+        self.added_bytes = 0  # by the program's own code, see ``PendingRows.reserve``
 
     def put(self, collection: str, key: bytes, value: bytes | None) -> None:
         """Write a row; None deletes it."""
@@ -76,6 +77,7 @@ class WriteSet:
         self.sent |= later.sent
         self.callbacks += later.callbacks
         self.size_bytes = size_bytes
+        self.added_bytes += later.added_bytes
 
     def for_store(self, number: int, life: int) -> RowWrites:
         written = [(of, key, value) for (of, key), value in self.written.items()] if self.written else ()

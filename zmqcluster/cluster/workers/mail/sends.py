@@ -66,6 +66,7 @@ class OnCommit:
         Raises:
             UsageError: this is not the handler of a worker, or the arguments do not fit the method.
             EncodeError: an argument cannot be stored. InboxFull: the receiver is too far behind.
+            CommitTooLarge: the handler has added too much to its commit.
             ConfigError: the store cannot hold messages, or this key. After any of these nothing is sent.
         """
         to, name = _checked_key(self._to), self._method.name

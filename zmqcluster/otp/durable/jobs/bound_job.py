@@ -79,7 +79,8 @@ class BoundJob(Generic[P, R_co]):
 
         Raises:
             UsageError: this is not a handler of the server, or the arguments do not fit.
-            EncodeError: an argument cannot be stored. TooManyJobs: a bound is reached. No job was started.
+            EncodeError: an argument cannot be stored.
+            TooManyJobs, CommitTooLarge: a bound is reached. No job was started.
         """
         method = self._method
         state = self._own_state("start", f"call a @zc.call method that returns self.{method.name}.start(...)")

@@ -42,6 +42,7 @@ __all__ = ["JobsDue", "ServerJobs", "check_store", "jobs_of", "waiting"]
 log = logging.getLogger("zmqcluster.durable")
 
 JOBS_MAX = 1_000  # unfinished ones of a server
+JOB_BYTES = 896  # memory of a record and an attempt; with ROW_BYTES, a start counts as 1 KiB
 ORPHAN_S = 5.0  # how long attempts wait for the restart of their server
 ORPHANS: NodeKey[dict[Key, list[Attempt]]] = NodeKey("durable.jobs.orphans")
 WAITS = "%s %r: the job %s (%s) waits for a release that can run it: %s"
@@ -116,6 +117,7 @@ class ServerJobs:
                 raise TooManyJobs(f"{state.store_key.kind} {state.key!r}", JOBS_MAX)
             raise TooManyJobs(f"the node {current_scheduler().node}", QUEUED_MAX)
         rows = state.pending_rows()
+        rows.reserve(JOB_BYTES + len(arguments), "a start of the job", function.name)
         count = fields[COUNT] = fields.get(COUNT, 0) + 1
         job_id = f"{hash64(f'{rows.life} {count} {now_ms}'.encode()):016x}"  # a restored backup repeats the count
         table = fields.setdefault(JOBS, {})

@@ -127,7 +127,7 @@ class Steps:
             if record.fingerprint != asked:
                 raise UsageError(OTHER_ARGUMENTS.format(name))
             del self._saved[name]
-        elif self._count + len(self._tasks) >= STEPS_MAX:
+        elif len(self._names) + len(self._saved) >= STEPS_MAX:
             raise UsageError(f"a job has at most {STEPS_MAX} steps, and {name!r} did not run: continue in a new job")
         elif self._size_bytes >= STEPS_BYTES_MAX:
             raise UsageError(f"the steps of a job store at most {STEPS_BYTES_MAX} bytes, and {name!r} did not run")

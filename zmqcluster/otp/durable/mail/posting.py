@@ -80,12 +80,15 @@ def post(
     """Add a letter to the writes of the running handler.
 
     Raises:
-        ConfigError: the store has no mail. EncodeError: an argument cannot be stored. Nothing was added.
+        ConfigError: the store has no mail. EncodeError: an argument cannot be stored.
+        CommitTooLarge: the handler has added too much. After any of these nothing was added.
     """
     writer: Any = state.writer
     if writer.stage is Stage.NO_ROWS:
         raise ConfigError(f"{writer.store!r} cannot hold messages between workers: use SQLite or PostgreSQL")
-    body = new_body(method, arguments, keywords, once_key, state.pending_rows().life)
+    rows = state.pending_rows()
+    body = new_body(method, arguments, keywords, once_key, rows.life)
+    rows.reserve(len(to.name) + len(body.arguments), "a message for", method)
     post_body(state, to, body, writer.unix_ms_after(delay_s) if delay_s > 0 else 0)
 
 

@@ -22,10 +22,9 @@ from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.stores.row_store import Page, RowRange
 
-__all__ = ["PAGE_ROWS", "VALUE_BYTES_MAX", "WRITTEN_BYTES_MAX", "Collection", "Row"]
+__all__ = ["PAGE_ROWS", "VALUE_BYTES_MAX", "Collection", "Row"]
 
 VALUE_BYTES_MAX = 1024 * 1024
-WRITTEN_BYTES_MAX = 64 * 1024 * 1024  # by one handler, which is one commit
 PAGE_ROWS = 256
 
 T = TypeVar("T")
@@ -104,14 +103,11 @@ class Collection(StoredInRows):
             raise StateNotEncodable(f"{self._place}[…]", problem)
         return encoded
 
-    def _writes(self) -> WriteSet:
+    def _writes(self, size_bytes: int = 0) -> WriteSet:
         state = self._state
         if not state.is_running_now():
             self._check_other_task()
-        writes: WriteSet = state.rows.writes()
-        if writes.size_bytes > WRITTEN_BYTES_MAX:
-            problem = f"one commit has at most {WRITTEN_BYTES_MAX} bytes of rows; write them in several messages"
-            raise StateNotEncodable(self._place, problem)
+        writes: WriteSet = state.rows.reserve(size_bytes, "a write to", self._name)
         return writes
 
     def _check_other_task(self) -> None:
@@ -124,7 +120,7 @@ class Collection(StoredInRows):
             raise UsageError(f"{self!r} is written by a task after its server has exited: send the server a message")
 
     def _put(self, collection: str, key: bytes, value: object, encoded: bytes | None) -> None:
-        self._writes().put(collection, key, encoded)
+        self._writes(len(key) + len(encoded or b"")).put(collection, key, encoded)
         reads = self._state.rows.reads
         if reads.values:
             reads.on_written((collection, key), value)

@@ -54,7 +54,7 @@ class Log(Collection, Generic[T]):
         """Add ``item`` as it is now; return its position.
 
         Raises:
-            StateNotEncodable: it cannot be encoded, or is too large. The log is unchanged.
+            StateNotEncodable, CommitTooLarge: it cannot be encoded, or is too large. The log is unchanged.
         """
         encoded, head = self._encoded(item), self._head
         position: int = head[END]

@@ -483,6 +483,26 @@ async def test_jobs_and_steps_are_bounded(desk, monkeypatch):
         await run(lambda _: asyncio.gather(*(zc.step(name, asyncio.sleep, 1) for name in "abc")))
 
 
+@pytest.mark.parametrize("kind", ["step", "sleep"])
+async def test_concurrent_steps_count_once_against_the_bound(desk, monkeypatch, kind):
+    async def one(name):
+        await (zc.sleep(name, 1) if kind == "sleep" else zc.step(name, asyncio.sleep, 0))
+
+    async def body(_, count):
+        await zc.step("first", asyncio.sleep, 0)
+        await zc.sleep("ends the attempt", 120)
+        tasks = []
+        for n in range(count - 2):
+            tasks.append(asyncio.create_task(one(f"step {n}")))
+            await asyncio.sleep(0)
+        return len(await asyncio.gather(*tasks))
+
+    monkeypatch.setattr(steps, "STEPS_MAX", 20)
+    assert await run(lambda desk: body(desk, 20)) == 18
+    with pytest.raises(zc.JobFailed, match="at most 20 steps, and 'step 18' did not run"):
+        await run(lambda desk: body(desk, 21))
+
+
 @pytest.mark.parametrize("policy", ["drop_new", "drop_old", "refuse"])
 async def test_concurrent_steps_pass_a_full_mailbox_and_survive_a_kill(desk, monkeypatch, policy):
     async def body(_):

@@ -14,7 +14,7 @@ from tests.support.releases import Releases
 from tests.support.releases import release as release
 from tests.unit.otp.durable.rows.scripted import Chat, Note, contents, run, running
 from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.rows import collection
+from zmqcluster.otp.durable import pending_rows
 
 MISTAKES = {
     "self.turns = []": "Chat.turns is a Log, which is never assigned",
@@ -105,7 +105,7 @@ async def test_value_may_be_changed_before_a_refusal_or_in_a_later_handler(store
 
 
 async def test_writes_of_one_handler_are_bounded(store: SlowStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collection, "WRITTEN_BYTES_MAX", 10_000)
+    monkeypatch.setattr(pending_rows, "COMMIT_BYTES_MAX", 10_000)
     async with running() as chat:
         for _ in range(3):
             await run(chat, lambda self: self.turns.extend(range(50)))
