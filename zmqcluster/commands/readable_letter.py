@@ -12,15 +12,20 @@ from zmqcluster.otp.durable.mail.body import body_of
 from zmqcluster.otp.durable.mail.descriptions import describe, short_id
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["readable_letter"]
+__all__ = ["readable_letter", "values_of_letter"]
 
 
 def readable_letter(letter: Letter, now_ms: int) -> dict[str, Any]:
-    """Return the fields of a letter as values of JSON. ``arguments`` and ``keywords`` are None if it is malformed."""
+    """Return ``values_of_letter`` as values of JSON."""
+    return {name: shown(value) for name, value in values_of_letter(letter, now_ms).items()}
+
+
+def values_of_letter(letter: Letter, now_ms: int) -> dict[str, Any]:
+    """Return the fields of a letter. ``arguments`` and ``keywords`` are None if it is malformed."""
     found, sender = describe(letter), letter.sender
     arguments = keywords = None
     with suppress(DecodeError, TypeError, ValueError):  # its problem says so
-        arguments, keywords, *_ = shown(readable_value(body_of(letter).arguments))
+        arguments, keywords, *_ = readable_value(body_of(letter).arguments)
     is_delayed = found.status == "pending" and (letter.due_ms or 0) > now_ms
     return {
         "id": short_id(letter),

@@ -19,7 +19,7 @@ DAMAGED = (DecodeError, AttributeError, TypeError, ValueError)
 
 
 class ReadableRows:
-    """``attributes`` are the Logs and Tables of ``state`` by name; none if it is damaged. Results fit JSON."""
+    """``attributes`` are the Logs and Tables of ``state`` by name; none if it is damaged."""
 
     def __init__(self, state: bytes) -> None:
         self.attributes: dict[str, Head] = {}
@@ -51,11 +51,15 @@ class ReadableRows:
         return found
 
     def fields_of(self, collection: str, key: bytes, value: bytes) -> dict[str, Any]:
+        """Return ``values_of`` a row, as values of JSON."""
+        return {name: shown(each) for name, each in self.values_of(collection, key, value).items()}
+
+    def values_of(self, collection: str, key: bytes, value: bytes) -> dict[str, Any]:
         """Return attribute, key and value of a row; nothing if it is internal, damaged, or waits for its deletion."""
         if (known := self._collections.get(collection)) is None or not known[2] <= key < known[3]:
             return {}
         name, head = known[:2]
         try:
-            return {"attribute": name, "key": shown(head.decode_key(key)), "value": shown(readable_value(value))}
+            return {"attribute": name, "key": head.decode_key(key), "value": readable_value(value)}
         except DAMAGED:
             return {}

@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Any
 
 from zmqcluster.commands.command import DONE, FAILED, to_json
+from zmqcluster.commands.readable_jobs import jobs_with_rows, readable_jobs
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import encode
@@ -151,27 +152,20 @@ class StateExport:
         line, entries = self._state_line(name, saved), _entries(saved)
         readable, life = ReadableRows(saved.state), _life_with_rows(entries)
         omitted = ["rows"] * bool(readable.attributes) + ["mail"] * bool(letters_count)
-        jobs = await self._jobs(name, saved) if JOBS_COUNT in entries else {}
         if readable.attributes and self._rows is not None and "state" in line:
             line["state"] |= await readable.overviews(self._rows, Key(self._kind, name), life)
         elif life and not omitted:
             whole = None if sys.stdout.isatty() else await self._with_rows(name)
             if whole is not None:
-                return whole | jobs
+                return whole
             omitted.append("rows of jobs" if JOBS_COUNT in entries else "replies of once")
         if omitted:
             line.pop("encoded", None)
             line |= {"messages": letters_count} if letters_count else {}
             line["omitted"] = " and ".join(omitted)
-        return line | jobs
-
-    async def _jobs(self, name: str, saved: Saved) -> Line:
-        jobs = [] if self._rows is None else await saved_jobs(self._rows, Key(self._kind, name), saved.state)
-        described = [
-            {"id": job.id, "name": job.name, "status": job.status, "steps": [step.name for step in job.steps]}
-            for job in jobs
-        ]
-        return {"jobs": described} if described else {}
+        if JOBS_COUNT in entries and self._rows is not None:
+            line |= readable_jobs(await saved_jobs(self._rows, Key(self._kind, name), saved.state))
+        return line
 
     async def _with_rows(self, name: str) -> Line | None:
         """Return the one line of a server without a Log or a Table: release 0.1.0 had its replies there."""
@@ -181,12 +175,13 @@ class StateExport:
                 return None
             rows, size_bytes = [], 0
             async for row in self._rows.rows_of(Key(self._kind, name), _life_with_rows(_entries(saved))):
-                rows.append([*row])
+                rows.append(row)
                 size_bytes += len(row.key) + len(row.value)
                 if size_bytes > INLINE_BYTES_MAX:
                     return None
             if (await self._load(name)).revision == saved.revision:
-                return self._state_line(name, saved) | {"encoded_rows": _encoded(rows)}
+                line = self._state_line(name, saved) | {"encoded_rows": _encoded([[*row] for row in rows])}
+                return line | readable_jobs(jobs_with_rows(saved.state, rows))
         return None
 
     # --- all lines of a server

@@ -164,7 +164,7 @@ class StateImport:
 
     async def _add(self, server: Server | None) -> None:
         if server is not None:
-            self._batch[server.exported.key] = server  # of two lines for one server, the later counts
+            self._batch[server.exported.key] = server  # a file may repeat a server
             if self._is_full() or server.loaded is not None:
                 await self._flush()
 

@@ -15,10 +15,16 @@ from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.shapes.library_shape import SECRET
 from zmqcluster.otp.durable.state_format import noted_entries
 
-__all__ = ["CLASS", "is_internal", "readable_state", "readable_value", "shown"]
+__all__ = ["CLASS", "KeyText", "is_internal", "readable_state", "readable_value", "shown"]
 
 CLASS = "$class"
 HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
+
+
+class KeyText(str):
+    """The text of a key that is no string or number, such as a tuple."""
+
+    __slots__ = ()
 
 
 def readable_state(encoded: bytes) -> dict[str, Any]:
@@ -53,7 +59,7 @@ def _readable(content: bytes, depth: int) -> Any:
         return _parts(content, depth)
     if tag >> 4 == 0x8 or tag in (0xDE, 0xDF):
         parts = _parts(content, depth)
-        keys = [key if key is None or isinstance(key, str | int | float) else str(key) for key in parts[::2]]
+        keys = [key if key is None or isinstance(key, str | int | float) else KeyText(key) for key in parts[::2]]
         return dict(zip(keys, parts[1::2], strict=True))
     return _extension(content, depth) if tag in HEADER_BYTES else decode(content)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 from collections.abc import AsyncIterator, Callable
 from decimal import Decimal
@@ -220,6 +221,13 @@ def test_an_import_does_not_overwrite_a_commit_between_its_steps(
         (lambda lines: [lines[0], lines[1] | {"value": 5}, *lines[2:]], "row was edited"),
         (lambda lines: [lines[-1] | {"message": {"arguments": [11]}}], "message was edited"),
         (lambda lines: [lines[0] | {"continued": False}], "lacks the rows of audit"),
+        (lambda lines: [lines[0] | {"balance": 5}, *lines[1:]], "field 'balance' would not be saved"),
+        (lambda lines: [lines[0] | {"state": {"zc.alarms": {}}}, *lines[1:]], "'zc.alarms' is no plain attribute"),
+        (lambda lines: [lines[0] | {"state": {"audit": []}}, *lines[1:]], "'audit' is no plain attribute"),
+        (lambda lines: [lines[0], {"kind": KIND, "name": "ada", "value": 5}, *lines[1:]], "cannot add one"),
+        (lambda lines: [lines[-1] | {"message": lines[-1]["message"] | {"due": "now"}}], "edited at ['due']"),
+        (lambda lines: [lines[-1] | {"encoded_message": "*" + lines[-1]["encoded_message"]}], "not base64"),
+        (lambda lines: [{"kind": KIND, "name": "ada", "version": 1, "state": {}}, *lines], "another state of"),
     ],
 )
 def test_a_file_that_lacks_or_changes_a_part_is_refused(
@@ -227,6 +235,26 @@ def test_a_file_that_lacks_or_changes_a_part_is_refused(
 ) -> None:
     assert terminal.load(change(terminal.export())) == 2
     assert problem in terminal.err and not terminal.stores["new"].rows
+
+
+def test_a_name_that_an_object_has_twice_is_refused(terminal: Terminal) -> None:
+    Path("twice.jsonl").write_text('{"kind": "k", "name": "a", "version": 1, "state": {"total": 5, "total": 1}}')
+    assert terminal.run("states", "--import", "twice.jsonl", store="new") == 2 and "'total' twice" in terminal.err
+
+
+def test_exports_that_overlap_are_joined(terminal: Terminal) -> None:
+    lines = terminal.export()
+    assert terminal.load(terminal.lines("states", KIND, "ada", "--all") + lines) == 0
+    assert contents(terminal.export("new")) == contents(lines)
+
+
+def test_a_worker_that_is_renamed_in_the_file_gets_its_refunds(terminal: Terminal) -> None:
+    async def freeze() -> None:
+        await accounts["cy"].freeze(True)
+
+    assert terminal.load(json.loads(json.dumps(terminal.export()).replace('"ada"', '"ava"'))) == 0
+    run_accounts(terminal.stores["new"], freeze)
+    assert run_accounts(terminal.stores["new"], balances, 2 * LATER_S) == {"ava": 95, "bob": 0, "cy": 0, "ice": 0}
 
 
 def test_a_store_without_rows_refuses_them(terminal: Terminal) -> None:

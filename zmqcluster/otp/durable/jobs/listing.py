@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -13,7 +13,17 @@ from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.row_store import Page, RowRange, RowStore
 from zmqcluster.stores.store import Key
 
-__all__ = ["JobInfo", "StepInfo", "infos_of", "inline_rows", "jobs_in", "records_in", "rows_of_job", "saved_jobs"]
+__all__ = [
+    "JobInfo",
+    "StepInfo",
+    "infos_of",
+    "inline_rows",
+    "jobs_in",
+    "records_in",
+    "rows_of_job",
+    "saved_jobs",
+    "with_steps",
+]
 
 PAGE_ROWS = 1_000
 
@@ -81,13 +91,18 @@ async def saved_jobs(store: RowStore, key: Key, state: bytes | None) -> list[Job
 
     jobs, life, records = [], entry_of(state, LIFE) or 0, records_in(state)
     for job in jobs_in(state):
-        steps: dict[tuple[int, str], StepInfo] = {}
-        async for name, row in rows_of_job(read, key, life, job.id, records[job.id]):
-            if name:
-                step = StepRecord.of(row)
-                steps[step.number, name] = StepInfo(name, step.status, step.at_ms, len(step.value))
-        jobs.append(replace(job, steps=tuple(steps[each] for each in sorted(steps))))
+        jobs.append(with_steps(job, [each async for each in rows_of_job(read, key, life, job.id, records[job.id])]))
     return jobs
+
+
+def with_steps(job: JobInfo, rows: Iterable[tuple[str, bytes]]) -> JobInfo:
+    """Return a job with the steps in its rows, which are those of ``rows_of_job``."""
+    steps: dict[tuple[int, str], StepInfo] = {}
+    for name, row in rows:
+        if name:
+            step = StepRecord.of(row)
+            steps[step.number, name] = StepInfo(name, step.status, step.at_ms, len(step.value))
+    return replace(job, steps=tuple(steps[each] for each in sorted(steps)))
 
 
 def inline_rows(record: JobRecord) -> dict[str, bytes]:
