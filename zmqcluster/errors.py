@@ -79,6 +79,7 @@ __all__ = [
     "StateTooLarge",
     "StateTooNew",
     "StateUnreachable",
+    "StoreTimeout",
     "SupervisionError",
     "TooManyJobs",
     "UnsendableReply",
@@ -690,6 +691,14 @@ class StateUnreachable(ClusterError):
     name: str
     nodes: str
     wait_s: float
+
+
+class StoreTimeout(ProcessError):
+    """{0.store} serves other requests, but has not finished this one: {0.cause}. A change may have been saved."""
+
+    FIELDS = ("store", "cause")
+    store: str
+    cause: str
 
 
 class StateTooNew(ProcessError):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -17,6 +18,7 @@ from typing import Any
 
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
 USER = "nobody"  # PostgreSQL does not run as root
 AS_USER: dict[str, Any] = {"user": USER} if os.geteuid() == 0 else {}
@@ -32,6 +34,25 @@ def new_database(options: str = "") -> str:
     return f"postgresql://test@/{name}?host={folder}"
 
 
+def new_role(url: str, attributes: str = "") -> tuple[str, str]:
+    """Create a role that is no superuser. Return its name, and ``url`` for it."""
+    name = f"role_{next(_numbers)}"
+    sql(url, f"CREATE ROLE {name} LOGIN {attributes}")
+    return name, re.sub(r"//\w+@", f"//{name}@", url)
+
+
+def new_hosted_database() -> str:
+    """Return the URL of an empty database for its owner, who is no superuser, as at a provider."""
+    url = new_database()
+    owner, owners_url = new_role(url)
+    sql(url, f"ALTER DATABASE {conninfo_to_dict(url)['dbname']} OWNER TO {owner}")
+    return owners_url
+
+
+def as_superuser(url: str) -> str:
+    return re.sub(r"//\w+@", "//test@", url)
+
+
 def sql(url: str, text: str) -> list[Any]:
     """Run SQL on a connection of its own, and return its rows."""
     with psycopg.connect(url, autocommit=True, client_encoding="UTF8") as connection:
@@ -40,7 +61,10 @@ def sql(url: str, text: str) -> list[Any]:
 
 
 def postgres_program(name: str) -> Path | None:
-    """Return the path of a program of PostgreSQL, which Debian does not put on the PATH."""
+    """Return the path of a program of PostgreSQL: in the folder PG_BIN, on the PATH, or where Debian has it."""
+    if chosen := os.environ.get("PG_BIN"):
+        assert Path(chosen, name).exists(), f"PG_BIN is {chosen}, which has no {name}"
+        return Path(chosen, name).resolve()
     found = shutil.which(name) or max(map(str, Path("/usr/lib/postgresql").glob(f"*/bin/{name}")), default=None)
     return None if found is None else Path(found).resolve()
 

@@ -13,7 +13,7 @@ of change are always accepted:
 
 A store of your own needs the methods of ``Store``. They raise OSError or TimeoutError while the store is
 unreachable, and are then retried. A store that detects a restored backup raises RevisionsWentBack. Any other error
-terminates the servers that wait for the request.
+terminates the servers that wait for the request, and so does a TimeoutError that recurs while other commits succeed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The requests about rows and mail read a few pages of large tables, whatever the statistics say."""
+"""The requests of the store read a few pages of large tables, whatever the statistics say."""
 
 from __future__ import annotations
 
@@ -21,10 +21,12 @@ PAGES = Statement("""
 SELECT sum(pg_stat_get_xact_blocks_fetched(oid))::bigint FROM pg_class WHERE relname LIKE 'zmqcluster%'
 """)
 WITHOUT_STATISTICS = """
+ALTER TABLE zmqcluster_state SET (autovacuum_enabled = off);
 ALTER TABLE zmqcluster_rows SET (autovacuum_enabled = off); ALTER TABLE zmqcluster_mail SET (autovacuum_enabled = off);
 ANALYZE zmqcluster_state, zmqcluster_rows, zmqcluster_mail
 """
 FILL = """
+INSERT INTO zmqcluster_state SELECT 'k', 'other ' || n, 1, 'w', 1, 's', 99 FROM generate_series(1, {0}0) n;
 INSERT INTO zmqcluster_rows SELECT 'k', 'ready', NULL, 1, 'log', int8send(n), 'v' FROM generate_series(1, {0}0) n;
 INSERT INTO zmqcluster_mail SELECT 'k', name, NULL, int8send(n), 'k', 's', due_ms, convert_to(repeat('b', 100), 'UTF8')
 FROM (VALUES ('ready', 0), ('late', 5), ('delayed', 99), ('parked', NULL)) AS inbox(name, due_ms),
@@ -58,7 +60,13 @@ async def first_ten(items: AsyncIterator[Any]) -> None:
 
 async def pages_read(store: CountingStore) -> dict[str, int]:
     own, other = (Letter(KEY, letter_id, KEY, 0, b"") for letter_id in (b"own", b"other"))
+    plain = Change(Key("k", "plain"), "w", 0, 1, b"")
     requests = {
+        "save": store.save([plain]),
+        "load": store.load([KEY, plain.key]),
+        "check": store.check([plain]),
+        "forget": store.save([plain._replace(state=None)]),
+        "states": first_ten(store.states("k")),
         "append": store.write(written=[("log", b"x", b"v"), ("log", b"y", None)], sent=[own, other]),
         "trim": store.write(deleted=[("log", b"x", b"y")], consumed=[own.id]),
         "first": store.read_rows([RowRange(KEY, 1, "log", b"", b"z", 20)]),
@@ -92,7 +100,8 @@ def test_each_request_reads_a_few_pages(letters_count: int, monkeypatch: pytest.
         store = CountingStore(url)
         await store.identity()
         sql(url, WITHOUT_STATISTICS)
-        await pages_read(store)
+        for _ in range(6):  # PostgreSQL then keeps a plan
+            await pages_read(store)
         sql(url, FILL.format(letters_count))
         for case in ("kept plans", "stale statistics", "current statistics"):
             found = await pages_read(store)

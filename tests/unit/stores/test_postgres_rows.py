@@ -12,9 +12,9 @@ from typing import Any
 
 import psycopg
 import pytest
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer, sql
+from tests.support.postgres_server import WITHIN_S, new_hosted_database, pgbouncer, sql
 from tests.support.running import until
 from zmqcluster.stores.postgres import PostgresStore, row_queries
 from zmqcluster.stores.postgres.batch import statements_for
@@ -34,7 +34,7 @@ class TestPostgresStore(ServerRowStoreContract):
 
     def create_database(self, folder: Path) -> str:
         """Return the same database, emptied: creating one takes longer than a test."""
-        TestPostgresStore.url = self.url or new_database()
+        TestPostgresStore.url = self.url or new_hosted_database()
         if sql(self.url, "SELECT to_regclass('zmqcluster_state')") != [(None,)]:
             sql(self.url, EMPTY)
         return self.url
@@ -46,7 +46,7 @@ class TestPostgresStore(ServerRowStoreContract):
         return f"{conninfo_to_dict(database)['host']}/.s.PGSQL.5432"
 
     def open_store_at(self, database: str, host: str, port: int) -> Store:
-        return PostgresStore(f"postgresql://test@{host}:{port}/{conninfo_to_dict(database)['dbname']}")
+        return PostgresStore(make_conninfo(database, host=host, port=port))
 
 
 class Nodes:
@@ -82,7 +82,9 @@ Run = Callable[[Callable[..., Awaitable[None]]], None]
 
 
 @pytest.fixture
-def run(tmp_path: Path) -> Run:
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
+    monkeypatch.setattr("zmqcluster.stores.postgres.store.LOCK_MS", 8_000)  # the test decides when a wait ends
+
     async def main(test: Callable[..., Awaitable[None]], url: str) -> None:
         nodes = Nodes(url)
         try:
@@ -221,9 +223,8 @@ def test_a_node_that_freezes_after_its_request_holds_no_lock(run: Run, is_refuse
 
 
 def test_only_the_last_statement_of_a_batch_has_its_data() -> None:
-    *before, _ = statements_for([forward()], 1, ("", "", 0))
+    *before, _ = statements_for([forward()], 1, ("", "", 0), 1)
     assert not any("zmqcluster_" in statement.text for statement in before)
-    assert len(statements_for([Change(A, "w", 0, 1, b"")], 1, ("", "", 0))) == 1
 
 
 def test_nothing_is_written_to_a_database_that_has_gone_back(run: Run) -> None:

@@ -167,15 +167,15 @@ def test_without_its_standby_a_request_is_given_up_uncancelled_and_no_more_pile_
 
 def test_a_slow_primary_keeps_its_request(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(postgres_client, "LATE_S", 0.01)
-    sessions = "SELECT sessions FROM pg_stat_database WHERE datname = 'template1'"
+    searches, connect = [], postgres_primary.PrimarySearch.connect
+    monkeypatch.setattr(postgres_primary.PrimarySearch, "connect", lambda it: searches.append(it) or connect(it))
 
     async def main() -> None:
         store = PostgresStore(pair.primary.url.replace("/postgres?", "/template1?"))
         await store.identity()
         with frozen(pair.primary, "datname = 'template1' AND state = 'idle'"):
-            before = sql(pair.primary.url, sessions)[0][0]
             saving = asyncio.create_task(store.save([Change(Key("donors", "slow"), "a", 0, 1, b"1")]))
-            await until(lambda: sql(pair.primary.url, sessions)[0][0] > before + 3, WITHIN_S)  # it has searched
+            await until(lambda: len(searches) > 4, WITHIN_S)
         assert await saving == [True]
         await store.close()
 

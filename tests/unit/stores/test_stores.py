@@ -7,9 +7,9 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from tests.support.postgres_server import new_database
+from tests.support.postgres_server import new_hosted_database
 from tests.support.redis_contract import RedisContract
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.node import Node
@@ -68,7 +68,7 @@ class TestPostgresStore(SqlContract, ServerStoreContract):
     test_acknowledged_change_survives_a_crash_of_the_server = None  # other tests share it; see test_postgres*.py
 
     def create_database(self, folder: Path) -> str:
-        return new_database()
+        return new_hosted_database()
 
     def open_store(self, database: str) -> Store:
         return PostgresStore(database)
@@ -77,7 +77,7 @@ class TestPostgresStore(SqlContract, ServerStoreContract):
         return f"{conninfo_to_dict(database)['host']}/.s.PGSQL.5432"
 
     def open_store_at(self, database: str, host: str, port: int) -> Store:
-        return PostgresStore(f"postgresql://test@{host}:{port}/{conninfo_to_dict(database)['dbname']}")
+        return PostgresStore(make_conninfo(database, host=host, port=port))
 
 
 class TestRedisStore(RedisContract):
@@ -108,7 +108,7 @@ def test_tombstone_expires_and_a_recreated_server_refuses_stale_instances(
 
 
 def test_many_nodes_create_the_tables_of_postgresql_at_the_same_time() -> None:
-    url = new_database()
+    url = new_hosted_database()
 
     async def main() -> None:
         stores = [PostgresStore(url) for _ in range(12)]

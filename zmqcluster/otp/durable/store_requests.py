@@ -1,16 +1,27 @@
-"""Requests to the store of a node: retries each one until it is answered, and tracks the store's current problem."""
+"""Requests to the store of a node: waits out outages, isolates the rows that fail, and tracks the store's problem.
+
+    OSError ──────────────────────────────────> an outage: retry until the store answers
+    TimeoutError ──> probe ──it fails too─────> an outage
+                       └─────it is committed──> the request is at fault: split it
+    another error ────────────────────────────> the store refuses the request: split it
+
+A row that is refused gets that error. One that times out by itself, twice with a probe after each, gets StoreTimeout.
+The probe is a commit, because a store that cannot write may still answer queries.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import TypeVar
 
-from zmqcluster.errors import ConfigError
+from zmqcluster.errors import ConfigError, StoreTimeout
 from zmqcluster.node_log import RateLimit
-from zmqcluster.stores.store import RevisionsWentBack, Store
+from zmqcluster.otp.durable.request_breaker import RequestBreaker
+from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Store
 
 __all__ = ["Request", "StoreRequests"]
 
@@ -22,6 +33,10 @@ SLOW_S = 5.0  # a slower request is logged as a warning
 LATE_S = 1.0  # a slower request is named in timeout errors, and makes backlogged servers refuse calls
 OUTAGE_MS = 5_000  # minimum time between two log lines about outages: a flapping store fails every other request
 HEARD_S_MAX = 15.0  # how long a problem reported by another node is valid; that node repeats it at each retry
+PATIENCE_S = 2.0  # for which a request that times out is retried at least, though all others wait
+IMPATIENT_S = 10.0  # after a row was given up, others get no such time: many may be locked together
+SINGLES_MAX = 32  # a timeout takes far longer than an answer, so a request is split into many parts at once
+PROBE = Key("zc.probes", "store")  # it never has a state
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -57,6 +72,9 @@ class StoreRequests:
         self._outages = RateLimit(OUTAGE_MS)
         self._is_outage_logged = False
         self._heard: dict[str, tuple[int, str]] = {}  # by node: when it reported a problem, and the text
+        self._breaker = RequestBreaker()
+        self._suspect_since_s = 0.0  # the start of the open request, or the last sign of an outage since
+        self._impatient_until_s = -math.inf
 
     def problem(self) -> str:
         """Return a sentence on which store fails, since when and why, as seen by any node; "" if none fails."""
@@ -77,55 +95,120 @@ class StoreRequests:
         self._heard[node] = self._unix_ms(), problem
 
     async def ask(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
-        """Retry until the store answers. If it refuses a request, each row gets an answer or an error of its own.
+        """Return an answer or an error for each row. A change with an error may have been saved.
 
         Raises:
             RevisionsWentBack: as the store.
         """
-        self._timer = asyncio.get_running_loop().call_later(LATE_S, self._on_timer)
+        loop = asyncio.get_running_loop()
+        self._timer, self._suspect_since_s = loop.call_later(LATE_S, self._on_timer), loop.time()
         try:
-            answers = await self._ask_until_answered(request, rows)
+            return await (self._ask_past_breaker if self._breaker else self._ask)(request, rows)
         finally:
             self._timer.cancel()
             if self._is_late:
                 self._is_late = False
                 self._on_late(False)
-        return await self._ask_for_parts(request, rows, answers) if isinstance(answers, Exception) else answers
 
-    async def _ask_until_answered(self, request: Request[R, T], rows: list[R]) -> list[T | Exception] | Exception:
-        """Return the answers, or the error with which the store refuses the request."""
-        pause_s = RETRY_S_MIN
-        began_ms = self._unix_ms()
+    async def _ask_past_breaker(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
+        now_s = _now_s()
+        self._breaker.expire(now_s)
+        refusals = [self._breaker.refusal(_subject(request, row), now_s) for row in rows]
+        sent = [row for row, refusal in zip(rows, refusals, strict=True) if refusal is None]
+        answers = await self._ask(request, sent) if sent else []
+        for row, answer in zip(sent, answers, strict=True):
+            if not isinstance(answer, Exception):
+                self._breaker.on_answer(_subject(request, row))
+        left = iter(answers)
+        return [next(left) if each is None else StoreTimeout(repr(self._store), each) for each in refusals]
+
+    async def _ask(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
+        began_s = _now_s()
+        outcome = await self._ask_during_outage(request, rows)
+        if not isinstance(outcome, Exception):
+            return outcome
+        if isinstance(outcome, TimeoutError):
+            if len(rows) == 1:
+                return [self._give_up(request, rows[0], _text_of(outcome), began_s)]
+            part_count = 1 if len(rows) <= SINGLES_MAX else math.isqrt(len(rows))
+        elif (refusal := await self._refusal_of_all()) is not None:
+            return [ConfigError(refusal) for _ in rows]  # each raise adds to the traceback of an error
+        elif len(rows) == 1:
+            self._log_refusal(repr(outcome))
+            return [outcome]
+        else:
+            part_count = math.ceil(len(rows) / 2)
+        answers: list[T | Exception] = []
+        for first in range(0, len(rows), part_count):
+            answers += await self._ask(request, rows[first : first + part_count])
+        return answers
+
+    async def _ask_during_outage(self, request: Request[R, T], rows: list[R]) -> list[T | Exception] | Exception:
+        """Return the answers, or an error for which the request is at fault."""
+        pause_s, began_ms, faults_count = RETRY_S_MIN, self._unix_ms(), 0
         while True:
             try:
                 answers = await self._ask_once(request, rows)
-                if self._is_outage_logged:
-                    log.warning("%r works again", self._store)
-                self._failure, self._is_outage_logged = "", False
-                return answers
-            except (OSError, TimeoutError) as problem:
-                if not self._is_outage_logged and self._outages.allows("", self._unix_ms()):
-                    self._is_outage_logged = True
-                    log.warning("%r fails, and is retried until it works; changes wait: %s", self._store, problem)
-                self._failure = f"{self._store!r} has failed since {_clock(began_ms)}: {str(problem).rstrip('.?')}."
-                self._on_problem(self._failure)
-                await asyncio.sleep(pause_s)
+            except OSError as problem:
+                self._on_failure(problem, began_ms)
+                faults_count = faults_count + 1 if await self._is_at_fault(problem) else 0
+                if (faults_count and len(rows) > 1) or (faults_count > 1 and self._has_waited(PATIENCE_S)):
+                    self._on_success()
+                    return problem
+                await asyncio.sleep(RETRY_S_MIN if faults_count == 1 else pause_s)
                 pause_s = min(2 * pause_s, RETRY_S_MAX)
             except RevisionsWentBack:
                 raise
             except Exception as error:
                 return error
+            else:
+                self._on_success()
+                return answers
 
-    async def _ask_for_parts(self, request: Request[R, T], rows: list[R], error: Exception) -> list[T | Exception]:
-        """Find out which rows the store refuses, after it has refused them together with ``error``."""
-        refusal = await self._refusal_of_all()
-        if refusal is not None:
-            return [ConfigError(refusal) for _ in rows]  # each raise adds to the traceback of an error
-        if len(rows) == 1:
-            self._log_refusal(repr(error))
-            return [error]
-        half = len(rows) // 2
-        return [*await self.ask(request, rows[:half]), *await self.ask(request, rows[half:])]
+    async def _is_at_fault(self, problem: OSError) -> bool:
+        """Whether a request has timed out in a store that works. Quick failures are first retried without a probe."""
+        if isinstance(problem, TimeoutError):
+            if not self._has_waited(LATE_S):
+                return False
+            try:
+                await self._ask_once(self._probe, [PROBE])
+                return True
+            except OSError:
+                pass
+            except Exception as error:  # a refusal is an answer too, as for a role that only reads
+                self._log_refusal(repr(error))
+                return True
+        self._suspect_since_s = _now_s()
+        return False
+
+    async def _probe(self, keys: list[Key]) -> Sequence[bool | None]:
+        """Commit a deletion: a store accepts it from every node, and raises no RevisionsWentBack for it."""
+        (found,) = await self._store.load(keys)
+        return await self._store.save([Change(keys[0], f"probe {self._unix_ms()}", found.revision, 1, None)])
+
+    def _has_waited(self, wait_s: float) -> bool:
+        return _now_s() >= self._suspect_since_s + wait_s or _now_s() < self._impatient_until_s
+
+    def _give_up(self, request: Request[R, T], row: R, cause: str, began_s: float) -> StoreTimeout:
+        now_s, (sort, key) = _now_s(), _subject(request, row)
+        self._impatient_until_s = now_s + IMPATIENT_S
+        self._breaker.on_timeout((sort, key), cause, now_s - began_s, now_s)
+        if self._logged.allows(cause, self._unix_ms()):
+            server = f" for {key.kind} {key.name!r}" if isinstance(key, Key) else ""
+            log.error("%r serves other requests, so %s()%s is given up: %s", self._store, sort, server, cause)
+        return StoreTimeout(repr(self._store), cause)
+
+    def _on_failure(self, problem: OSError, began_ms: int) -> None:
+        if not self._is_outage_logged and self._outages.allows("", self._unix_ms()):
+            self._is_outage_logged = True
+            log.warning("%r fails, and is retried until it works; changes wait: %s", self._store, problem)
+        self._failure = f"{self._store!r} has failed since {_clock(began_ms)}: {_text_of(problem)}."
+        self._on_problem(self._failure)
+
+    def _on_success(self) -> None:
+        if self._is_outage_logged:
+            log.warning("%r works again", self._store)
+        self._failure, self._is_outage_logged = "", False
 
     async def _refusal_of_all(self) -> str | None:
         """Return why the whole store is unusable, such as a corrupted file; None if it only refuses single rows."""
@@ -163,6 +246,19 @@ class StoreRequests:
         if self._asked_ms is not None and self._late_count == round(SLOW_S / LATE_S):
             log.warning(SLOW, self._store, SLOW_S)
             self._on_problem(self.problem())
+
+
+def _subject(request: Request[R, T], row: R) -> tuple[str, Hashable]:
+    """Return the sort of a request, and the key of the server that one of its rows is about, if any."""
+    return getattr(request, "__name__", "request"), row if isinstance(row, Key) else getattr(row, "key", None)
+
+
+def _text_of(problem: Exception) -> str:
+    return str(problem).rstrip(".?") or type(problem).__name__
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()
 
 
 def _clock(unix_ms: int) -> str:

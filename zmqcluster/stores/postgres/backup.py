@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import groupby, islice
 from typing import Any, Final
@@ -12,6 +12,7 @@ import psycopg
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
+from zmqcluster.stores.postgres import row_security
 from zmqcluster.stores.postgres.schema import ADVICE, CHANGE_STAGE, FENCE, LOCK, STAGE
 from zmqcluster.stores.postgres.statement_parts import (
     FULL_NAME,
@@ -50,6 +51,19 @@ AS letter(kind, name, {LETTER})
 """)
 LIFE_ROWS: Final = f"SELECT kind, {FULL_NAME}, life, collection, key, value FROM zmqcluster_rows"
 LETTERS: Final = f"SELECT kind, {FULL_NAME}, {LETTER} FROM zmqcluster_mail"
+TABLES: Final = """
+SELECT name FROM unnest(ARRAY[
+    'zmqcluster_state', 'zmqcluster_store', 'zmqcluster_rows', 'zmqcluster_mail', 'zmqcluster_stage'
+]) AS name WHERE to_regclass(name) IS NOT NULL
+"""
+# Those of a role are meant for its short transactions. Each has the oldest supported major that knows it.
+TIMEOUTS = {
+    "statement_timeout": 13,
+    "lock_timeout": 13,
+    "idle_in_transaction_session_timeout": 13,
+    "transaction_timeout": 17,
+}
+RESTORE_LOCK_TIMEOUT = "30s"  # the commits of all nodes wait behind a restore that waits for its lock
 
 Connection = psycopg.Connection[Any]
 
@@ -57,12 +71,17 @@ Connection = psycopg.Connection[Any]
 def read_rows(conninfo: str) -> Generator[BackupItem, None, None]:
     """Return the stage, states, rows and mail as of one commit. Nodes are not blocked. Raises ConfigError, OSError."""
     url = PostgresUrl(conninfo)
-    with _transaction(url, "REPEATABLE READ") as connection:
-        if connection.execute("SELECT to_regclass('zmqcluster_state')").fetchone() == (None,):
-            raise ConfigError(f"{url} has no tables of zmqcluster: name the database that the program uses")
-        for (found,) in connection.execute("SELECT format FROM zmqcluster_store"):
+    with _transaction(url, "READ COMMITTED") as connection:
+        tables = [name for (name,) in connection.execute(TABLES)]
+    if "zmqcluster_state" not in tables:
+        raise ConfigError(f"{url} has no tables of zmqcluster: name the database that the program uses")
+    with _transaction(url, "REPEATABLE READ", tables) as connection:
+        formats = [found for (found,) in connection.execute("SELECT format FROM zmqcluster_store")]
+        for found in formats:
             check_format(url, found)
         stage = _stage(connection)
+        if stage is Stage.NO_ROWS and (max(formats, default=1) > 1 or "zmqcluster_mail" in tables):
+            raise ConfigError(f"{url} lacks the table zmqcluster_rows, so a backup would be incomplete. {ADVICE}")
         yield stage
         yield from _all(connection, ROWS)
         if stage is not Stage.NO_ROWS:
@@ -75,6 +94,7 @@ def restore_rows(conninfo: str, rows: Iterable[BackupItem], *, may_replace: bool
     asyncio.run(_create_tables(PostgresStore(conninfo)))
     url = PostgresUrl(conninfo)
     with _transaction(url, "READ COMMITTED") as connection:
+        connection.execute(f"SET LOCAL lock_timeout = '{RESTORE_LOCK_TIMEOUT}'".encode())
         connection.execute(LOCK.text.encode())  # the stage stays as it is
         connection.execute("LOCK TABLE zmqcluster_state IN EXCLUSIVE MODE")  # writers of rows and mail need it too
         if connection.execute("SHOW synchronous_commit").fetchone() == ("off",):
@@ -136,17 +156,29 @@ async def _create_tables(store: PostgresStore) -> None:
         await store.close()
 
 
+def _beginning(isolation: str, server_version: int) -> str:
+    """Return SQL that begins a transaction without time limits, in one round trip, and takes no snapshot."""
+    lifted = [f"SET LOCAL {name} = 0" for name, major in TIMEOUTS.items() if server_version >= major * 10_000]
+    return "; ".join([f"BEGIN ISOLATION LEVEL {isolation}", *lifted, "SET LOCAL row_security = off"])
+
+
 @contextmanager
-def _transaction(url: PostgresUrl, isolation: str) -> Iterator[Connection]:
+def _transaction(url: PostgresUrl, isolation: str, tables: Sequence[str] = ()) -> Iterator[Connection]:
+    """``tables`` are locked before the snapshot is taken, to which a table that is rewritten later would seem empty."""
     parameters: dict[str, Any] = {**url.parameters, "connect_timeout": url.connect_s}
     try:
-        with psycopg.connect(**parameters, prepare_threshold=None) as connection:
-            connection.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}".encode())
-            connection.execute("SET LOCAL statement_timeout = 0")
+        with psycopg.connect(**parameters, prepare_threshold=None, autocommit=True) as connection:
+            connection.execute(_beginning(isolation, connection.info.server_version).encode())
+            if tables:
+                connection.execute(f"LOCK TABLE {', '.join(tables)} IN ACCESS SHARE MODE".encode())
+            connection.execute(row_security.ALLOW_OPEN_POLICIES.encode())
             yield connection
+            connection.execute("COMMIT")
     except psycopg.OperationalError as error:
         raise OSError(f"{url}: {error}") from error
     except psycopg.errors.InsufficientPrivilege as error:
+        if error.diag.source_function == row_security.SOURCE:
+            raise ConfigError(f"{url}: {error.diag.message_primary}. {row_security.HIDDEN_ROWS}") from error
         raise ConfigError(f"{url}: {error}. The role needs the grants of docs/guides/postgresql.md") from error
     except psycopg.Error as error:
         raise ConfigError(f"{url}: {error}") from error

@@ -8,6 +8,9 @@ holds no lock. It locks no state but those of its changes, so senders and receiv
 The column ``writer`` ends with two numbers. That of the request keeps an abandoned request, which may arrive after
 later ones, from replacing their state. That of the last ``RowChange`` keeps its writes from being repeated.
 
+The server cancels it after a time that grows with its size, before the node would give up. A statement that is merely
+abandoned would run on, and keep the states of all its changes locked.
+
 All parts of a statement read the snapshot from before it waited for a lock, except ON CONFLICT, which sees the locked
 state and therefore decides. If another transaction has written that server's rows or inbox meanwhile, it was a
 successor or the same change, and this one is not accepted. Only a command deletes a letter without locking the state;
@@ -39,16 +42,25 @@ from zmqcluster.stores.store import Change
 __all__ = ["LETTER_IS_GONE", "is_committed", "statements_for", "writer_in"]
 
 LETTER_IS_GONE = "22012"  # division by zero: plain SQL has no other way to raise an error
+WORK_S, WORK_BYTES_PER_S, ROW_BYTES = 10.0, 256 * 1024, 64  # the time for a batch: a tenth of a slow server's speed
+CANCEL_S = 1.0  # for the news that it was cancelled
+# A shorter statement_timeout of the role stays in force.
+LIMITED = f"""{BY_INDEX.text},
+    CASE WHEN current_setting('statement_timeout')::interval NOT BETWEEN '1 ms' AND $2::interval
+        THEN set_config('statement_timeout', $2, true) END
+"""
 NO_NUMBER = "-" * 12  # sorts before all numbers
 SUFFIX_CHARS = 26  # "#", the request, "#", the number; each has 12 hexadecimal digits
 STATE_TYPES = (TEXT, TEXT, TEXT, BIGINT, BIGINT, BYTEA, BIGINT)
 PART_TYPES = (ROW_TYPES, ROW_TYPES, (TEXT, TEXT, BYTEA), (TEXT, TEXT, *LETTER_TYPES))  # in the order of RowWrites
 
 SAME_WRITER = f"left(saved.writer, -{SUFFIX_CHARS}) = left(excluded.writer, -{SUFFIX_CHARS})"
-# No state is written if the row of the last commit has gone back.
+# No state is written if the row of the last commit has gone back. The tables are locked before the statement runs, so
+# its lock_timeout is that for rows.
 STATES = f"""
-last_commit AS (
-    SELECT coalesce(max(revision), 0) AS revision FROM zmqcluster_state WHERE kind = $8 AND name = $9
+last_commit AS MATERIALIZED (
+    SELECT coalesce(max(revision), 0) AS revision, set_config('lock_timeout', $11, true)
+    FROM zmqcluster_state WHERE kind = $8 AND name = $9
 ), accepted AS (
     INSERT INTO zmqcluster_state AS saved (kind, name, writer, revision, version, state, wake_ms)
     SELECT kind, name, writer, loaded + 1, version, state, wake_ms
@@ -105,18 +117,25 @@ SENT = f"""(
 ALL_CONSUMED = f"1 / ((SELECT count(*) FROM consumed) = (SELECT count(*) FROM found WHERE {IS_ACCEPTED}))::int = 1"
 
 
-def statements_for(changes: Sequence[Change], request: int, last_commit: tuple[str, str, int]) -> list[Statement]:
-    """Return the transaction for changes with distinct keys. Its last statement returns the rows of ANSWER."""
+def statements_for(
+    changes: Sequence[Change], request: int, last_commit: tuple[str, str, int], lock_ms: int
+) -> list[Statement]:
+    """Return the transaction for changes with distinct keys. Its last statement returns the rows of ANSWER.
+
+    Args:
+        lock_ms: how long it waits for a row that another transaction has locked.
+    """
     prefix = f"#{request:012x}#"
     columns, plain = columns_of(list(rows_of(changes)), STATE_TYPES), prefix + NO_NUMBER
     writers = [each.writer + (prefix + _number_of(each) if isinstance(each, RowChange) else plain) for each in changes]
     columns[2] = Array(TEXT, writers)
     parts = _parts_of(changes)
-    values: list[Value] = [*columns, *last_commit]
+    values: list[Value] = [*columns, *last_commit, str(lock_ms)]
     for rows, types in zip(parts, PART_TYPES, strict=True):
         values += columns_of(rows, types) if rows else ()
-    statement = Statement(_text(tuple(map(bool, parts))), values)
-    return [BY_INDEX, statement] if any(parts) else [statement]
+    extra_s = _size_of(values) / WORK_BYTES_PER_S
+    limits = Statement(LIMITED, [*BY_INDEX.values, f"{round((WORK_S + extra_s) * 1000)} ms"])
+    return [limits, Statement(_text(tuple(map(bool, parts))), values, extra_s + CANCEL_S)]
 
 
 def writer_in(column: str) -> str:
@@ -131,6 +150,11 @@ def is_committed(change: RowChange, column: str) -> bool:
 
 def _number_of(change: RowChange) -> str:
     return f"{change.rows.number:012x}"
+
+
+def _size_of(values: list[Value]) -> int:
+    columns = [each.items for each in values if isinstance(each, Array) and each.item_type == BYTEA]
+    return sum([ROW_BYTES * len(column) + sum(map(len, filter(None, column))) for column in columns])
 
 
 def _parts_of(changes: Sequence[Change]) -> tuple[list[Row], ...]:
@@ -159,7 +183,7 @@ def _parts_of(changes: Sequence[Change]) -> tuple[list[Row], ...]:
 @cache
 def _text(has_parts: tuple[bool, ...]) -> str:
     """Return the SQL with only these parts: behind a pooler, it is planned for each batch."""
-    numbers = count(len(STATE_TYPES) + 4)
+    numbers = count(len(STATE_TYPES) + 5)
     deleted, written, consumed, sent = (
         ", ".join(f"${next(numbers)}" for _ in types) if has_part else ""
         for has_part, types in zip(has_parts, PART_TYPES, strict=True)

@@ -12,7 +12,8 @@ import math
 import re
 from contextlib import suppress
 
-from zmqcluster.stores.postgres.connection import Connection, Rejected, Statement
+from zmqcluster.stores.postgres.connection import Connection, Statement
+from zmqcluster.stores.postgres.failures import Rejected, Unfinished
 from zmqcluster.stores.postgres.primary import PrimarySearch
 from zmqcluster.stores.postgres.schema import prepare_tables
 from zmqcluster.stores.postgres.url import PostgresUrl
@@ -20,7 +21,15 @@ from zmqcluster.stores.postgres.values import Row
 
 __all__ = ["PostgresClient"]
 
-LATE_S, ANSWER_S_MAX = 1.0, 10.0
+LATE_S = 1.0
+ANSWER_S_MAX = 10.0  # without a byte sent or received, for a small request
+# Such a lock stops all requests about its table, as during a restore or VACUUM FULL, so none of them is at fault.
+LOCKED_TABLE = Statement("""
+SELECT relname::text, coalesce(pid, 0) FROM pg_locks JOIN pg_class c ON c.oid = relation
+WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    AND relname ~ '^zmqcluster_' AND pg_table_is_visible(c.oid) AND locktype = 'relation'
+    AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+""")
 # Why a server refuses a connection until somebody corrects the URL or the database. libpq has no error codes for these.
 REFUSED = re.compile(
     "authentication failed|no password supplied|does not exist|no such (database|user)|not permitted to log in|"
@@ -45,17 +54,15 @@ class PostgresClient:
             is_prepared = self._connection is not None
             connection = self._connection = self._connection or await self._connect()
             self._watch = asyncio.get_running_loop().call_later(LATE_S, self._on_late, connection)
+            connection.silence_s_max = ANSWER_S_MAX
             try:
-                async with asyncio.timeout(ANSWER_S_MAX):
-                    if not is_prepared:
-                        await prepare_tables(connection)
-                        is_prepared = self._was_connected = True
-                    return await connection.transact(*statements)
+                if not is_prepared:
+                    await prepare_tables(connection)
+                    is_prepared = self._was_connected = True
+                return await _transact(connection, statements)
             except BaseException as error:
-                if not (is_prepared and isinstance(error, Rejected)):
+                if not (is_prepared and isinstance(error, Rejected | Unfinished) and connection.is_idle):
                     self.close()
-                if isinstance(error, TimeoutError):
-                    raise OSError(f"no answer within {ANSWER_S_MAX:g} s") from None
                 raise
             finally:
                 self._watch.cancel()
@@ -86,3 +93,13 @@ class PostgresClient:
                     connection.close("no answer, and another server has become the primary")
                     return
             await asyncio.sleep(LATE_S)
+
+
+async def _transact(connection: Connection, statements: tuple[Statement, ...]) -> list[list[Row]]:
+    try:
+        return await connection.transact(*statements)
+    except Unfinished as error:
+        if connection.is_idle:
+            for table, pid in (await connection.transact(LOCKED_TABLE))[0]:
+                raise OSError(f"{error}: the server process {pid} locks {table}") from None
+        raise

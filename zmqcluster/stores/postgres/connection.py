@@ -10,6 +10,7 @@ transaction is abandoned by closing the socket.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -18,16 +19,19 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 from psycopg.pq.abc import PGresult
 
+from zmqcluster.stores.postgres import row_security
+from zmqcluster.stores.postgres.failures import Rejected, Unfinished, error_for
 from zmqcluster.stores.postgres.values import Row, Value, encode, rows_in
 
 __all__ = ["Connection", "Rejected", "Statement"]
 
 
 class Statement(NamedTuple):
-    """SQL with the parameters $1, $2 and so on."""
+    """SQL with the parameters $1, $2 and so on. Its answer may take ``extra_s`` longer than that of a small one."""
 
     text: str
     values: Sequence[Value] = ()
+    extra_s: float = 0.0
 
 
 BEGIN = Statement("BEGIN ISOLATION LEVEL READ COMMITTED")
@@ -35,32 +39,28 @@ BEGIN = Statement("BEGIN ISOLATION LEVEL READ COMMITTED")
 SETTINGS = Statement("""
 SELECT pg_postmaster_start_time(), pg_is_in_recovery(), pg_backend_pid(),
     set_config('client_min_messages', 'warning', true), set_config('lock_timeout', '8s', true),
+    set_config('row_security', 'off', true),
     CASE WHEN current_setting('synchronous_commit') <> 'remote_apply'
         THEN set_config('synchronous_commit', 'on', true) END
 """)
 COMMIT, ROLLBACK = Statement("COMMIT"), Statement("ROLLBACK")
-# SQLSTATE classes of connections, logins, rollbacks, resources, locks, operators and the system; a dropped table.
-TRANSIENT = ("08", "28", "40", "53", "55", "57", "58", "F0", "42P01")
-READ_ONLY = "25006"
+ALLOW_OPEN_POLICIES = Statement(row_security.ALLOW_OPEN_POLICIES)
+# The end of a request waits in the buffers of kernels and proxies, where its progress cannot be seen.
+BUFFERED_BYTES_MAX, LINK_BYTES_PER_S_MIN = 4 * 1024 * 1024, 32 * 1024
+DRAIN_S = 0.002  # see ``_receive``
 STANDBY = "the server is a standby, whose states may be stale; target_session_attrs=any in the URL allows reading them"
 UNREPLICATED = "a commit was cancelled while it waited for a synchronous standby, so a failover may undo it"
 
 
-class Rejected(Exception):
-    """The server has rolled the transaction back, and would do so again. The connection remains usable."""
-
-    def __init__(self, message: str, sqlstate: str) -> None:
-        super().__init__(message)
-        self.sqlstate = sqlstate
-
-
 class Connection:
-    """Call ``open``, then ``transact`` for one transaction at a time. After any error but ``Rejected``, close it."""
+    """Call ``open``, then ``transact`` for one transaction at a time. Close it after an error, unless ``is_idle``."""
 
     def __init__(self, parameters: Mapping[str, str], *, needs_primary: bool) -> None:
         self.server = 0  # start time of the server that has answered last, which distinguishes servers behind a pooler
+        self.silence_s_max = math.inf  # how long a small request may make no progress
         self._needs_primary = needs_primary
-        self._waiting: tuple[int, asyncio.Future[None]] | None = None  # for this socket
+        self._settings = [SETTINGS]
+        self._waiting: tuple[int, asyncio.Future[bool]] | None = None  # for this socket
         self._closed_because = ""
         self._is_direct = False  # a pooler announces a process id of its own
         self._prepared: dict[str, bytes] = {}  # names by SQL; planning takes longer than saving one state
@@ -68,6 +68,11 @@ class Connection:
         sources: set[str] = set()  # functions of the server that have sent a warning: its text depends on the locale
         self._pq.notice_handler = lambda notice: sources.add(_field(notice, pq.DiagnosticField.SOURCE_FUNCTION))
         self._warning_sources = sources
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it is open, and outside a transaction."""
+        return not self._closed_because and self._pq.transaction_status == pq.TransactionStatus.IDLE
 
     async def open(self) -> None:
         """Connect and log in. Raises OSError."""
@@ -87,14 +92,17 @@ class Connection:
             OSError: a retry may succeed. The transaction may have been committed.
             Rejected: it was not committed.
         """
-        if self._is_direct:
-            await self._prepare([SETTINGS, *(each for each in statements if each.values)])
+        settings = self._settings
+        failed = await self._prepare(statements) if self._is_direct else None
         self._warning_sources.clear()
-        results = await self._exchange([BEGIN, SETTINGS, *statements, COMMIT])
-        if failed := _failed(results):
+        results = [] if failed else await self._exchange([BEGIN, *settings, *statements, COMMIT])
+        if failed := failed or _failed(results):
             error = _error_of(failed)
-            if isinstance(error, Rejected):
+            if self._pq.transaction_status == pq.TransactionStatus.INERROR:
                 await self._exchange([ROLLBACK])
+            if _is_about_policies(failed) and ALLOW_OPEN_POLICIES not in settings:
+                self._settings = [SETTINGS, ALLOW_OPEN_POLICIES]
+                return await self.transact(*statements)
             raise error
         if "SyncRepWaitForLSN" in self._warning_sources:  # PostgreSQL reports such a commit as a success
             raise OSError(UNREPLICATED)
@@ -102,7 +110,7 @@ class Connection:
         self._is_direct = process_id == self._pq.backend_pid
         if is_standby and self._needs_primary:
             raise OSError(STANDBY)
-        return [rows_in(result) for result in results[2:-1]]
+        return [rows_in(result) for result in results[1 + len(settings) : -1]]
 
     def close(self, because: str = "the connection was closed") -> None:
         """Close the socket at once. A transaction that waits for its answer raises OSError."""
@@ -110,23 +118,27 @@ class Connection:
         self._end_wait()
         self._pq.finish()
 
-    async def _prepare(self, statements: list[Statement]) -> None:
-        for statement in statements:
+    async def _prepare(self, statements: Sequence[Statement]) -> PGresult | None:
+        """Prepare the settings, and the statements that have parameters. Return the result that has failed, if any."""
+        for statement in (*self._settings, *(each for each in statements if each.values)):
             if statement.text not in self._prepared:
                 name = b"zmqcluster_%d" % len(self._prepared)
-                results = await self._exchange([SETTINGS, statement], last_as=name)  # it may wait for a lock
+                results = await self._exchange([*self._settings, statement], last_as=name)  # it may wait for a lock
                 if failed := _failed(results):
-                    raise _error_of(failed)
+                    return failed
                 self._prepared[statement.text] = name
+        return None
 
     async def _exchange(self, statements: list[Statement], last_as: bytes = b"") -> list[PGresult]:
         """Return the result of each statement. With ``last_as`` the last one is only prepared, under that name."""
         results: list[PGresult] = []
+        silence_s, sent_bytes = self.silence_s_max, 0
         try:
-            for number, (text, values) in enumerate(statements, 1):
+            for number, (text, values, extra_s) in enumerate(statements, 1):
                 encoded = [encode(value) for value in values]
                 types, fields = [each[0] for each in encoded], [each[1] for each in encoded]
                 formats = [pq.Format.BINARY] * len(fields)
+                silence_s, sent_bytes = silence_s + extra_s, sent_bytes + sum(map(len, fields))
                 if last_as and number == len(statements):
                     self._pq.send_prepare(last_as, text.encode(), types)
                 elif text in self._prepared:
@@ -134,10 +146,10 @@ class Connection:
                 else:
                     self._pq.send_query_params(text.encode(), fields, types, formats, pq.Format.BINARY)
             self._pq.pipeline_sync()
+            silence_s += min(sent_bytes, BUFFERED_BYTES_MAX) // LINK_BYTES_PER_S_MIN
             for _ in range(2 * len(statements) + 1):  # None follows each result
-                while (has_unsent := bool(self._pq.flush())) or self._pq.is_busy():
-                    await self._wait(reads=True, writes=has_unsent)
-                    self._pq.consume_input()
+                if self._pq.flush() or self._pq.is_busy():
+                    await self._receive(silence_s, DRAIN_S if results else silence_s)
                 result = self._pq.get_result()
                 if result is not None and result.status == pq.ExecStatus.PIPELINE_SYNC:
                     return results
@@ -147,30 +159,50 @@ class Connection:
         except psycopg.OperationalError as error:
             problem = " ".join(str(error).split())
         last_words = (_field(result, pq.DiagnosticField.MESSAGE_PRIMARY) for result in results)
-        raise OSError(next(filter(None, last_words), problem))
+        raise Unfinished(next(filter(None, last_words), problem))
 
-    async def _wait(self, *, reads: bool, writes: bool) -> None:
-        """Wait until the socket is ready. The loop watches it only meanwhile, because libpq may close or replace it."""
+    async def _receive(self, silence_s: float, pause_s: float) -> None:
+        """Send and read until there is a result. Raises Unfinished if the socket is not ready for ``silence_s``.
+
+        An older libpq may leave the end of a TLS record in OpenSSL's buffer, which no socket reports. Once an answer
+        has begun, it is therefore asked again after pauses that double.
+        """
+        left_s = silence_s
+        while (has_unsent := bool(self._pq.flush())) or self._pq.is_busy():
+            if await self._wait(reads=True, writes=has_unsent, within_s=min(pause_s, left_s)):
+                pause_s, left_s = DRAIN_S, silence_s
+            elif left_s > 0:
+                pause_s, left_s = 2 * pause_s, left_s - pause_s
+            else:
+                raise Unfinished(f"no answer within {silence_s:.3g} s")
+            self._pq.consume_input()
+
+    async def _wait(self, *, reads: bool, writes: bool, within_s: float = math.inf) -> bool:
+        """Return whether the socket has become ready. The loop watches it only meanwhile: libpq may replace it."""
         loop = asyncio.get_running_loop()
         socket, ready = self._waiting = self._pq.socket, loop.create_future()
+        timer = loop.call_later(within_s, self._end_wait, False) if within_s < math.inf else None
         try:
             if reads:
                 loop.add_reader(socket, self._end_wait)
             if writes:
                 loop.add_writer(socket, self._end_wait)
-            await ready
+            is_ready: bool = await ready
         finally:
+            if timer is not None:
+                timer.cancel()
             self._end_wait()
         if self._closed_because:
             raise OSError(self._closed_because)
+        return is_ready
 
-    def _end_wait(self) -> None:
+    def _end_wait(self, is_ready: bool = True) -> None:
         if self._waiting is not None:
             (socket, ready), self._waiting = self._waiting, None
             ready.get_loop().remove_reader(socket)
             ready.get_loop().remove_writer(socket)
             if not ready.done():
-                ready.set_result(None)
+                ready.set_result(is_ready)
 
 
 def _field(result: PGresult, field: pq.DiagnosticField) -> str:
@@ -181,8 +213,10 @@ def _failed(results: list[PGresult]) -> PGresult | None:
     return next((each for each in results if each.status == pq.ExecStatus.FATAL_ERROR), None)
 
 
+def _is_about_policies(result: PGresult) -> bool:
+    return _field(result, pq.DiagnosticField.SOURCE_FUNCTION) == row_security.SOURCE
+
+
 def _error_of(result: PGresult) -> OSError | Rejected:
     message, sqlstate = _field(result, pq.DiagnosticField.MESSAGE_PRIMARY), _field(result, pq.DiagnosticField.SQLSTATE)
-    if sqlstate == READ_ONLY:
-        return OSError(f"{message}: is it a standby, or default_transaction_read_only set?")
-    return OSError(message) if not sqlstate or sqlstate.startswith(TRANSIENT) else Rejected(message, sqlstate)
+    return error_for(f"{message}. {row_security.HIDDEN_ROWS}" if _is_about_policies(result) else message, sqlstate)

@@ -32,8 +32,9 @@ FULL_NAME = "coalesce(long_name, name)"
 LETTER = "id, sender_kind, sender_name, due_ms, body"
 LETTER_TYPES = (TEXT, TEXT, BYTEA, TEXT, TEXT, BIGINT, BYTEA)
 ROW_TYPES = (TEXT, TEXT, BIGINT, TEXT, BYTEA, BYTEA)
-# Statistics of a queue say that it is empty just when it is not. With these settings of the transaction, each query has
-# one possible plan. A sort that cannot be avoided then seems expensive, which would start the JIT compiler.
+# Statistics of a queue say that it is empty just when it is not, and a plan for a small table is kept while it grows.
+# With these settings of the transaction, each query has one possible plan. A sort that cannot be avoided then seems
+# expensive, which would start the JIT compiler.
 BY_INDEX = Statement(
     """
 SELECT set_config('enable_seqscan', $1, true), set_config('enable_bitmapscan', $1, true),

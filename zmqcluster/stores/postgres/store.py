@@ -22,7 +22,8 @@ from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.postgres import row_queries
 from zmqcluster.stores.postgres.batch import LETTER_IS_GONE, is_committed, statements_for, writer_in
 from zmqcluster.stores.postgres.client import PostgresClient
-from zmqcluster.stores.postgres.connection import Rejected, Statement
+from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.postgres.failures import LOCK_TIMEOUT, Rejected, Unfinished
 from zmqcluster.stores.postgres.schema import CHANGE_STAGE, FENCE, HAS_ROWS, IDENTITY, LOCK, NEW_IDENTITY, STAGE
 from zmqcluster.stores.postgres.statement_parts import BY_INDEX, LETTER_TYPES, ROW_TYPES, letter_of, row_of_letter
 from zmqcluster.stores.postgres.url import PostgresUrl
@@ -39,6 +40,8 @@ PAGE_ROWS = 500  # rows per page of a listing
 BATCH_COUNT_MIN, BATCH_COUNT_MAX = 250, 1_000
 BATCH_COUNT_PER_S = 100_000  # of the quickest commit: so many changes take the server two or three times as long
 PROBE_COUNT = 10  # changes in a commit that measures the latency
+# All workers of the node wait while a commit waits for a locked row. After one has waited in vain, others hardly wait.
+LOCK_MS, SHORT_LOCK_MS, SHORT_LOCK_S = 1_000, 20, 5.0
 KEY_TYPES = (TEXT, TEXT)
 INBOX_TYPES = (*KEY_TYPES, BIGINT, BIGINT, BYTEA)
 LIMIT_EXCEEDED = "54000"
@@ -51,17 +54,20 @@ DO $$ BEGIN
 END $$
 """)
 AFTER_RESTORE = Statement("LOCK TABLE zmqcluster_state IN ROW SHARE MODE")  # no commit of a node conflicts with it
-LOAD = """
-SELECT s.kind, s.name, s.revision, s.version, CASE WHEN octet_length(s.state) <= $1 THEN s.state END,
+# OFFSET keeps it a lookup of each key: a join may read the whole index.
+OF_KEYS = """unnest($1, $2) AS k(kind, name),
+    LATERAL (SELECT * FROM zmqcluster_state WHERE kind = k.kind AND name = k.name OFFSET 0) AS s"""
+LOAD = f"""
+SELECT s.kind, s.name, s.revision, s.version, CASE WHEN octet_length(s.state) <= $3 THEN s.state END,
     octet_length(s.state)
-FROM zmqcluster_state s JOIN unnest($2, $3) AS k(kind, name) ON s.kind = k.kind AND s.name = k.name
+FROM {OF_KEYS}
 """
+CHECK = f"SELECT s.kind, s.name, s.revision, s.writer FROM {OF_KEYS}"
 REMOVE = """
-DELETE FROM zmqcluster_state WHERE kind = $1 AND wake_ms BETWEEN $2 AND $3 AND state IS NULL RETURNING name
-"""
-CHECK = """
-SELECT s.kind, s.name, s.revision, s.writer FROM zmqcluster_state s
-JOIN unnest($1, $2) AS k(kind, name) ON s.kind = k.kind AND s.name = k.name
+DELETE FROM zmqcluster_state WHERE ctid = ANY(ARRAY(
+    SELECT ctid FROM zmqcluster_state WHERE kind = $1 AND wake_ms BETWEEN $2 AND $3 AND state IS NULL
+    ORDER BY wake_ms LIMIT 10000 FOR UPDATE SKIP LOCKED
+))
 """
 DUE = """
 SELECT wake_ms, name FROM zmqcluster_state
@@ -80,6 +86,7 @@ class PostgresStore:
         self._url = PostgresUrl(url)
         self._client = PostgresClient(self._url)
         self._saves_count = 0
+        self._short_locks_until_s = 0.0
         self._last_commit = LastCommit()
 
     def __repr__(self) -> str:
@@ -107,7 +114,7 @@ class PostgresStore:
 
     async def _load(self, keys: list[Key], bytes_max: int) -> tuple[list[Saved], dict[int, int]]:
         """Return what is saved of each key, and the sizes of larger states by position; these are not loaded."""
-        rows = await self._read(Statement(LOAD, (bytes_max, *columns_of(keys, KEY_TYPES))))
+        rows = await self._query(LOAD, *columns_of(keys, KEY_TYPES), bytes_max)
         saved = {(kind, name): Saved(*values) for kind, name, *values, _ in rows}
         sizes = {(kind, name): size_bytes for kind, name, *_, state, size_bytes in rows if state is None and size_bytes}
         large = {position: sizes[key] for position, key in enumerate(keys) if key in sizes}
@@ -118,7 +125,7 @@ class PostgresStore:
         refused = await self._write(list(first.values()))
         for tombstones in expired_tombstones(changes):
             with suppress(ConfigError):  # the user may have no right to delete rows
-                await self._fetch(Statement(REMOVE, tombstones))
+                await self._fetch(BY_INDEX, Statement(REMOVE, tombstones))
         if not refused and len(first) == len(changes):
             return [True] * len(changes)
         # A statement writes a row once. Two servers of one node may have the same key; the second one comes after it.
@@ -131,8 +138,15 @@ class PostgresStore:
         self._saves_count += 1
         last_key = self._last_commit.key_for(changes)
         last = ("", "", 0) if last_key is None else (last_key.kind, last_key.name, self._last_commit.revision)
-        statements, began_s = statements_for(changes, self._saves_count, last), time.monotonic()
-        answer = await self._fetch(*statements)
+        lock_ms = SHORT_LOCK_MS if time.monotonic() < self._short_locks_until_s else LOCK_MS
+        statements, began_s = statements_for(changes, self._saves_count, last, lock_ms), time.monotonic()
+        try:
+            answer = await self._fetch(*statements)
+        except Unfinished as error:
+            if error.sqlstate != LOCK_TIMEOUT:
+                raise
+            self._short_locks_until_s = time.monotonic() + SHORT_LOCK_S
+            raise Unfinished(f"another transaction has locked a row of this commit: {error}", LOCK_TIMEOUT) from None
         self._client.quickest_commit_s = min(self._client.quickest_commit_s, time.monotonic() - began_s)
         revisions = {(kind, name): revision for position, kind, name, revision in answer if position is None}
         last_revision = revisions.pop((None, None))
@@ -146,7 +160,7 @@ class PostgresStore:
     async def _committed_before(self, changes: list[Change]) -> set[Key]:
         """Return the keys of the changes with rows that an earlier request has committed."""
         asked = {change.key: change for change in changes if isinstance(change, RowChange)}
-        rows = await self._read(Statement(CHECK, columns_of(list(asked), KEY_TYPES))) if asked else []
+        rows = await self._query(CHECK, *columns_of(list(asked), KEY_TYPES)) if asked else []
         found = {Key(kind, name): (revision, writer) for kind, name, revision, writer in rows}
         committed = {key for key, (_, writer) in found.items() if is_committed(asked[key], writer)}
         if committed:
@@ -155,7 +169,7 @@ class PostgresStore:
 
     async def check(self, changes: list[Change]) -> list[bool]:
         keys, last_key = [change.key for change in changes], self._last_commit.key
-        rows = await self._read(Statement(CHECK, columns_of([*keys, last_key] if last_key else keys, KEY_TYPES)))
+        rows = await self._query(CHECK, *columns_of([*keys, last_key] if last_key else keys, KEY_TYPES))
         found = {(kind, name): (revision, writer_in(writer)) for kind, name, revision, writer in rows}
         if last_key is not None:
             self._last_commit.verify(found[last_key][0] if last_key in found else 0)
@@ -173,7 +187,7 @@ class PostgresStore:
 
     async def states(self, kind: str, after: str = "") -> AsyncIterator[tuple[str, Saved]]:
         while True:
-            page = await self._read(Statement(LIST, (kind, after, PAGE_ROWS)))
+            page = await self._query(LIST, kind, after, PAGE_ROWS)
             for name, *saved in page:
                 yield name, Saved(*saved)
             if len(page) < PAGE_ROWS:
