@@ -1,4 +1,4 @@
-"""Fixtures of all folders, and the line that says what was skipped."""
+"""Fixtures of all folders, the files of one part of CI, and the line that says what was skipped."""
 
 from __future__ import annotations
 
@@ -8,14 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.ci_part import part
+from tests.support.ci_part import is_foreign
 from tests.support.layouts import SHARDS_COUNT, with_shards
 
-NUMBER, PARTS_COUNT = part()
-LAYOUTS = [None, SHARDS_COUNT][(NUMBER - 1) % 2 :: PARTS_COUNT]  # the two Pythons of CI share them
 
-
-@pytest.fixture(params=LAYOUTS, ids=lambda count: "shards" if count else "plain")
+@pytest.fixture(params=[None, SHARDS_COUNT], ids=lambda count: "shards" if count else "plain")
 def shards(request: pytest.FixtureRequest) -> Iterator[int | None]:
     """The number of shards of all ``Workers`` in this test: see support/layouts.py."""
     with with_shards(request.param):
@@ -35,7 +32,13 @@ def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("t")
 
 
+def pytest_ignore_collect(collection_path: Path) -> bool | None:
+    """Leave out the files that the other Python of CI runs."""
+    return is_foreign(collection_path) or None
+
+
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.import_plugin("tests.support.durations")
     if pluginmanager.has_plugin("xdist"):
         pluginmanager.import_plugin("tests.support.parallel")
 

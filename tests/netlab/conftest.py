@@ -9,16 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.ci_part import keep_part
 from tests.support.netlab import LabCluster, missing_requirement
 
 HERE = Path(__file__).parent
 SEED = 7
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Skip the tests of this folder, with the reason, if no lab can run. The two Pythons of CI share them."""
-    keep_part(HERE, config, items)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Skip the tests of this folder, with the reason, if no lab can run."""
     here = [item for item in items if HERE in item.path.parents]
     reason = missing_requirement() if here else None
     for item in here:
@@ -29,7 +27,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Run one lab test at a time on this machine, also if CI tests two Python versions at once.
+    """Run one lab test at a time on this machine, also if several test runs overlap.
 
     A hook instead of a fixture, because pytest-timeout would count the waiting time of a fixture.
     """

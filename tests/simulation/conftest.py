@@ -1,9 +1,4 @@
-"""Seeds of the simulation tests: ZMQCLUSTER_SEED=17 runs one seed, ZMQCLUSTER_SEEDS=5000 so many with ``-m soak``.
-
-CI runs only the first seeds, to end in time on a slow machine. Its two Pythons share them: ZMQCLUSTER_PART=1/2 leaves
-out every second chunk, and 2/2 the others.
-Those that failed in the past are in each part. Tests with neither seeds nor layouts are shared by file.
-"""
+"""Seeds of the simulation tests: ZMQCLUSTER_SEED=17 runs one seed, ZMQCLUSTER_SEEDS=5000 so many with ``-m soak``."""
 
 from __future__ import annotations
 
@@ -14,10 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.ci_part import keep_part, part
-
 SEEDS = 200
-SEEDS_IN_CI = 80
 CHUNK = 20
 FAILED_SEEDS = Path(__file__).with_name("seeds.txt")
 
@@ -29,10 +21,8 @@ def failed_seeds() -> list[int]:
 
 
 def chunks(first: int, count: int) -> dict[str, range | list[int]]:
-    """Return ``count`` seeds as ranges, by test id; of these the ones in our part."""
-    number, parts = part()
-    starts = range(first, first + count, CHUNK)[number - 1 :: parts]
-    ranges = (range(start, min(start + CHUNK, first + count)) for start in starts)
+    """Return ``count`` seeds as ranges, by test id."""
+    ranges = (range(start, min(start + CHUNK, first + count)) for start in range(first, first + count, CHUNK))
     return {f"seeds {each[0]} to {each[-1]}": each for each in ranges}
 
 
@@ -44,10 +34,6 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    keep_part(Path(__file__).parent, config, items, unless={"seeds", "soak_seeds", "shards"})
-
-
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Parametrize ``seeds`` with the first seeds, and ``soak_seeds`` with the ones after them."""
     for argument in {"seeds", "soak_seeds"} & set(metafunc.fixturenames):
@@ -56,7 +42,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         if only is not None:
             runs = {f"seed {only}": [int(only)]}
         elif argument == "seeds":
-            runs = {"known seeds": failed_seeds()} | chunks(0, SEEDS_IN_CI if "CI" in os.environ else SEEDS)
+            runs = {"known seeds": failed_seeds()} | chunks(0, SEEDS)
         else:
             runs = dict(chunks(SEEDS, int(os.environ.get("ZMQCLUSTER_SEEDS", "2000")) - SEEDS))
         metafunc.parametrize(argument, runs.values(), ids=runs.keys())

@@ -1,21 +1,46 @@
-"""The part of the tests that one Python of CI runs: ZMQCLUSTER_PART=1/2 takes every other file of a folder.
+"""The part of the tests that one Python of CI runs: ZMQCLUSTER_PART=1/2 or 2/2.
 
-Tests of real processes and networks wait more than they compute, and those of networks take turns on a machine. The
-two Pythons of CI therefore share them. They also share the simulations, the property tests and the conformance
-tests, which need much CPU time.
+A file that depends on the interpreter is in each part. Any other file is in one part, with all its seeds and both
+layouts. These files are distributed by their recorded durations, so that the parts end at about the same time.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Set
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from functools import cache
 from pathlib import Path
 
-import pytest
+__all__ = ["NETLAB", "distribute", "files_of_part", "is_foreign", "own_share", "part"]
 
-__all__ = ["keep_part", "own_share", "part"]
+ROOT = Path(__file__).parents[2]
+DURATIONS = ROOT / "tests" / "durations.txt"
+UNRECORDED_S = 1.0
+NETLAB = "tests/netlab/"  # its tests take turns on a machine, so a second part would only wait
 
-IN_EACH_PART = "test_asyncio"  # these files test what differs most between versions of Python
+# What depends on the interpreter: the compiled core and the shapes of classes, asyncio, threads, and the exit.
+IN_EACH_PART = (
+    "tests/cluster/test_process_pools.py",
+    "tests/cluster/test_shutdown.py",
+    "tests/cluster/test_threads.py",
+    "tests/conformance/test_asyncio_interoperability.py",
+    "tests/conformance/test_leaks.py",
+    "tests/conformance/test_processes.py",
+    "tests/unit/native/",
+    "tests/unit/otp/durable/test_releases_of_classes.py",
+    "tests/unit/otp/streams/",
+    "tests/unit/otp/test_task",
+    "tests/unit/program/",
+    "tests/unit/runtime/lifecycle/",
+    "tests/unit/runtime/test_",
+    "tests/unit/test_errors.py",
+    "tests/unit/testing/test_callback_queue.py",
+    "tests/unit/testing/test_virtual_loop.py",
+)
+# So does a file that asks for the version or for an event loop: only the older Python has uvloop.
+NAMES_INTERPRETER = re.compile(r"sys\.version_info|uvloop|loop_factory")
 
 
 def part() -> tuple[int, int]:
@@ -32,13 +57,43 @@ def own_share(numbers: range) -> range:
     return numbers[number - 1 :: count][worker % workers_count :: workers_count]
 
 
-def keep_part(folder: Path, config: pytest.Config, items: list[pytest.Item], *, unless: Set[str] = frozenset()) -> None:
-    """Deselect the tests of ``folder`` that are in files of another part, ``unless`` they use one of these fixtures."""
+def is_foreign(path: Path) -> bool:
+    """Whether only another part runs this file."""
     number, count = part()
-    files = [file for file in sorted(folder.glob("test_*.py")) if not file.name.startswith(IN_EACH_PART)]
-    foreign = set(files) - set(files[number - 1 :: count])
-    others = [item for item in items if item.path in foreign and unless.isdisjoint(item.fixturenames)]
-    if others:
-        config.hook.pytest_deselected(items=others)
-        left_out = set(others)
-        items[:] = [item for item in items if item not in left_out]
+    return count > 1 and path in _test_files() and path not in files_of_part(number, count)
+
+
+@cache
+def files_of_part(number: int, count: int) -> frozenset[Path]:
+    """Return the test files that the part ``number`` of ``count`` runs."""
+    names = {path: path.relative_to(ROOT).as_posix() for path in _test_files()}
+    shared = {path: name for path, name in names.items() if not _depends_on_interpreter(path, name)}
+    parts = distribute(shared.values(), recorded_durations_s(), count)
+    return frozenset(path for path in names if path not in shared or parts[shared[path]] == number)
+
+
+def distribute(names: Iterable[str], durations_s: Mapping[str, float], count: int) -> dict[str, int]:
+    """Return the part of each file: the longest comes first, and each goes to the part that has least to do."""
+    groups = {name: NETLAB if name.startswith(NETLAB) else name for name in sorted(names)}
+    groups_s: Counter[str] = Counter()
+    for name, group in groups.items():
+        groups_s[group] += durations_s.get(name, UNRECORDED_S)
+    parts, parts_s = {}, dict.fromkeys(range(1, count + 1), 0.0)
+    for group, seconds in groups_s.most_common():
+        parts[group] = min(parts_s, key=parts_s.__getitem__)
+        parts_s[parts[group]] += seconds
+    return {name: parts[group] for name, group in groups.items()}
+
+
+def recorded_durations_s() -> dict[str, float]:
+    rows = (line.split() for line in DURATIONS.read_text("utf-8").splitlines())
+    return {name: float(seconds) for seconds, name in rows}
+
+
+@cache
+def _test_files() -> frozenset[Path]:
+    return frozenset((ROOT / "tests").rglob("test_*.py"))
+
+
+def _depends_on_interpreter(path: Path, name: str) -> bool:
+    return name.startswith(IN_EACH_PART) or NAMES_INTERPRETER.search(path.read_text("utf-8")) is not None

@@ -9,7 +9,8 @@ import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
 
-NETLAB = "tests/netlab/"
+from tests.support.ci_part import NETLAB
+
 REAL_PROCESSES = ("tests/cluster/", NETLAB)
 WORKERS_MAX = 8  # each collects all tests, and the longest files end no sooner with more
 NICENESS = 5  # as that of lint in .ci/run
