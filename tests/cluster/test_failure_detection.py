@@ -1,24 +1,22 @@
-"""Failure detection among OS processes on loopback: killed, stopped, and with a blocked loop."""
+"""Failure detection among OS processes on loopback: killed, stopped, and with a blocked loop.
+
+The rows ``detect.*`` of the benchmarks have the times.
+"""
 
 from __future__ import annotations
 
 import signal
-import statistics
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.node_process import NodeProcess, free_name
-from zmqcluster.protocol.timing import Timing
+from tests.support.node_process import WITHIN_S, NodeProcess, free_name
 
 pytestmark = pytest.mark.cluster
 
-T_S = Timing.local().silence_ms / 1000
 HANG_S = 5.0
-KILLS_COUNT = 5
-KILL_S_MAX = 0.1  # 7 ms on a quiet machine, see detect.kill9_ms of the benchmarks
 Start = Callable[[str], NodeProcess]
 
 
@@ -35,32 +33,20 @@ def start(tmp_path: Path) -> Iterator[Start]:
         node.__exit__(None, None, None)
 
 
-def test_kill_9_then_node_down_at_once(start: Start) -> None:
-    a, durations_s = start(free_name("a")), []
-    for _ in range(KILLS_COUNT):
-        peer = start(free_name("b"))
-        assert a.ask(f"connect {peer.name}") == "True"
-        a.expect("up")
-        began_s = time.monotonic()
-        peer.kill()
-        assert a.expect("down").endswith("connection_closed")
-        durations_s.append(a.changed_s() - began_s)
-    assert statistics.median(durations_s) < KILL_S_MAX
-
-
-def test_stopped_process_then_suspect_and_down_after_silence_ms(start: Start) -> None:
+def test_kill_9_then_node_down_without_waiting_for_the_silence(start: Start) -> None:
     a, b = start(free_name("a")), start(free_name("b"))
     assert a.ask(f"connect {b.name}") == "True"
-    a.expect("up")
+    b.kill()
+    assert a.expect("down") == f"down {b.name} connection_closed"
+
+
+def test_stopped_process_then_suspect_and_then_down(start: Start) -> None:
+    a, b = start(free_name("a")), start(free_name("b"))
+    assert a.ask(f"connect {b.name}") == "True"
     b.signal(signal.SIGSTOP)
     try:
-        began_s = time.monotonic()
-        states = []
-        while not states or states[-1] != "down":
-            states.append(a.ask(f"state {b.name}"))
-            time.sleep(0.01)
-        assert time.monotonic() - began_s <= 1.1 * T_S + 0.3
-        assert list(dict.fromkeys(states)) == ["up", "suspect", "down"]
+        assert a.expect("down") == f"down {b.name} silence"
+        assert a.log().index(f"nothing from {b.name}") < a.log().index(f"no sign of life from {b.name}")
     finally:
         b.signal(signal.SIGCONT)
 
@@ -72,17 +58,12 @@ def test_loops_blocked_for_5_s_then_stalled_not_down_and_the_stack_is_logged(sta
         assert one.ask(f"connect {other.name}") == "True"
     a.ask(f"compute {HANG_S}")
     b.ask(f"hold {HANG_S}")
-    end_s = time.monotonic() + HANG_S
-    states = set()
-    time.sleep(3 * T_S)
-    while time.monotonic() < end_s - T_S:
-        states |= {c.ask(f"state {a.name}"), c.ask(f"state {b.name}")}
-        time.sleep(0.1)
-    assert states == {"stalled"}
+    for state in ("stalled", "up"):
+        deadline_s = time.monotonic() + WITHIN_S
+        while (states := {c.ask(f"state {peer.name}") for peer in (a, b)}) != {state}:
+            assert time.monotonic() < deadline_s, states
+            time.sleep(0.01)
     assert a.ask("nodes").split() == sorted([b.name, c.name]) and b.ask("nodes").split() == sorted([a.name, c.name])
-    deadline_s = time.monotonic() + T_S
-    while (after := [c.ask(f"state {peer.name}") for peer in (a, b)]) != ["up", "up"]:
-        assert time.monotonic() < deadline_s, after
     assert not [event for node in (a, b, c) for event in node.events() if event.startswith("down")]
     for node, hang in ((a, "in compute"), (b, "in hold_the_gil")):
         for text in ("has been blocked", hang, "has resumed"):

@@ -8,8 +8,10 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import Any
 
+from tests.support.flow_node import GROWN_BYTES_MAX, SENDERS_COUNT
 from tests.support.loops import on_loop
 from tests.support.node_process import ROOT, free_name
 from tests.support.socket_cluster import SocketCluster
@@ -18,8 +20,6 @@ from tests.support.target_node import Counter, TargetNode
 from zmqcluster.errors import NoConnectionError
 
 PROGRAM = [sys.executable, "-m", "tests.support.flow_node"]
-GROWN_BYTES_MAX = 64 << 20
-BLOCKED_S = 3.0
 ROOM_BYTES = 150 << 20  # enough for libzmq, which ends the process if it gets no memory
 
 
@@ -42,22 +42,25 @@ def report_of(*words: str) -> dict[str, Any]:
     return report
 
 
-def test_peer_does_not_read_then_its_senders_pause_and_other_calls_are_fast() -> None:
+def test_peer_does_not_read_then_its_senders_pause_and_other_calls_are_answered(tmp_path: Path) -> None:
+    """The slow peer resumes only after the calls to the other one have been answered."""
+    resume = tmp_path / "resume"
     with ExitStack() as peers:
         slow, other = (peers.enter_context(serving(free_name(name))) for name in ("slow", "other"))
-        report = report_of("flood", free_name("sender"), slow, other, str(BLOCKED_S))
+        peers.callback(resume.touch)
+        report = report_of("flood", free_name("sender"), slow, other, str(resume))
     assert report["received"] == report["sent"] > 0
     assert report["grown_bytes"] < GROWN_BYTES_MAX
     assert report["sink_grown_bytes"] < GROWN_BYTES_MAX
-    assert report["slowest_s"] < BLOCKED_S / 2
+    assert report["paused_count"] == SENDERS_COUNT
     assert report["downs"] == []
 
 
-def test_message_of_a_hundred_megabytes_then_other_calls_are_fast_and_no_node_down() -> None:
+def test_message_of_a_hundred_megabytes_then_other_calls_overtake_it_and_no_node_down() -> None:
     with serving(free_name("receiver")) as receiver:
         report = report_of("bulk", free_name("sender"), receiver, str(100 * 1000 * 1000))
     assert report["downs"] == []
-    assert report["slowest_s"] < 1.0
+    assert report["overtaking_count"] >= 3  # a call waits behind a few windows at most, of 8 MiB each
 
 
 @on_loop

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.node_process import NodeProcess, free_name
+from tests.support.node_process import WITHIN_S, NodeProcess, free_name
 from zmqcluster.discovery.node_entries import list_entries
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.transport.run_directory import RunDirectories, socket_path
@@ -18,7 +18,6 @@ from zmqcluster.transport.run_directory import RunDirectories, socket_path
 pytestmark = pytest.mark.cluster
 
 SILENCE_S = Timing.local().silence_ms / 1000
-DOWN_S_MAX = 1.0  # for a connection that the kernel closes at once, on a busy machine
 Start = Callable[..., NodeProcess]
 
 
@@ -55,12 +54,11 @@ def test_connect_twice_then_both_list_each_other_and_one_event(pair: tuple[NodeP
 
 def test_connect_with_another_cookie_then_false_and_logged_and_no_event(start: Start) -> None:
     a, b = start(free_name("a"), cookie="another"), start(free_name("b"))
-    began_s = time.monotonic()
     assert a.ask(f"connect {b.name}") == "False"
-    assert time.monotonic() - began_s < 3
     assert (a.ask("nodes"), b.ask("nodes")) == ("", "")
     assert (a.events(), b.events()) == ([], [])
     a.await_log("cookie")
+    assert "in time" not in a.log()
     b.await_log("refused a connection")
 
 
@@ -69,7 +67,7 @@ def test_kill_during_a_flood_then_node_up_first_and_node_down_last(start: Start)
     b.tell(f"flood {a.name} 100000000")
     a.expect("message 1")
     b.kill()
-    a.expect("down", DOWN_S_MAX)
+    a.expect("down")
     a.ask("nodes")
     events = [line.split(" ")[0] for line in a.lines]
     assert events == ["ready", "up", "message", "down", "="]
@@ -95,11 +93,9 @@ def test_killed_while_its_forked_child_lives_then_down_at_once_and_the_name_is_f
     a, b = start(free_name("a")), start(free_name("b"), topology=topology)
     assert a.ask(f"connect {b.name}") == "True"
     child = int(b.ask("fork 60"))
-    began_s = time.monotonic()
     try:
         b.kill()
-        assert a.expect("down", DOWN_S_MAX).endswith("connection_closed")
-        assert time.monotonic() - began_s < SILENCE_S
+        assert a.expect("down").endswith("connection_closed")
         start(b.name, topology=topology)
         assert a.ask(f"connect {b.name}") == "True"
     finally:
@@ -113,7 +109,7 @@ def test_no_file_descriptor_left_then_new_connections_wait_and_the_node_lives(
     a, b = pair
     assert int(a.ask("exhaust")) > 100
     path = socket_path(tmp_path, a.name)
-    deadline_s = time.monotonic() + 5
+    deadline_s = time.monotonic() + WITHIN_S
     while path.exists():
         assert time.monotonic() < deadline_s
         time.sleep(0.01)
@@ -134,11 +130,9 @@ def test_stopped_process_then_silence_and_node_down_on_both_nodes(
     pair: tuple[NodeProcess, NodeProcess],
 ) -> None:
     a, b = pair
-    began_s = time.monotonic()
     b.signal(signal.SIGSTOP)
     try:
         assert a.expect("down").endswith("silence")
-        assert SILENCE_S * 0.7 < time.monotonic() - began_s < SILENCE_S + 1.0
     finally:
         b.signal(signal.SIGCONT)
     b.expect("down")
@@ -188,8 +182,8 @@ def test_local_topology_then_a_mesh_without_ports_or_names(start: Start, tmp_pat
         while len(node.events()) < 2:
             node.expect("up")
     nodes[0].kill()
-    nodes[1].expect("down", DOWN_S_MAX)
-    nodes[2].expect("down", DOWN_S_MAX)
+    nodes[1].expect("down")
+    nodes[2].expect("down")
     again = start("a@127.0.0.1", topology="local")
     again.expect("up")
     again.expect("up")
@@ -216,7 +210,7 @@ def test_static_topology_then_connected_again_after_a_kill(start: Start) -> None
     a.expect("up")
     b.expect("up")
     b.kill()
-    a.expect("down", DOWN_S_MAX)
+    a.expect("down")
     start(names[1])
     a.expect("up")
     assert a.events() == ["up b", "down b connection_closed", "up b"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import subprocess
-import time
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import Any
@@ -16,7 +15,7 @@ from tests.support.cookie import COOKIE
 from tests.support.node_process import free_name
 from tests.support.remote_node import remote_node
 from tests.support.running import arriving, run_real
-from zmqcluster.core import Down, Exit
+from zmqcluster.core import Down, Exit, current_scheduler
 from zmqcluster.errors import CallTimeout, ClusterError, NoConnectionError, NotExported, RemoteError, RemoteExit
 from zmqcluster.exits import Killed, NoConnection
 from zmqcluster.otp import erpc
@@ -65,18 +64,16 @@ def test_value_exception_exit_signal_and_lost_node_then_an_outcome_each(peer: Pe
         waiting = erpc.send_request(b, remote.wait_for_ever)
         assert await outcome(b, remote.add, 1) == 2
         child.kill()
-        began_s = time.monotonic()
-        with pytest.raises(NoConnectionError):
+        with pytest.raises(NoConnectionError, match="connection_closed"):
             await waiting
-        return outcomes, time.monotonic() - began_s
+        return outcomes
 
-    (value, raised, left, killed, refused, late), took_s = run(main)
+    value, raised, left, killed, refused, late = run(main)
     assert value == b
     assert isinstance(raised, RemoteError) and "raise ValueError(text)" in raised.trace
     assert isinstance(left, RemoteExit) and (left.reason, left.by_signal) == ("gone", False)
     assert isinstance(killed, RemoteExit) and (killed.reason, killed.by_signal) == (Killed(), True)
     assert isinstance(refused, NotExported) and isinstance(late, CallTimeout)
-    assert took_s < 1.0
 
 
 def test_node_of_linked_and_monitored_processes_is_killed_then_noconnection(peer: Peer) -> None:
@@ -117,14 +114,13 @@ def test_node_that_accepts_and_never_answers_then_casts_return_at_once() -> None
         name = f"silent@127.0.0.1:{silent.getsockname()[1]}"
 
         async def main() -> Any:
-            began_s = time.monotonic()
             abcast([name], "server", "request")
             send(("server", name), "message")
             erpc.cast(name, remote.add, 1)
             asked = spawn_on(name, remote.add, 1)
-            took_s = time.monotonic() - began_s
+            state = current_scheduler().connection_to(name).state
             late = await outcome(name, remote.add, 1, timeout_s=0.2)
-            return took_s, late, asked.node
+            return state, late, asked.node
 
-        took_s, late, node = run(main)
-    assert took_s < 0.5 and isinstance(late, CallTimeout) and node == name
+        state, late, node = run(main)
+    assert state == "pending" and isinstance(late, CallTimeout) and node == name

@@ -69,7 +69,8 @@ def test_with_etcd(case: Callable[[], Awaitable[None]], etcd: EtcdCluster) -> No
 # --- etcd is not reached
 
 
-def test_register_refuses_in_time_and_names_each_endpoint() -> None:
+def test_register_refuses_in_time_and_names_each_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zmqcluster.cluster.strong_registry.server.PATIENCE_MS", 86_400_000)  # the default timeout
     endpoints = [f"http://127.0.0.1:{free_port()}" for _ in range(2)]
 
     async def main() -> None:
@@ -78,7 +79,7 @@ def test_register_refuses_in_time_and_names_each_endpoint() -> None:
             await names.register("x", timeout_s=0.5)
         with pytest.raises(EtcdUnavailable):
             await names.locate("x", timeout_s=0.5)
-        assert 1_000 <= now_ms() - began_ms < 8_000
+        assert now_ms() - began_ms >= 1_000
         (diagnosis,) = voter_problems()
         for text in (str(refused.value), diagnosis):
             assert all(f"{endpoint}: Connect" in text for endpoint in endpoints)
@@ -102,12 +103,10 @@ def test_a_refused_login_is_told_at_once(tmp_path: Path) -> None:
         await names.register("y", timeout_s=30.0)
 
     async def be_refused(refusal: str) -> None:
-        began_ms = now_ms()
         with pytest.raises(EtcdUnavailable, match=refusal):
             await names.register("x", wait=True)
         with pytest.raises(EtcdUnavailable, match=refusal):
-            await names.locate("x")
-        assert now_ms() - began_ms < 9_000  # by default it would take 10 s each
+            await names.locate("x", timeout_s=86_400.0)
 
     with running_etcd(tmp_path, 1) as etcd:
         endpoint = etcd.endpoints[0]

@@ -15,7 +15,6 @@ from tests.support.node_process import NodeProcess, free_name
 pytest.importorskip("uvloop")
 pytestmark = pytest.mark.cluster
 
-DOWN_S_MAX = 2.0
 
 
 @pytest.fixture
@@ -49,7 +48,7 @@ def test_node_ends_then_nodedown_with_the_reason(
 ) -> None:
     a, b = pair
     a.signal(number)
-    assert b.expect("down", DOWN_S_MAX) == f"down {a.name} {reason}"
+    assert b.expect("down") == f"down {a.name} {reason}"
 
 
 def test_run_uses_uvloop_unless_loop_factory_is_given() -> None:

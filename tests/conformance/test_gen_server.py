@@ -7,7 +7,6 @@ import logging
 import pickle
 import re
 import socket
-import time
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -928,13 +927,12 @@ def test_call_or_cast_without_a_handler_ends_the_server(kind: str, caplog: pytes
 
 @pytest.mark.cluster
 def test_cast_to_a_node_that_never_answers_returns_at_once() -> None:
-    """Source: gen_server_SUITE:cast_fast: less than a second, also without a handshake."""
+    """Source: gen_server_SUITE:cast_fast. The casts return before the handshake has ended."""
 
     async def main(port: int) -> None:
-        began_s = time.monotonic()
         for number in range(100):
             zc.cast(("server", f"mute@127.0.0.1:{port}"), number)
-        assert time.monotonic() - began_s < 0.5
+        assert zc.node().scheduler.connection_to(f"mute@127.0.0.1:{port}").state == "pending"
 
     with socket.create_server(("127.0.0.1", 0)) as mute:
         port = mute.getsockname()[1]

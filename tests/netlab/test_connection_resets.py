@@ -8,7 +8,7 @@ from random import Random
 from tests.support.netlab import LabCluster
 
 PER_S = 20_000
-RESETS_S = 3.5
+SESSIONS_COUNT = 7  # that the resets end
 PAUSE_S = (0.1, 0.6)  # between two resets
 
 
@@ -21,21 +21,21 @@ def numbers(line: str) -> dict[str, int]:
 def test_repeated_resets_then_messages_arrive_once_in_order_and_losses_are_reported(quick: LabCluster) -> None:
     a, b = quick["a"], quick["b"]
     b.ask("listen")
-    a.tell(f"stream {b.name} {PER_S} {RESETS_S}")
-    chance, resets = Random(quick.lab.seed), 0
-    end_s = time.monotonic() + RESETS_S - 0.5
-    while time.monotonic() < end_s:
+    a.tell(f"stream {b.name} {PER_S}")
+    chance = Random(quick.lab.seed)
+    while quick.events("a").count("down b connection_closed") < SESSIONS_COUNT:
         time.sleep(chance.uniform(*PAUSE_S))
-        resets += quick.lab.reset("a", "b")
+        quick.lab.reset("a", "b")
+    quick.await_mesh()
+    a.tell("end stream")
     sent = numbers(a.expect("sent"))
     b.tell("heard")
     heard = numbers(b.expect("heard"))
     assert [line for line in b.lines if line.startswith(("stray", "repeated", "torn"))] == []
-    assert resets > 10 and quick.events("a").count("down b connection_closed") > 3
     assert sent["sent"] == heard["last"]
     missing = sent["sent"] - heard["heard"]
     assert 0 <= missing <= sent["unacked"] + sent["dropped"]
-    assert heard["heard"] > sent["sent"] / 4
+    assert heard["heard"] > heard["gaps"] + 1  # sessions have delivered runs of messages
     quick.await_mesh()
     kinds = [event.split(" ")[0] for event in quick.events("a")]
     assert kinds == ["down", "up"] * (len(kinds) // 2)

@@ -1,6 +1,6 @@
-"""Failure detection with real TCP: which nodes are declared down after a fault, and the times until down and up again.
+"""Failure detection with real TCP: which nodes are declared down after a fault, why, and whether they are up again.
 
-``silence_s`` is the silence after which a node is down. ``SLACK_S`` allows for a busy machine.
+``silence_s`` is the silence after which a node is down. ``python -m benchmarks.slow_network`` has the times.
 """
 
 from __future__ import annotations
@@ -10,33 +10,28 @@ import time
 import pytest
 
 from tests.support.netlab import LabCluster
-
-SLACK_S = 0.35
-HEAL_S_MAX = 5.0
-SETUP_S_MAX = 7.0  # until an earlier attempt to connect has failed
+from tests.support.node_process import WITHIN_S
 
 
-def test_cut_of_one_node_then_down_within_the_silence_and_up_after_the_heal(quick: LabCluster) -> None:
+def test_cut_of_one_node_then_down_after_the_silence_and_up_after_the_heal(quick: LabCluster) -> None:
     quick.lab.cut("a", "bcd")
-    down_s = quick.settled_s({"a": "", "b": "cd", "c": "bd", "d": "bc"}, 2 * quick.silence_s + SLACK_S)
-    assert down_s <= 1.1 * quick.silence_s + SLACK_S
+    quick.await_views({"a": "", "b": "cd", "c": "bd", "d": "bc"})
     assert quick.events("b") == ["down a silence"]
-    quick.mark()
     quick.lab.heal()
-    assert quick.await_mesh() < HEAL_S_MAX
+    quick.await_mesh()
 
 
 def test_cut_into_two_halves_then_each_half_stays_connected(quick: LabCluster) -> None:
     quick.lab.split("ab", "cd")
-    halves = {"a": "b", "b": "a", "c": "d", "d": "c"}
-    assert quick.settled_s(halves, 3 * quick.silence_s) <= 1.1 * quick.silence_s + SLACK_S
+    quick.await_views({"a": "b", "b": "a", "c": "d", "d": "c"})
+    assert [len(quick.events(name)) for name in "abcd"] == [2, 2, 2, 2]
 
 
-def test_one_way_cut_then_both_ends_have_nodedown_within_two_silences(quick: LabCluster) -> None:
+def test_one_way_cut_then_both_ends_have_nodedown(quick: LabCluster) -> None:
     """The data of b arrives at a, but the acknowledgements of a do not arrive at b."""
     quick.lab.cut("a", "b", one_way=True)
     views = {"a": "cd", "b": "cd", "c": "abd", "d": "abc"}
-    assert quick.settled_s(views, 3 * quick.silence_s) <= 2 * quick.silence_s + SLACK_S
+    quick.await_views(views)
     time.sleep(2 * quick.silence_s)
     assert quick.views() == views
     assert [len(quick.events(name)) for name in "abcd"] == [1, 1, 0, 0]
@@ -46,7 +41,7 @@ def test_cut_between_two_nodes_then_only_these_two_have_nodedown(quick: LabClust
     """b and d reach all nodes."""
     quick.lab.cut("a", "c")
     views = {"a": "bd", "b": "acd", "c": "bd", "d": "abc"}
-    assert quick.settled_s(views, 3 * quick.silence_s) <= 2 * quick.silence_s + SLACK_S
+    quick.await_views(views)
     time.sleep(2 * quick.silence_s)
     assert quick.views() == views
     assert quick.events("b") == quick.events("d") == []
@@ -55,25 +50,24 @@ def test_cut_between_two_nodes_then_only_these_two_have_nodedown(quick: LabClust
 def test_cuts_that_leave_a_ring_then_each_node_sees_its_two_neighbours(quick: LabCluster) -> None:
     quick.lab.cut("a", "c")
     quick.lab.cut("b", "d")
-    ring = {"a": "bd", "b": "ac", "c": "bd", "d": "ac"}
-    assert quick.settled_s(ring, 3 * quick.silence_s) <= 2 * quick.silence_s + SLACK_S
+    quick.await_views({"a": "bd", "b": "ac", "c": "bd", "d": "ac"})
+    assert [len(quick.events(name)) for name in "abcd"] == [1, 1, 1, 1]
 
 
 def test_process_stopped_then_down_after_the_silence_and_up_when_it_continues(quick: LabCluster) -> None:
     """The kernel of d still acknowledges data and accepts connections."""
     quick.lab["d"].freeze()
-    others = {"a": "bc", "b": "ac", "c": "ab"}
-    down_s = quick.settled_s(others, 3 * quick.silence_s)
-    assert quick.silence_s * 0.7 <= down_s <= 1.1 * quick.silence_s + SLACK_S
+    quick.await_views({"a": "bc", "b": "ac", "c": "ab"})
+    assert [quick.events(name) for name in "abc"] == [["down d silence"]] * 3
     quick.lab["d"].thaw()
-    assert quick.await_mesh() > 0
+    quick.await_mesh()
 
 
 def test_cable_unplugged_then_down_after_the_silence(quick: LabCluster) -> None:
     """The peers receive neither FIN nor RST."""
     quick.lab["c"].unplug()
-    down_s = quick.settled_s({"a": "bd", "b": "ad", "d": "ab"}, 3 * quick.silence_s)
-    assert down_s <= 1.1 * quick.silence_s + SLACK_S
+    quick.await_views({"a": "bd", "b": "ad", "d": "ab"})
+    assert [quick.events(name) for name in "abd"] == [["down c silence"]] * 3
 
 
 @pytest.mark.soak  # it waits until an earlier attempt to connect has failed
@@ -81,16 +75,15 @@ def test_host_changes_its_address_then_down_until_it_has_the_old_one_again(quick
     """The name of a node contains its address."""
     quick.lab["b"].move("10.77.0.99")
     try:
-        quick.settled_s({"a": "cd", "b": "", "c": "ad", "d": "ac"}, 3 * quick.silence_s)
+        quick.await_views({"a": "cd", "b": "", "c": "ad", "d": "ac"})
     finally:
         quick.lab["b"].move("10.77.0.2")
-    quick.mark()
-    assert quick.await_mesh() < SETUP_S_MAX + HEAL_S_MAX
+    quick.await_mesh()
 
 
 def test_connections_reset_then_down_and_up_at_once(quick: LabCluster) -> None:
     assert quick.lab.reset("a", "b") >= 2
-    deadline_s = time.monotonic() + 3
+    deadline_s = time.monotonic() + WITHIN_S
     while not (quick.events("a") and quick.events("b")) or quick.views() != quick.mesh:
         assert time.monotonic() < deadline_s, (quick.events("a"), quick.events("b"), quick.views())
         time.sleep(0.01)
@@ -135,15 +128,15 @@ def test_blocked_loop_in_a_lossy_network_then_stalled_without_nodedown(lan: LabC
     lan.lab.lose(0.05)
     lan["a"].ask(f"hold {3 * lan.silence_s}")
     time.sleep(lan.silence_s / 2)
-    assert_soon(lan, "stalled", 2 * lan.silence_s)
-    assert_soon(lan, "up", 4 * lan.silence_s)
+    assert_soon(lan, "stalled")
+    assert_soon(lan, "up")
     assert [lan.events(peer) for peer in "abcd"] == [[], [], [], []]
 
 
-def assert_soon(cluster: LabCluster, state: str, within_s: float) -> None:
-    """b, c and d each report this state of a at some time within ``within_s``."""
+def assert_soon(cluster: LabCluster, state: str) -> None:
+    """b, c and d each report this state of a at some time."""
     name, others = cluster.lab["a"].node_name, set("bcd")
-    deadline_s = time.monotonic() + within_s
+    deadline_s = time.monotonic() + WITHIN_S
     while others and time.monotonic() < deadline_s:
         others -= {peer for peer in others if cluster[peer].ask(f"state {name}") == state}
         time.sleep(cluster.silence_s / 20)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from typing import Any
 
 from tests.support.netlab import Lab
 from tests.support.node_process import ROOT
@@ -12,10 +13,11 @@ from tests.support.node_process import ROOT
 PROGRAM = [sys.executable, "-m", "tests.support.flow_node"]
 MBIT_S = 20.0
 SIZE_BYTES = 8_000_000
-DELAY_S_MAX = 0.3  # additional duration of a call of another process
+AHEAD_BYTES_MAX = 750_000  # that a call of another process waits behind, on average; 300 ms at this rate
 
 
-def test_8_mb_over_20_mbit_s_delay_calls_by_at_most_300_ms_without_nodedown() -> None:
+def send_bulk() -> dict[str, Any]:
+    """Return the report of ``bulk`` in tests/support/flow_node.py. benchmarks/slow_network.py prints its times."""
     with Lab(2) as lab:
         a, b = lab["a"], lab["b"]
         lab.rate("b", MBIT_S)
@@ -40,7 +42,11 @@ def test_8_mb_over_20_mbit_s_delay_calls_by_at_most_300_ms_without_nodedown() ->
             )
             serving.stdin.close()
     assert sending.returncode == 0, sending.stderr
-    found = json.loads(sending.stdout)
+    return json.loads(sending.stdout)
+
+
+def test_8_mb_over_20_mbit_s_are_overtaken_by_calls_without_nodedown() -> None:
+    found = send_bulk()
     assert found["downs"] == []
     assert found["took_s"] > SIZE_BYTES * 8 / (MBIT_S * 1e6) * 0.9  # the limit of the rate was effective
-    assert found["slowest_s"] - found["quiet_s"] < DELAY_S_MAX
+    assert found["overtaking_count"] >= SIZE_BYTES / AHEAD_BYTES_MAX

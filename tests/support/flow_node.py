@@ -1,8 +1,8 @@
 """Programs that fill connections, for the tests of flow control. Each prints a report as one line of JSON.
 
-serve NAME                     runs a server until its input ends
-bulk NAME PEER BYTES           sends one long message; meanwhile another process measures calls
-flood NAME PEER OTHER SECONDS  sends messages to PEER, whose loop is blocked meanwhile; measures calls to OTHER
+serve NAME                  runs a server until its input ends
+bulk NAME PEER BYTES        sends one long message; another process counts the calls that overtake it
+flood NAME PEER OTHER FILE  sends to PEER, whose loop is blocked until FILE exists; creates that after calls to OTHER
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import asyncio
 import json
 import sys
 import time
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,9 @@ import zmqcluster as zc
 
 COOKIE = "of the tests of flow"
 PAUSE_S = 0.02
+SENDERS_COUNT = 4
+CALLS_COUNT = 50
+GROWN_BYTES_MAX = 64 << 20
 
 
 def resident_bytes() -> int:
@@ -35,9 +39,10 @@ class Sink(zc.GenServer):
         self.count += 1
 
     @zc.cast
-    def block(self, seconds: float) -> None:
-        """Block the event loop of this node."""
-        time.sleep(seconds)
+    def block(self, file: str) -> None:
+        """Block the event loop of this node until the file exists."""
+        while not Path(file).exists():
+            time.sleep(PAUSE_S)
         self.peak_bytes = resident_bytes()
 
     @zc.call
@@ -51,22 +56,6 @@ class Sink(zc.GenServer):
     @zc.call
     def resident(self) -> int:
         return resident_bytes()
-
-
-class Caller:
-    """A process that calls ``peer`` again and again, and measures the latency."""
-
-    def __init__(self, peer: str) -> None:
-        self.sink = Sink.at(("sink", peer))
-        self.latencies_s: list[float] = []
-        self.pid = zc.spawn(self._call)
-
-    async def _call(self) -> None:
-        while True:
-            start_s = time.perf_counter()
-            await self.sink.received()
-            self.latencies_s.append(time.perf_counter() - start_s)
-            await asyncio.sleep(PAUSE_S)
 
 
 async def serve() -> None:
@@ -88,22 +77,21 @@ async def connect(*peers: str) -> list[str]:
 async def bulk(peer: str, size_bytes: str) -> None:
     downs = await connect(peer)
     sink = Sink.at(("sink", peer))
-    caller = Caller(peer)
-    await asyncio.sleep(0.5)
-    quiet_s = max(caller.latencies_s)
-    caller.latencies_s.clear()
-    start_s = time.perf_counter()
 
     async def send_long() -> None:
         zc.cast(sink.dest, bytes(int(size_bytes)))
 
+    times_s = [time.perf_counter()]
     zc.spawn(send_long)
-    while await sink.received() < 1:
-        await asyncio.sleep(PAUSE_S)
-    report(took_s=time.perf_counter() - start_s, quiet_s=quiet_s, slowest_s=max(caller.latencies_s), downs=downs)
+    while not await sink.received.within(None)():
+        times_s.append(time.perf_counter())
+    overtaking_count = len(times_s) - 1
+    times_s.append(time.perf_counter())
+    slowest_s = max(after - before for before, after in pairwise(times_s))
+    report(overtaking_count=overtaking_count, took_s=times_s[-1] - times_s[0], slowest_s=slowest_s, downs=downs)
 
 
-async def flood(peer: str, other: str, seconds: str) -> None:
+async def flood(peer: str, other: str, file: str) -> None:
     downs = await connect(peer, other)
     sink, before_bytes = Sink.at(("sink", peer)), resident_bytes()
     sink_before_bytes = await sink.resident()
@@ -119,22 +107,26 @@ async def flood(peer: str, other: str, seconds: str) -> None:
             await asyncio.sleep(0)
         sent.append(count)
 
-    sink.block(float(seconds))
-    for _ in range(4):
+    sink.block(file)
+    for _ in range(SENDERS_COUNT):
         zc.spawn(fill)
-    caller = Caller(other)
-    await asyncio.sleep(float(seconds))
-    grown_bytes = resident_bytes() - before_bytes
+    connection = zc.node().scheduler.connection_to(peer)
+    while connection.paused_count < SENDERS_COUNT and resident_bytes() - before_bytes < GROWN_BYTES_MAX:
+        await asyncio.sleep(PAUSE_S)
+    for _ in range(CALLS_COUNT):
+        await Sink.at(("sink", other)).received.within(None)()
+        await asyncio.sleep(PAUSE_S)
+    paused_count, grown_bytes = connection.paused_count, resident_bytes() - before_bytes
     over.set()
-    while len(sent) < 4:
+    Path(file).touch()
+    while len(sent) < SENDERS_COUNT:
         await asyncio.sleep(PAUSE_S)
     report(
         sent=sum(sent),
-        received=await sink.received(),
+        received=await sink.received.within(None)(),
         grown_bytes=grown_bytes,
         sink_grown_bytes=await sink.peak() - sink_before_bytes,
-        calls=len(caller.latencies_s),
-        slowest_s=max(caller.latencies_s),
+        paused_count=paused_count,
         downs=downs,
     )
 

@@ -15,6 +15,7 @@ from zmqcluster import telemetry
 from zmqcluster.errors import LinkBusy
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.process import receive, send
 from zmqcluster.runtime.process import self as this_process
 
@@ -25,23 +26,27 @@ Report = Callable[..., None]
 BURST_S = 0.001
 
 
-async def send_stream(node: Node, peer: str, per_s: int, seconds: float, report: Report) -> None:
-    """Send ``per_s`` messages a second, then report how many were sent, not acknowledged, and dropped."""
+async def send_stream(node: Node, peer: str, per_s: int, end: asyncio.Event, report: Report) -> None:
+    """Send ``per_s`` messages a second, and a last one after ``end``; report the sent, unacknowledged and dropped."""
     unacked: list[int] = []
     telemetry.attach("stream", "zmqcluster.node.down", lambda _, fields: unacked.append(fields["unacked_count"]))
     loop, number, refused = asyncio.get_running_loop(), 0, 0
     began_s = loop.time()
-    while (passed_s := loop.time() - began_s) < seconds:
-        while number < int(per_s * passed_s):
+    while not end.is_set():
+        for _ in range(int(per_s * (loop.time() - began_s)) - number):
             number += 1
             try:
                 send((StreamReceiver.NAME, peer), ("stream", number))
             except LinkBusy:
                 refused += 1
         await asyncio.sleep(BURST_S)
+    await flushed(node, peer)
+    number += 1
+    send((StreamReceiver.NAME, peer), ("stream", number))
     await flushed(node, peer)  # or the last session has ended, which the handler must hear of
     telemetry.detach("stream", "zmqcluster.node.down")
-    report("sent", number, "unacked", sum(unacked), "dropped", node.scheduler.dropped_messages + refused)
+    unsent = sum(count for reason, _, count in overload_counts(node.scheduler) if reason == "node_unreachable")
+    report("sent", number, "unacked", sum(unacked), "dropped", unsent + refused)
 
 
 async def flushed(node: Node, peer: str) -> None:

@@ -44,7 +44,8 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive, send
 
 files: list[IO[str]] = []  # opened by ``exhaust_descriptors``
-WITHIN_S = 30.0  # generous for a busy machine; tests of speed pass a limit of their own
+stream_end = asyncio.Event()
+WITHIN_S = 30.0  # generous for a busy machine
 
 PORTS = own_share(range(12_000, 19_900))  # below the ephemeral range
 _recent_ports: deque[int] = deque(maxlen=min(500, len(PORTS) // 2))
@@ -101,9 +102,8 @@ class NodeProcess:
     ) -> None:
         self.name = name
         self.lines: list[str] = []
-        self.arrived_s: list[float] = []  # when each line came, by the monotonic clock
         self._read_count = {True: 0, False: 0}  # lines read so far: of answers, and of events
-        self._arrived: queue.Queue[tuple[str, float]] = queue.Queue()
+        self._arrived: queue.Queue[str] = queue.Queue()
         self._log = run_dir / f"{name}.log"
         environment = os.environ | {"ZMQCLUSTER_RUN_DIR": str(run_dir), "PYTHONPATH": str(ROOT)}
         arguments = (name, cookie, topology, timing, loop)
@@ -118,8 +118,8 @@ class NodeProcess:
 
     def _read(self) -> None:
         for line in self._child.stdout:
-            self._arrived.put((line.rstrip("\n"), time.monotonic()))
-        self._arrived.put(("end of output", time.monotonic()))
+            self._arrived.put(line.rstrip("\n"))
+        self._arrived.put("end of output")
 
     def tell(self, command: str) -> None:
         self._child.stdin.write(command + "\n")
@@ -148,9 +148,7 @@ class NodeProcess:
                 ) from None
 
     def _take(self, within_s: float) -> None:
-        line, at_s = self._arrived.get(timeout=within_s)
-        self.lines.append(line)
-        self.arrived_s.append(at_s)
+        self.lines.append(self._arrived.get(timeout=within_s))
 
     def expect_peers(self, *others: NodeProcess) -> None:
         """Wait until exactly these nodes are connected."""
@@ -159,23 +157,17 @@ class NodeProcess:
             assert time.monotonic() < deadline_s, f"{self.name} is connected to {connected}, not {names}\n{self.log()}"
             time.sleep(0.01)
 
-    def seen(self) -> dict[str, float]:
-        """Return the connected peers by the first letter of their names, with the times of their nodeups."""
+    def seen(self) -> set[str]:
+        """Return the connected peers by the first letter of their names."""
         self._take_all()
-        up: dict[str, float] = {}
-        for line, at_s in zip(self.lines, self.arrived_s, strict=True):
+        up: set[str] = set()
+        for line in self.lines:
             match line.split(" "):
                 case ["up", peer]:
-                    up[peer[0]] = at_s
+                    up.add(peer[0])
                 case ["down", peer, _]:
-                    up.pop(peer[0], None)
+                    up.discard(peer[0])
         return up
-
-    def changed_s(self) -> float:
-        """Return the time of the last nodeup or nodedown."""
-        self._take_all()
-        told = zip(self.lines, self.arrived_s, strict=True)
-        return max((at_s for line, at_s in told if line.startswith(("up ", "down "))), default=0.0)
 
     def _take_all(self) -> None:
         with contextlib.suppress(queue.Empty):
@@ -302,8 +294,10 @@ async def obey(node: Node, command: str) -> None:
             say("=", child.pid)
         case ["exhaust"]:
             say("=", exhaust_descriptors())
-        case ["stream", peer, per_s, seconds]:
-            node.scheduler.spawn(send_stream(node, peer, int(per_s), float(seconds), say))
+        case ["stream", peer, per_s]:
+            node.scheduler.spawn(send_stream(node, peer, int(per_s), stream_end, say))
+        case ["end", "stream"]:
+            stream_end.set()
         case ["inspect"]:
             node.scheduler.spawn(inspect.serve())
             say("= inspected")

@@ -7,12 +7,11 @@ from collections.abc import Mapping
 from types import TracebackType
 
 from tests.support.netlab.lab import Lab
-from tests.support.node_process import NodeProcess
+from tests.support.node_process import WITHIN_S, NodeProcess
 from zmqcluster.protocol.timing import Timing
 
 __all__ = ["LabCluster"]
 
-FORMED_S_MAX = 20.0
 POLL_S = 0.01
 
 
@@ -25,7 +24,6 @@ class LabCluster:
         self.silence_s = self.timing.silence_ms / 1000
         self.nodes: dict[str, NodeProcess] = {}
         self._preset = timing
-        self._marked_s = 0.0
         self._marks: dict[str, int] = {}
 
     def __enter__(self) -> LabCluster:
@@ -53,28 +51,26 @@ class LabCluster:
         return {name: "".join(sorted(node.seen())) for name, node in self.nodes.items()}
 
     def mark(self) -> None:
-        """Start the time of ``settled_s`` and the list of ``events`` now."""
-        self._marked_s = time.monotonic()
+        """Start the list of ``events`` now."""
         for name, node in self.nodes.items():
             node.seen()
             self._marks[name] = len(node.lines)
 
-    def settled_s(self, views: Mapping[str, str], within_s: float) -> float:
-        """Wait until the given nodes have these views; return the time from the mark to the last change.
+    def await_views(self, views: Mapping[str, str]) -> None:
+        """Wait until the given nodes have these views.
 
         Raises:
-            AssertionError: they do not have them within ``within_s``; the message has their views and the faults.
+            AssertionError: they do not have them within ``WITHIN_S``; the message has their views and the faults.
         """
-        deadline_s = time.monotonic() + within_s
+        deadline_s = time.monotonic() + WITHIN_S
         while {name: seen for name, seen in self.views().items() if name in views} != dict(views):
             if time.monotonic() > deadline_s:
                 faults = "\n".join(f"{at_s:8.3f} s  {what}" for at_s, what in self.lab.log[-10:])
-                raise AssertionError(f"within {within_s} s not {views}, but {self.views()}\n{faults}")
+                raise AssertionError(f"within {WITHIN_S} s not {views}, but {self.views()}\n{faults}")
             time.sleep(POLL_S)
-        return max(self.nodes[name].changed_s() for name in views) - self._marked_s
 
-    def await_mesh(self) -> float:
-        return self.settled_s(self.mesh, FORMED_S_MAX)
+    def await_mesh(self) -> None:
+        self.await_views(self.mesh)
 
     def events(self, name: str) -> list[str]:
         """Return the nodeups and nodedowns that a node has reported since the mark."""

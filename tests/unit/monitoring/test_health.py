@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import selectors
 import socket
 import struct
 import time
@@ -113,14 +114,16 @@ def test_any_ipv6_address_then_ipv4_is_answered_too(has_ipv6: bool, monkeypatch:
         endpoint.stop()
 
 
-def test_stop_right_after_a_probe_then_it_does_not_hold_the_loop() -> None:
+def test_stop_right_after_a_probe_then_it_does_not_hold_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The thread is woken: with a selector that never times out, one that polls for the stop would never end."""
+    select = selectors.PollSelector.select
+    monkeypatch.setattr(selectors.PollSelector, "select", lambda selector, timeout=None: select(selector))
     client = Probes()
     endpoint = _HealthServer(f"127.0.0.1:{client.port}")
     endpoint.start(hung_s=60.0)
     assert client.ask("/live")[0] == 200
-    began_s = time.monotonic()
     endpoint.stop()
-    assert time.monotonic() - began_s < 0.4  # serve_forever looks every 0.5 s
+    assert not endpoint._thread.is_alive()
 
 
 def test_client_leaves_before_its_answer_then_nothing_is_printed(capsys: pytest.CaptureFixture[str]) -> None:

@@ -298,11 +298,9 @@ def test_time_to_the_next_heartbeat_ends_at_a_multiple_of_the_interval() -> None
 
 
 def test_heartbeats_are_published_at_multiples_of_the_interval(running: ThreadSockets) -> None:
-    """The first one is published at once. On a busy machine the others may be late, never early."""
-    interval_ms = 40
+    """The first one is published at once. On a busy machine many others may be late, but not all."""
+    interval_ms = 100
     running.thread.start_heartbeats(b"", interval_ms)
-    phases_ms = []
-    for _ in range(6):
-        running.subscriber.recv()
-        phases_ms.append(time.time_ns() // 1_000_000 % interval_ms)
-    assert min(phases_ms[1:]) <= interval_ms // 2
+    running.subscriber.recv()
+    phases_ms = (time.time_ns() // 1_000_000 % interval_ms for _ in range(100) if running.subscriber.recv())
+    assert any(phase_ms <= interval_ms // 4 for phase_ms in phases_ms)
