@@ -345,8 +345,15 @@ class ReplicatedSupervisor:
         return [*([] if profile == DEFAULT_PROFILE else [Send(peer, profile)]), *problems, *rosters]
 
     def _records_for(self, hello: SupervisorHello) -> Iterable[ChildRecord]:
-        """Return what a new member lacks, and the latest end: lives that it begins are later, whatever its clock."""
+        """Return what a new member lacks, and the latest end: lives that it begins are later, whatever its clock.
+
+        A replica that takes no children does not report whom it reaches, so the new member would take over the children
+        of all that it has not met yet. These send their records themselves.
+        """
         records = self.table.differing_records(hello.buckets)
+        if not self.members.report():
+            unmet = set(self.members.pids()) - {self.me, hello.replica, *hello.members}
+            records = (record for record in records if record.has_ended or record.owner not in unmet)
         return records if self.table.last_ended is None else chain(records, [self.table.last_ended])
 
     def _merge(self, peer: str, children: list[ChildRecord], was_sent_to_all: bool, now_ms: int) -> list[Effect]:
