@@ -158,6 +158,13 @@ def figures() -> dict[str, list[float]]:
     }
 
 
+def test_a_move_has_the_limits_of_its_constants() -> None:
+    finish_s, handler_s = (of(f"cluster.supervisor.departures.{name}") for name in ("FINISH_S", "HANDLER_S"))
+    for page in ("reference/limits.md", "start/workers.md"):
+        minutes = re.findall(r"(\d+) minutes (?:for its|from the start)", (ROOT / "docs" / page).read_text("utf-8"))
+        assert [60 * int(each) for each in minutes] == [finish_s, finish_s + handler_s]
+
+
 def test_each_queue_has_the_figures_of_its_constants() -> None:
     text = (ROOT / "docs/reference/limits.md").read_text("utf-8")
     tables = text[text.index("## Queues") : text.index("### What your program bounds")]

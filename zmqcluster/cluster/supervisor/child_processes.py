@@ -6,6 +6,7 @@
                                              └─> NotStarted(pid, reason)   its init raised, or its name is taken
     stop(run)  ──> exit signal ── shutdown_ms ──> Kill
                    a durable child drains its mailbox first: see DRAIN_SHARES
+    stop_when_idle(run) ──> see departures.py ──> exit signal, and Departing(run): call stop()
     Exit(pid, reason), NotStarted ──> ended(pid) returns the run
 
 A *run* is the number of one start of a child. Many children start side by side, because none waits for another's init,
@@ -21,10 +22,21 @@ from typing import Any
 
 from zmqcluster.cluster.registry.server import RegistryServer
 from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.supervisor.departures import Departures, is_busy, stop_before_next_message
 from zmqcluster.cluster.supervisor.loading_children import LoadingChildren
+from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
 from zmqcluster.cluster.supervisor.protocol.staggered_growth import PIDS, SHUTDOWN_TIMERS, START_ORDERS, add_item
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import StartProcess, StopProcess
-from zmqcluster.core import LocalMessage, end_drain, hide_from_collector, hurry_drain, is_draining_at, message
+from zmqcluster.core import (
+    LocalMessage,
+    UndroppableMessage,
+    current_scheduler,
+    end_drain,
+    hide_from_collector,
+    hurry_drain,
+    is_draining_at,
+    message,
+)
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.exits import Kill, NameConflict
@@ -37,7 +49,7 @@ from zmqcluster.otp.supervision.start_child import start_child_nowait
 from zmqcluster.runtime.process import cancel_timer, exit, send, send_after
 from zmqcluster.runtime.scheduler_hooks import reason_of
 
-__all__ = ["DRAIN_SHARES", "PROCESSES", "ChildProcesses", "ShutdownTimeout", "SpawnFailed"]
+__all__ = ["DRAIN_SHARES", "PROCESSES", "ChildProcesses", "Departing", "ShutdownTimeout", "SpawnFailed"]
 
 PROCESSES: ScopedKeys[ChildProcesses] = ScopedKeys("zmqcluster.processes:")  # by the scope of their supervisor
 
@@ -53,6 +65,13 @@ class SpawnFailed(LocalMessage):
     reason: Any
 
 
+@dataclass(frozen=True, slots=True)
+class Departing(UndroppableMessage):
+    """The child of ``run`` has finished its work, and has the exit signal for its move."""
+
+    run: int
+
+
 @message(tag="children.process.overdue")
 @dataclass(frozen=True, slots=True)
 class ShutdownTimeout:
@@ -62,10 +81,18 @@ class ShutdownTimeout:
 
 
 class ChildProcesses:
-    """The children of one supervisor process, which calls these methods from its plain handlers."""
+    """The children of one supervisor process, which calls these methods from its plain handlers.
 
-    def __init__(self) -> None:
+    Args:
+        name: of the supervisor, for the log.
+        is_to_move: whether a run that has finished its work still has to leave this node.
+    """
+
+    def __init__(self, name: str, is_to_move: Callable[[int], bool]) -> None:
         self._supervisor = current_pid()
+        self._is_to_move = is_to_move
+        self._departures = Departures(name, self._depart)
+        self._departing: set[int] = set()  # runs that got their exit signal before ``stop``
         self._pids: dict[int, Pid] = {}  # by run
         self._started: dict[Pid, StartProcess] = {}
         self._timers: dict[int, Ref] = {}  # shutdown timers, by run
@@ -141,12 +168,33 @@ class ChildProcesses:
             send(self._supervisor, SpawnFailed(order.run, order.reason))
         pid = self._pids.get(order.run)
         if pid is not None:
-            exit(pid, order.reason)
+            self._departures.discard(pid)
+            if order.run not in self._departing:
+                exit(pid, order.reason)
             shutdown_s = self._started[pid].spec.shutdown_ms / 1000
             if is_draining_at(pid):
                 self._draining[order.run] = 0
                 shutdown_s *= DRAIN_SHARES[0]
             self._set_timeout(order.run, shutdown_s)
+
+    def is_busy(self, run: int) -> bool:
+        """Whether an exit signal would interrupt a child that has started."""
+        return is_busy(self._pids[run])
+
+    def stop_when_idle(self, run: int) -> None:
+        pid = self._pids[run]
+        if run not in self._departing:
+            self._departures.add(pid, self._started[pid].id)
+
+    def _depart(self, pid: Pid) -> bool:
+        """The signal cannot wait for the supervisor's turn: the child would begin its next handler."""
+        run = self._started[pid].run
+        if not self._is_to_move(run):
+            return False
+        self._departing.add(run)
+        current_scheduler().deliver_unpaused(self._supervisor, Departing(run))
+        stop_before_next_message(self._supervisor, pid, MOVED)
+        return True
 
     def _set_timeout(self, run: int, after_s: float) -> None:
         timeout = ShutdownTimeout(run)
@@ -168,6 +216,7 @@ class ChildProcesses:
     def kill_all(self) -> None:
         """Kill the children of a supervisor process that has crashed."""
         for pid in self._started:
+            self._departures.discard(pid)
             exit(pid, Kill())
 
     def run_of(self, pid: Pid) -> int | None:
@@ -186,6 +235,8 @@ class ChildProcesses:
         if child is None:
             return None
         del self._pids[child.run]
+        self._departures.discard(pid)
+        self._departing.discard(child.run)
         self._draining.pop(child.run, None)
         timer = self._timers.pop(child.run, None)
         if timer is not None:

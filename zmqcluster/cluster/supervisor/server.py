@@ -19,12 +19,18 @@ from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import Flush, PeerMessage, Replica, core_before
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.cluster.supervisor.checked_placement import CheckedPlacement
-from zmqcluster.cluster.supervisor.child_processes import PROCESSES, ChildProcesses, ShutdownTimeout, SpawnFailed
+from zmqcluster.cluster.supervisor.child_processes import (
+    PROCESSES,
+    ChildProcesses,
+    Departing,
+    ShutdownTimeout,
+    SpawnFailed,
+)
 from zmqcluster.cluster.supervisor.loading_children import StatesLoaded
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_ENDS_MAX
 from zmqcluster.cluster.supervisor.protocol.child_record import is_spec
 from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure
-from zmqcluster.cluster.supervisor.protocol.child_runs import RunPhase
+from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase
 from zmqcluster.cluster.supervisor.protocol.child_updates import LargeUpdate
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostProfile
 from zmqcluster.cluster.supervisor.protocol.placement import Placement, Uniform, UniformQuorum
@@ -39,6 +45,7 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     RetryLater,
     StartProcess,
     StopProcess,
+    StopWhenIdle,
 )
 from zmqcluster.cluster.supervisor.waiting_starts import WaitingStarts
 from zmqcluster.core import (
@@ -60,7 +67,7 @@ from zmqcluster.native.message_types import register_signal
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.supervision.start_child import NotStarted, Started
 from zmqcluster.protocol.core_driver import Tick
-from zmqcluster.protocol.effects import ReplicaJoined
+from zmqcluster.protocol.effects import Effect, ReplicaJoined
 from zmqcluster.protocol.node_events import Gossip
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
@@ -172,7 +179,8 @@ class SupervisorServer(Replica):
         self._waiting_starts = WaitingStarts(self._is_starting)
         if before is not None:
             node_local[PROCESSES[scope]].kill_all()  # a child that traps exits would keep running
-        self._processes = node_local[PROCESSES[scope]] = ChildProcesses()
+        self._processes = node_local[PROCESSES[scope]] = ChildProcesses(name, self._is_to_move)
+        self._supervisor.moves.is_busy = self._processes.is_busy
         self._digests = self._supervisor.digests
         self.run_core(name, self._supervisor)
         if before is not None:
@@ -267,6 +275,8 @@ class SupervisorServer(Replica):
                 self._start(event)
             case StopProcess():
                 self._processes.stop(event)
+            case StopWhenIdle(run):
+                self._processes.stop_when_idle(run)
             case QuorumChanged(has_quorum, count, size):
                 text = "has regained the quorum" if has_quorum else "has lost the quorum and is stopping its children"
                 log.warning("%s: %s %s: it reaches %d of %d members", self._name, self._me.node, text, count, size)
@@ -309,6 +319,20 @@ class SupervisorServer(Replica):
         if not self._is_flush_due:
             self.flush_soon()  # publishes the child's name, even if its init is still running
 
+    def _running(self, number: int) -> ChildRun | None:
+        run = self._supervisor.reconciler.runs.by_number.get(number)
+        return run if run is not None and run.phase is RunPhase.RUNNING else None
+
+    def _is_to_move(self, number: int) -> bool:
+        run = self._running(number)
+        return run is not None and self._belongs_elsewhere(run)
+
+    def _belongs_elsewhere(self, run: ChildRun) -> bool:
+        return self._supervisor.moves.belongs_elsewhere(run)
+
+    def _move(self, run: ChildRun) -> list[Effect]:
+        return self._supervisor.moves.stop(run)
+
     def _on_peer_message(self, peer: str, inner: Any, now_ms: int) -> None:
         if self._unsent:
             self._send_waiting(KEEP_UP_MESSAGES)
@@ -332,6 +356,9 @@ class SupervisorServer(Replica):
                 self._on_ended(run, reason)
             case ShutdownTimeout(run):
                 self._processes.on_timeout(run)
+            case Departing(number):
+                if (moving := self._running(number)) is not None:
+                    self.perform(self._move(moving))
             case Leave():
                 self.perform(self._supervisor.leave(self.now_ms()))
             case SendStep():
@@ -443,7 +470,7 @@ class SupervisorServer(Replica):
 
 
 CHILD_REPORTS = (Exit, ShutdownTimeout, NotStarted, SpawnFailed)
-STALE = (Tick, Flush, ReconcileStep, SendStep, StatesLoaded, PeerMessage, Gossip)  # once this replica ends
+STALE = (Tick, Flush, ReconcileStep, SendStep, StatesLoaded, Departing, PeerMessage, Gossip)  # once this replica ends
 
 
 def _take_message(waiting: deque[Any]) -> Any:

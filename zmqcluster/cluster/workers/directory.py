@@ -15,6 +15,7 @@ from zmqcluster.cluster.workers.switch.layout import SwitchingLayout
 from zmqcluster.cluster.workers.via import DIRECTORIES, Layout
 from zmqcluster.core import WorkerLookup, current_scheduler
 from zmqcluster.errors import UsageError
+from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
 
 __all__ = ["Directory", "directory_of"]
@@ -59,6 +60,7 @@ class Directory(WorkerLookup):
         node_local, key = self._scheduler.node_local, DIRECTORIES[self.starter.kind]
         if node_local.get(key) is self:
             node_local.pop(key)
+            self.stop_finishing(Kill())  # if the supervisor was killed
 
     def use(
         self, shards: int, former: tuple[int, ...] = (), holder_of: Callable[[str], int | None] = lambda _: None
@@ -109,6 +111,11 @@ class Directory(WorkerLookup):
     def has_leaving(self) -> bool:
         """Whether workers still drain after their shard has stopped."""
         return any(layout.local.has_leaving for layout in self._sharded.values())
+
+    def stop_finishing(self, reason: object) -> None:
+        """See ``LocalShards.stop_finishing``."""
+        for layout in self._sharded.values():
+            layout.local.stop_finishing(reason)
 
     # --- called by a shard, and by ``Addresses``
 

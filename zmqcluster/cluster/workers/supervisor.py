@@ -19,6 +19,7 @@ from typing import Any
 from zmqcluster.cluster.registry import server as registry_server
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.supervisor import server as supervisor_server
+from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.directory import Directory, directory_of
 from zmqcluster.cluster.workers.mail.bell import BELLS, bell_of
@@ -75,7 +76,7 @@ class WorkersSupervisor(Supervisor):
         clients = [peer for peer in node().nodes() if node().is_client(peer)]
         peers = () if (replica := self._replica()) is None else (*replica.peers, *clients)
         await super().terminate(reason)
-        await wait_until(lambda: not self._directory.has_leaving, None)
+        await _stop_leaving([self._directory])
         outbox.abandon(self._kind)
         await self._wait_for_peers(peers)
 
@@ -123,8 +124,19 @@ async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
     for replica in leaving:
         replica.leave_soon()
     await wait_until(lambda: all(replica.has_left for replica in leaving), None)  # each kills what takes too long
-    await wait_until(lambda: not any(each._directory.has_leaving for each in stopping), None)
+    await _stop_leaving([each._directory for each in stopping])
     await _wait_for_casts(stopping)
+
+
+async def _stop_leaving(directories: list[Directory]) -> None:
+    """Wait for the workers whose shards have stopped. Those of a voluntary move get only ``shutdown_s`` from now."""
+
+    def have_ended() -> bool:
+        for directory in directories:  # each time, because a shard that moves may still be closing
+            directory.stop_finishing(LEAVING)
+        return not any(directory.has_leaving for directory in directories)
+
+    await wait_until(have_ended, None)
 
 
 async def _wait_for_casts(stopping: list[WorkersSupervisor]) -> None:

@@ -175,6 +175,33 @@ def count_dropped(uint64_t count):
     scheduler.dropped_messages += count
 
 
+# --- a server that moves when it has finished its work: see cluster/supervisor/departures.py
+
+def before_each_message(Pid pid not None, function):
+    """Call ``function()`` whenever a server of this node is about to take a message; None removes it.
+
+    It may send the server an exit signal, which then comes before that message.
+    """
+    cdef Process process = require_scheduler("before_each_message()").find_pid(pid)
+    if process is not None:
+        process.ensure_extras().before_message = function
+        process.flags = process.flags & ~DEPARTING if function is None else process.flags | DEPARTING
+
+
+def work_at(Pid pid not None):
+    """Whether a server of this node is in a callback, whether it has deferred a reply, and the length of its mailbox."""
+    cdef Process process = require_scheduler("work_at()").find_pid(pid)
+    if process is None:
+        return False, False, 0
+    return process.phase != SERVING, process.open_calls is not None, process.mailbox.used
+
+
+def count_unretried(Pid pid not None):
+    """The messages in the mailbox of a server of this node, up to the last cast that nobody would send again."""
+    cdef Process process = require_scheduler("count_unretried()").find_pid(pid)
+    return 0 if process is None else count_until_last_cast(process)
+
+
 # --- what ends together with a server that falls asleep
 
 def runs_task(Pid pid not None):

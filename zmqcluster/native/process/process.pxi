@@ -25,6 +25,7 @@ cdef enum ProcessFlag:              # see server_flags.pxi
     TRACED = 128                    # some of its messages have the context of a trace: see tracing.pxi
     HAS_STOPPER = 64                # its parent or its node told it to end, and kills it when the time is over
     LEASED = 256                    # it has asked for a strong name: see lease_guard.pxi
+    DEPARTING = 512                 # extras.before_message is called before it takes a message: see draining.pxi
     HAS_WORKLOAD = 4096             # calls have to wait for it: see node_load.pxi
 
 cdef enum MailboxRule:              # with one of them a message does not take the fast path into the mailbox
@@ -76,6 +77,7 @@ cdef class ProcessExtras:
     cdef object name                # that of a Task
     cdef object span                # of the plain handler that runs, if its message is traced
     cdef object observer            # observer("in", message, None), observer("out", message, result)
+    cdef object before_message      # see DEPARTING
     cdef double timeout_s           # returned by a handler
     cdef double hibernate_after_s   # of the server class
     cdef int cancelling

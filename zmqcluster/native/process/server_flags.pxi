@@ -33,8 +33,13 @@ cdef int64_t find_system_message(Process process) except -2:
 
 cdef PyObject* take_allowed(Process process) except? NULL:
     """Take the first message that may be handled now; NULL when there is none. For servers with a flag."""
-    cdef int64_t position = find_system_message(process) if process.flags & SUSPENDED else 0
+    cdef int64_t position
     cdef PyObject* message
+    if process.flags & DEPARTING:
+        process.extras.before_message()
+        if process.exiting:
+            return NULL
+    position = find_system_message(process) if process.flags & SUSPENDED else 0
     if position < 0 or has_lost_lease(process):
         return NULL
     if process.flags & HAS_STOPPER and is_draining(process) and end_if_drained(process):

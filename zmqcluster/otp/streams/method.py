@@ -8,10 +8,12 @@ from functools import partial, wraps
 from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Protocol, TypeVar, overload
 
 from zmqcluster.core import CallMethod
+from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.native.declared_errors import declare
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.otp.streams.open_streams import count_stream
 from zmqcluster.otp.streams.reading import Opener, Reading
 from zmqcluster.otp.streams.server_view import is_view
 from zmqcluster.otp.streams.source import Source
@@ -107,7 +109,9 @@ def _open(server: GenServer, name: str, stand_in: Pid, arguments: tuple[Any, ...
         items = method.function(source.view, *arguments, **keywords)
     except TypeError as error:  # the arguments do not fit; no code of a generator has run yet
         raise Refusal(error.with_traceback(None)) from None
-    return spawn_link(source.run, items, stand_in)
+    pid = spawn_link(source.run, items, stand_in)
+    count_stream(current_pid(), pid)
+    return pid
 
 
 class _Decorator(Protocol):

@@ -1,6 +1,7 @@
 """Moves of running children to other nodes: one that has joined, or all others when this one stops.
 
     redistribute ──> stop a few ──> each has ended: ``move`` writes that another node has it ──> that node starts it
+            └──> a busy one keeps running, and delays no other ──> it has finished its work: ``stop``
 
 A moving child never runs twice, and is unavailable for about a round trip.
 """
@@ -8,6 +9,7 @@ A moving child never runs twice, and is unavailable for about a round trip.
 from __future__ import annotations
 
 from collections import Counter, deque
+from collections.abc import Callable
 
 from zmqcluster.cluster.supervisor.protocol.child_record import FINISHED, ChildRecord, revokes
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase, spec_of
@@ -15,21 +17,27 @@ from zmqcluster.cluster.supervisor.protocol.host_selection import HostSelection
 from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildren
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
-from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenGiven
+from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenGiven, StopWhenIdle
 from zmqcluster.exits import Shutdown
 from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.protocol.restart_policy import TEMPORARY
 
-__all__ = ["MOVES_MAX", "ChildMoves"]
+__all__ = ["MOVED", "MOVES_MAX", "ChildMoves"]
 
+MOVED = Shutdown("redistributed")  # the exit reason of a voluntary move, whose old node keeps running
 MOVES_MAX = 10  # children that move concurrently
 STEP_CHILDREN_MAX = 5_000  # placing this many children takes a few milliseconds
 
 
 class ChildMoves:
-    """The children that leave this node."""
+    """The children that leave this node.
+
+    Attributes:
+        is_busy: whether an exit signal would interrupt the process of a run, given its number. The driver sets it.
+    """
 
     def __init__(self, hosted: HostedChildren, table: ReplicatedTable, selection: HostSelection) -> None:
+        self.is_busy: Callable[[int], bool] = lambda _: False
         self._hosted = hosted
         self._runs = hosted.runs
         self._me = hosted.me.node
@@ -55,13 +63,20 @@ class ChildMoves:
             run = self._runs.by_id.get(self._waiting.popleft())
             if run is None or run.phase is not RunPhase.RUNNING or spec_of(run.record).restart == TEMPORARY:
                 continue
-            if self._selection.placed(run.record.id, run.record.spec) not in (None, self._me):
-                run.is_moving = True
-                self._ending[run.record.id] = None
-                effects += self._hosted.stop(run, Shutdown("redistributed"))
+            if self.belongs_elsewhere(run):
+                effects += [Emit(StopWhenIdle(run.number))] if self.is_busy(run.number) else self.stop(run)
         if not self._waiting and not self._ending:
             effects += self.report("a node has joined")
         return effects
+
+    def belongs_elsewhere(self, run: ChildRun) -> bool:
+        return self._selection.placed(run.record.id, run.record.spec) not in (None, self._me)
+
+    def stop(self, run: ChildRun) -> list[Effect]:
+        """Stop a running child, which moves when it has ended."""
+        run.is_moving = True
+        self._ending[run.record.id] = None
+        return self._hosted.stop(run, MOVED)
 
     @property
     def has_waiting(self) -> bool:

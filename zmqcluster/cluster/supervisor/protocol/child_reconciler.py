@@ -69,7 +69,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.protocol.restart_policy import TEMPORARY
 
-__all__ = ["STEP_CHILDREN_MAX", "STEP_ENDS_MAX", "UNREACHABLE_MS_MAX", "ChildReconciler"]
+__all__ = ["LEAVING", "STEP_CHILDREN_MAX", "STEP_ENDS_MAX", "UNREACHABLE_MS_MAX", "ChildReconciler"]
 
 UNREACHABLE_MS_MAX = 3_600_000  # a temporary child is finished once its node has been down this long
 STEP_CHILDREN_MAX = 100  # starting this many children takes a few milliseconds
@@ -77,6 +77,7 @@ LARGE_STEP_CHILDREN = 25  # a step of this size defers further updates to the ne
 STEP_ENDS_MAX = 300  # stopping this many children takes a few milliseconds
 
 LEAVING, NO_QUORUM = Shutdown("leaving"), Shutdown("no quorum")  # shared by thousands of children that end together
+TERMINATION = Shutdown("terminated")
 
 
 class ChildReconciler:
@@ -151,7 +152,7 @@ class ChildReconciler:
 
     # --- terminate
 
-    def terminate(self, run: ChildRun, ref: Any, now_ms: int) -> list[Effect]:
+    def terminate(self, run: ChildRun, ref: Any, now_ms: int, reason: Shutdown = TERMINATION) -> list[Effect]:
         """Stop the child of ``run`` permanently; reply to ``ref`` when its process has exited.
 
         The end is dated now: if this node is frozen until then, the child may be requested again elsewhere.
@@ -159,7 +160,7 @@ class ChildReconciler:
         was_stopping = run.phase is RunPhase.STOPPING
         if not run.terminated_ms:
             run.terminated_ms = self._table.next_end_ms(now_ms)
-        effects = self._hosted.stop(run, Shutdown("terminated"))
+        effects = self._hosted.stop(run, reason)
         run.refs += (ref,)
         if run.record.id not in self.runs.by_id:
             return [*effects, *self._terminated(run, now_ms)]
@@ -366,7 +367,7 @@ class ChildReconciler:
             run.record = self._hosted.write(record.taken_over(self._me, run.record.state, run.record.pid), now_ms)
             return []
         effects = self._hosted.stop(
-            run, Shutdown("terminated" if run.record.created_ms <= record.ended else "duplicate")
+            run, TERMINATION if run.record.created_ms <= record.ended else Shutdown("duplicate")
         )
         return effects if record.id in self.runs.by_id else [*effects, *self.reconcile(record.id, now_ms)]
 

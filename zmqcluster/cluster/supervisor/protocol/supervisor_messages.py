@@ -32,6 +32,7 @@ __all__ = [
     "RetryLater",
     "StartProcess",
     "StopProcess",
+    "StopWhenIdle",
     "SupervisorHello",
     "TableDigest",
     "UpdateAcknowledged",
@@ -165,6 +166,13 @@ class StopProcess:
 
     run: int
     reason: Any
+
+
+@dataclass(frozen=True, slots=True)
+class StopWhenIdle:
+    """Let the busy process of ``run`` finish its work. If it is still to move then, call ``moves.stop``."""
+
+    run: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,15 +82,22 @@ class ShardedLayout:
         number = hash64(key) % self.shards
         table = self.tables[number]
         if table is not None:
-            return table.get(key) or self.local.find_or_start(key)
+            return table.get(key) or self.local.find_or_start(key) or self._finishing(key)
+        if (pid := self._finishing(key)) is not None:
+            return pid
         shard = self._pid_of(number)
         return None if shard is None or shard.node == self._scheduler.node else (self._prefix + key, shard.node)
 
     def find(self, key: str) -> Pid | None:
-        if key.startswith(SHARD_PREFIX):
-            return None  # the registry has a shard under this name
         pid = self.local.find(key)
-        return pid if pid is not None and self._scheduler.is_alive(pid) else self._starter.named.find(key)
+        return pid if pid is not None and self._scheduler.is_alive(pid) else self._finishing(key)
+
+    def _finishing(self, key: str) -> Pid | None:
+        """Return a worker that has stayed on the former node of its shard, and has a name until it stops."""
+        names = self._scheduler.node_local.get(self._registry) or replica_core(self._registry)
+        if key not in names.view or key.startswith(SHARD_PREFIX):  # the names of the shards are there too
+            return None
+        return self._starter.named.find(key)
 
     def node_of(self, key: str) -> str | None:
         return self.node_of_shard(self.shard_of(key))
@@ -119,7 +126,7 @@ class ShardedLayout:
                 await self._ensure_shard(key, left_s, is_retry=tries_count > 0)
                 if lazily and not tries_count and self._starter.layout is self and self.whereis(key) is not None:
                     return None
-                if (pid := await self._ask_shard(key, deadline_s)) is not None:
+                if (pid := await self._ask_shard(key, deadline_s) or self._finishing(key)) is not None:
                     return pid
             except (NoProcessError, ServerExited, NoConnectionError):
                 pass  # the shard or the worker has just ended

@@ -6,6 +6,9 @@
 A shard does not wait for its busy workers: their handlers may call workers of a shard that is closed too, which would
 deadlock. They are registered under their keys instead, and no shard starts a key that is registered.
 
+In a voluntary move the busy ones do not drain. They keep serving under those names, and each stops when it has
+finished: see cluster/supervisor/departures.py.
+
 Invariant: a key has at most one process here, from its start until its last commit.
 """
 
@@ -19,7 +22,9 @@ from typing import Any
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.cluster.supervisor.child_processes import DRAIN_SHARES
+from zmqcluster.cluster.supervisor.departures import Departures, is_busy, stop_before_next_message
 from zmqcluster.cluster.supervisor.loading_children import RELOAD_S
+from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.supervisor.waiting_starts import LATE_MAX, WAITING_MAX
 from zmqcluster.cluster.workers.shards.address import Addresses
@@ -63,6 +68,8 @@ class LocalShards:
         self._awake = awake_servers(starter.kind)
         self._restarts = WorkerRestarts(starter)
         self._leaving: dict[int, Table] = {}  # the workers of closed shards; no table is empty
+        self._finishing: dict[Pid, Pid] = {}  # those of them without an exit signal, each with its former shard
+        self._departures = Departures(f"Workers of {starter.kind!r}", self._depart)
         self._paused: set[str] = set()  # keys that wait for their restart
 
     @property
@@ -145,6 +152,8 @@ class LocalShards:
         table = self._leaving.get(number)
         if table is not None and table.get(key) == pid:
             del table[key]
+            self._finishing.pop(pid, None)
+            self._departures.discard(pid)
             if not table:
                 del self._leaving[number]
         return False
@@ -195,29 +204,48 @@ class LocalShards:
 
     async def close(self, number: int, shard: Pid, reason: object) -> None:
         """Stop the workers of a shard. Return when another node may start it."""
-        pids, limit_s = list(self._shut(number, shard).values()), self._starter.shutdown_s
+        table = self._shut(number, shard)
+        workers = list(table.items())
         try:
-            while pids:
-                for pid in pids[:STOPS_AT_ONCE]:
-                    self._scheduler.exit(shard, pid, reason)
-                del pids[:STOPS_AT_ONCE]
+            while workers:
+                for key, pid in workers[:STOPS_AT_ONCE]:
+                    if reason == MOVED and is_busy(pid):
+                        self._finishing[pid] = shard
+                        self._departures.add(pid, key)
+                    else:
+                        self._scheduler.exit(shard, pid, reason)
+                del workers[:STOPS_AT_ONCE]
                 await self._scheduler.spawn_task(_do_nothing())  # it runs after them; ``sleep(0)`` would overtake
-            await wait_until(lambda: number not in self._leaving, min(GRACE_S, limit_s))
+            await wait_until(lambda: number not in self._leaving, min(GRACE_S, self._starter.shutdown_s))
         finally:
-            for pid in pids:  # the shard was killed
+            for _, pid in workers:  # the shard was killed
                 self._scheduler.exit(shard, pid, Kill())
-            if busy := dict(self._leaving.get(number, ())):
-                self._limit_drain(shard, list(busy.values()), limit_s)
+            if busy := {key: pid for key, pid in self._leaving.get(number, {}).items() if table.get(key) == pid}:
+                self._limit_drain(shard, [pid for pid in busy.values() if pid not in self._finishing], GRACE_S)
                 self._register(busy)
 
-    def _limit_drain(self, shard: Pid, pids: list[Pid], limit_s: float) -> None:
+    def _depart(self, pid: Pid) -> bool:
+        shard = self._finishing.pop(pid)
+        stop_before_next_message(shard, pid, MOVED)
+        self._limit_drain(shard, [pid])
+        return True
+
+    def stop_finishing(self, reason: object) -> None:
+        """Stop the workers that finish their work after a move, within ``shutdown_s``."""
+        finishing, self._finishing = self._finishing, {}
+        for pid, shard in finishing.items():
+            self._departures.discard(pid)
+            self._scheduler.exit(shard, pid, reason)
+            self._limit_drain(shard, [pid])
+
+    def _limit_drain(self, shard: Pid, pids: list[Pid], used_s: float = 0.0) -> None:
         def for_each(step: Callable[[Pid], None]) -> None:
             for pid in pids:
                 step(pid)
 
-        delay_s, kill = -GRACE_S, partial(self._kill_worker, shard)
+        delay_s, kill = -used_s, partial(self._kill_worker, shard)
         for share, step in zip(DRAIN_SHARES, (hurry_drain, end_drain, kill), strict=True):
-            delay_s += share * limit_s
+            delay_s += share * self._starter.shutdown_s
             self._later(max(delay_s, 0.0), for_each, step)
 
     def _kill_worker(self, shard: Pid, pid: Pid) -> None:

@@ -12,12 +12,15 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import deque
 from typing import Any
 
 from zmqcluster.cluster.replica import BatchedCore, Flush
 from zmqcluster.cluster.supervisor.child_processes import SpawnFailed
+from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
+from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, ReplicatedChildSpec, is_spec
-from zmqcluster.cluster.supervisor.protocol.child_runs import is_first_start
+from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, is_first_start, spec_of
 from zmqcluster.cluster.supervisor.protocol.placement import Placement
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
@@ -30,7 +33,10 @@ from zmqcluster.cluster.workers.switch.protocol.agreement import LayoutAgreement
 from zmqcluster.cluster.workers.via import LayoutChanged
 from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_scheduler
 from zmqcluster.exits import Shutdown
+from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.otp.durable.saved_state import NO_QUORUM
+from zmqcluster.protocol.effects import Effect, ReplicaJoined
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send, send_after
 
@@ -43,6 +49,8 @@ OUTGROWN = (
     "Workers of %r: %d are awake, and every node keeps a record of each. With zc.Workers(%s, shards=1024) a node "
     "knows only its own. A rolling deploy can make this change"
 )
+LOST_MAX = 1_000  # lost members that are recognised when they return
+HEALED = "Workers of %r: %s is back after a partition, so the workers that have stayed here after a move stop now"
 DIFFERING = "Workers of %r: %s stays in use until all nodes have the same setting. This node has %s; %s"
 
 
@@ -67,6 +75,7 @@ class LayoutServer(SupervisorServer):
         self.differing: dict[str, int | None] = {}
         self._former: tuple[int, ...] = ()
         self._nodes: tuple[str, ...] = ()  # the members at the last check
+        self._lost: deque[Pid] = deque(maxlen=LOST_MAX)
         self._is_check_due = self._has_named_differing = self._has_outgrown = False
         super().init(scope, distribution, host)
 
@@ -123,6 +132,30 @@ class LayoutServer(SupervisorServer):
             self.perform(self._children.terminate(run, self.now_ms()))
             send(self._me, SpawnFailed(order.run, Shutdown("terminated")))
 
+    # --- busy workers that move
+
+    def _is_former(self, run: ChildRun) -> bool:
+        return self._layout_of(run.record.id, spec_of(run.record)) not in (None, self.agreement.shards)
+
+    def _belongs_elsewhere(self, run: ChildRun) -> bool:
+        return self._is_former(run) or super()._belongs_elsewhere(run)
+
+    def _move(self, run: ChildRun) -> list[Effect]:
+        return self._children.terminate(run, self.now_ms()) if self._is_former(run) else super()._move(run)
+
+    def on_event(self, event: Any) -> None:
+        """The other side of a partition has lost the names of the workers that finish here, and may run them too."""
+        if type(event) is ReplicaJoined and event.replica in self._lost and self._directory.has_leaving:
+            log.warning(HEALED, self.kind, event.replica.node)
+            self._directory.stop_finishing(MOVED)
+        super().on_event(event)
+
+    def _stop_finishing_with_children(self) -> None:
+        """The workers whose shards have moved are no children, and still end whenever those do."""
+        reconciler = self._supervisor.reconciler
+        if reconciler.is_suspended or reconciler.is_leaving:
+            self._directory.stop_finishing(NO_QUORUM if reconciler.is_suspended else LEAVING)
+
     # --- the agreement
 
     def _send(self, peer: str, inner: Any) -> None:
@@ -139,6 +172,8 @@ class LayoutServer(SupervisorServer):
 
     def on_session_ended(self, peer: str) -> None:
         self.agreement.on_node_down(peer, self.now_ms())
+        if (replica := self._supervisor.members.by_node.get(peer)) is not None:
+            self._lost.append(replica)
         super().on_session_ended(peer)
 
     def handle_info(self, message: Any) -> None:
@@ -147,6 +182,7 @@ class LayoutServer(SupervisorServer):
             self._check()
             return
         super().handle_info(message)
+        self._stop_finishing_with_children()
         if self._nodes != self._supervisor.members.nodes:
             self._check()
         elif self._former and type(message) is Flush:

@@ -1,0 +1,134 @@
+"""Departures of busy servers in a voluntary move: each keeps serving on its old node until it can stop without a loss.
+
+    add ──> it handles all messages as before ──> between two handlers, with nothing unfinished ──> depart
+
+    unfinished                                                              delays the departure for at most
+    an open stream, a deferred reply, a message that was queued at ``add``  FINISH_S
+    the running handler, and casts that no sender would retry               HANDLER_S more
+
+It has to keep serving, because a later message may be what ends its stream, or what a deferred reply waits for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from zmqcluster.core import (
+    before_each_message,
+    count_unretried,
+    current_scheduler,
+    exit_first,
+    hurry_drain,
+    work_at,
+)
+from zmqcluster.ids import Pid
+from zmqcluster.otp.streams.open_streams import has_open_streams
+
+__all__ = ["FINISH_S", "HANDLER_S", "Departures", "is_busy", "stop_before_next_message"]
+
+log = logging.getLogger("zmqcluster.cluster")
+
+FINISH_S = 600.0
+HANDLER_S = 600.0  # a handler that begins just before FINISH_S has as much time as one that ran at the start
+POLL_S, POLL_EACH_S = 0.1, 0.0002  # for servers that get no message; the pause grows with their number
+INTERRUPTED = (
+    "%s: %r moves to another node, and has not finished in %d s: this ends its %s. Servers that are affected: %d"
+)
+
+
+def is_busy(pid: Pid) -> bool:
+    """Whether an exit signal would interrupt a server of this node."""
+    return any(work_at(pid)) or has_open_streams(pid)
+
+
+def stop_before_next_message(parent: Pid, pid: Pid, reason: object) -> None:
+    """Send the exit signal that departs a server. The calls in its mailbox fail as not run."""
+    exit_first(parent, pid, reason)
+    hurry_drain(pid)
+
+
+@dataclass(slots=True)
+class Departure:
+    name: str
+    began_s: float
+    queued_count: int  # messages that it handles first
+
+
+class Departures:
+    """The busy servers of one owner.
+
+    Args:
+        owner: its name in the log.
+        depart: stops a server before it returns, or returns False if the move is off. It may run in any process.
+    """
+
+    def __init__(self, owner: str, depart: Callable[[Pid], bool]) -> None:
+        self._owner = owner
+        self._depart = depart
+        self._scheduler = current_scheduler()
+        self._waiting: dict[Pid, Departure] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def add(self, pid: Pid, name: str) -> None:
+        if pid not in self._waiting:
+            self._waiting[pid] = Departure(name, self._scheduler.loop.time(), work_at(pid)[2])
+            before_each_message(pid, partial(self._before_message, pid))
+            self._poll_later()
+
+    def discard(self, pid: Pid) -> None:
+        """Forget a server that has ended, or is stopped for another reason."""
+        if self._waiting.pop(pid, None) is not None:
+            before_each_message(pid, None)
+
+    def _before_message(self, pid: Pid) -> None:
+        departure = self._waiting[pid]
+        if self._may_depart(pid, departure):
+            self._stop([pid])
+        else:
+            departure.queued_count -= 1
+
+    def _poll_later(self) -> None:
+        if self._timer is None and self._waiting:
+            delay_s = POLL_S + POLL_EACH_S * len(self._waiting)
+            self._timer = self._scheduler.loop.call_later(delay_s, self._poll, context=self._scheduler.context)
+
+    def _poll(self) -> None:
+        self._timer = None
+        if self._scheduler.process_count:  # else the node has stopped
+            self._stop([pid for pid, departure in self._waiting.items() if self._may_depart(pid, departure)])
+            self._poll_later()
+
+    def _may_depart(self, pid: Pid, departure: Departure) -> bool:
+        waited_s = self._scheduler.loop.time() - departure.began_s
+        is_handling, owes_reply, messages_count = work_at(pid)
+        if waited_s >= FINISH_S + HANDLER_S:
+            return True
+        if is_handling:
+            return False
+        if waited_s < FINISH_S and (owes_reply or has_open_streams(pid)):
+            return False
+        if departure.queued_count <= 0 or not messages_count or waited_s >= FINISH_S:
+            departure.queued_count = count_unretried(pid)
+        return not departure.queued_count
+
+    def _stop(self, pids: list[Pid]) -> None:
+        interrupted: list[tuple[Departure, str]] = []
+        for pid in pids:
+            departure, unfinished = self._waiting[pid], _unfinished(pid)
+            self.discard(pid)
+            if self._depart(pid) and unfinished:
+                interrupted.append((departure, unfinished))
+        if interrupted:
+            departure, unfinished = interrupted[0]
+            waited_s = self._scheduler.loop.time() - departure.began_s
+            log.warning(INTERRUPTED, self._owner, departure.name, waited_s, unfinished, len(interrupted))
+
+
+def _unfinished(pid: Pid) -> str:
+    is_handling, owes_reply, _ = work_at(pid)
+    work = {"running handler": is_handling, "deferred replies": owes_reply, "streams": has_open_streams(pid)}
+    return " and its ".join(name for name, exists in work.items() if exists)
