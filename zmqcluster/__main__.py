@@ -17,7 +17,7 @@ from pathlib import Path
 from zmqcluster.commands.backups import BACKUP, RESTORE
 from zmqcluster.commands.call import CALL
 from zmqcluster.commands.chaos import CHAOS
-from zmqcluster.commands.command import DONE, FAILED, INTERRUPTED, WRONG, Command, Options, writes_utf_8
+from zmqcluster.commands.command import DONE, FAILED, INTERRUPTED, WRONG, Command, Options, print_remark, writes_utf_8
 from zmqcluster.commands.config import CONFIG
 from zmqcluster.commands.cookie import COOKIE
 from zmqcluster.commands.dashboard import DASHBOARD
@@ -35,6 +35,7 @@ from zmqcluster.commands.top import TOP
 from zmqcluster.commands.upgrade import UPGRADE
 from zmqcluster.constants import VERSION
 from zmqcluster.errors import ClusterError, ConfigError
+from zmqcluster.shown_text import printable
 from zmqcluster.stores.store_address import without_password
 from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 
@@ -72,7 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.exit(WRONG, parser.format_help())
     options, unknown = parser.parse_known_args(arguments)
     if unknown:  # such as the address of a store, after a misspelt option
-        parser.error(f"unrecognized arguments: {without_password(' '.join(unknown))}")
+        parser.error(f"unrecognized arguments: {printable(without_password(' '.join(unknown)))}")
     if isinstance(sys.stdout, io.TextIOWrapper) and not writes_utf_8():
         sys.stdout.reconfigure(errors="backslashreplace")
     options.command_line = arguments  # for a command that runs itself again, in other processes
@@ -80,7 +81,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         with run_dir_of(options):
             return COMMANDS[options.command].perform(options) or DONE
     except ClusterError as error:
-        print(f"zmqcluster: {error}", file=sys.stderr)
+        print_remark(f"zmqcluster: {error}")
         return WRONG if isinstance(error, ConfigError) else FAILED
     except KeyboardInterrupt:
         return DONE if COMMANDS[options.command].is_endless(options) else INTERRUPTED

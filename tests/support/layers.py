@@ -15,7 +15,10 @@ from pathlib import Path
 
 PACKAGE = "zmqcluster"
 ROWS = [
-    ["errors", "constants", "exits", "telemetry", "lazy_imports", "text_encoding", "node_local", "node_log"],
+    [
+        *("errors", "constants", "exits", "telemetry", "lazy_imports"),
+        *("text_encoding", "shown_text", "node_local", "node_log"),
+    ],
     ["core"],
     ["ids"],
     ["protocol", "transport", "etcd"],
@@ -117,7 +120,7 @@ def is_protocol(module: str) -> bool:
 def _broken_row_rules(importer: str, target: str) -> Iterator[str]:
     imported = group_of(target)
     if importer == "demo":
-        if imported not in ("demo", "__init__"):
+        if imported not in ("demo", "__init__", "shown_text"):  # it escapes its output as all commands do
             yield f"the demo imports {imported}, not the public names"
     elif imported == "__init__" and importer not in USERS_OF_FACADE:
         yield "the facade is imported"

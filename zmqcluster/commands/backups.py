@@ -9,7 +9,6 @@ A backup of any store is a SQLite store, so a restore can also migrate states to
 from __future__ import annotations
 
 import argparse
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
@@ -18,7 +17,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
-from zmqcluster.commands.command import DONE, FAILED, Command, Options
+from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.otp.durable.state_writer import CHECK_S
@@ -63,7 +62,7 @@ def _back_up(options: Options) -> None:
     contents = Contents()
     with closing(module.read_rows(store)) as rows:
         sqlite_backup.write_backup(file, contents.count(rows))
-    print(f"{file} has {contents}")
+    print_text(f"{file} has {contents}")
 
 
 def _restore(options: Options) -> None:
@@ -77,18 +76,18 @@ def _restore(options: Options) -> None:
     with closing(sqlite_backup.read_rows(file)) as rows:
         first = list(islice(rows, 1))  # which checks the file, before a new store is created
         module.restore_rows(store, contents.count(chain(first, rows)), may_replace=options.replace)
-    print(f"restored {contents}")
+    print_text(f"restored {contents}")
     if options.replace:
-        print(f"zmqcluster: running nodes switch to these states within {CHECK_S:g} s", file=sys.stderr)
+        print_remark(f"zmqcluster: running nodes switch to these states within {CHECK_S:g} s")
     if Path(f"{file}-wal").exists():
-        print(f"zmqcluster: {file} is in use, and its later changes are not in the new store", file=sys.stderr)
+        print_remark(f"zmqcluster: {file} is in use, and its later changes are not in the new store")
 
 
 def _perform(action: Callable[[Options], None], options: Options) -> int:
     try:
         action(options)
     except OSError as problem:
-        print(f"zmqcluster: {options.command} has failed: {problem}", file=sys.stderr)
+        print_remark(f"zmqcluster: {options.command} has failed: {problem}")
         return FAILED
     return DONE
 

@@ -26,9 +26,9 @@ from zmqcluster.commands.command import (
     add_security,
     json_or_text,
     print_text,
-    printable,
     security_of,
     to_json,
+    utf_8_text,
 )
 from zmqcluster.core import current_scheduler
 from zmqcluster.discovery.node_entries import list_entries
@@ -46,8 +46,10 @@ RELAY_S = 1.0  # beyond the timeout, so that the error of the node that calls a 
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("server", metavar="NODE/NAME|KIND/KEY", help="a registered server on a node, or a worker")
-    options.add_argument("method", nargs="?", help="method of the server, marked @call; with --cast, @cast")
+    options.add_argument(
+        "server", type=utf_8_text, metavar="NODE/NAME|KIND/KEY", help="a registered server on a node, or a worker"
+    )
+    options.add_argument("method", nargs="?", type=utf_8_text, help="method marked @call; with --cast, @cast")
     options.add_argument("arguments", nargs="*", metavar="ARGUMENT", help="JSON or text, or KEYWORD=JSON or text")
     options.add_argument("--request", help="request for handle_call, JSON or text, instead of a method")
     options.add_argument("--cast", action="store_true", help="do not wait for a reply")
@@ -105,7 +107,7 @@ async def _call_worker(nodes: list[NodeName], kind: str, key: str, options: Opti
     request = ("call", kind, key, options.method, positional, keywords or {}, options.cast, left_s)
     answer = await inspect.ask_about_workers(host, request, left_s + RELAY_S)
     if "problem" in answer:
-        raise UsageError("\n".join(map(printable, answer["problem"].split("\n"))))
+        raise UsageError(answer["problem"])
     return None if options.cast else shown(readable_value(answer["reply"]))
 
 

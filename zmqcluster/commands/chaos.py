@@ -14,7 +14,6 @@ import argparse
 import asyncio
 import secrets
 import shutil
-import sys
 import tempfile
 from itertools import islice
 from pathlib import Path
@@ -27,7 +26,7 @@ from zmqcluster.chaos.faults import CUT, DRAIN, FLOOD, FREEZE, KILL, UPGRADE, fa
 from zmqcluster.chaos.flood import ANSWERED, REFUSED, TIMED_OUT
 from zmqcluster.chaos.node_process import NodeProcess
 from zmqcluster.cluster.workers.shards.options import SHARDS_MAX
-from zmqcluster.commands.command import DONE, FAILED, Command, Options, non_negative, print_text
+from zmqcluster.commands.command import DONE, FAILED, Command, Options, non_negative, print_remark, print_text
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.load import check_module, search_current_folder
 
@@ -71,13 +70,13 @@ def _perform(options: Options) -> int:
     names = list(campaign.nodes)
     last = () if options.only else islice(faults(Random(seed), names, [FLOOD]), 1)
     report = asyncio.run(campaign.run(faults(Random(seed), names, kinds), options.minutes * 60, last))
-    print_text("\n".join(_lines(report)))
+    print_text(*_lines(report))
     if not report.problems:
         shutil.rmtree(folder)
         return DONE
     for problem in report.problems:
-        print(f"violated: {problem}", file=sys.stderr)
-    print(f"the logs of the nodes are in {folder}; to reproduce the faults: --seed {seed}", file=sys.stderr)
+        print_remark(f"violated: {problem}")
+    print_remark(f"the logs of the nodes are in {folder}; to reproduce the faults: --seed {seed}")
     return FAILED
 
 

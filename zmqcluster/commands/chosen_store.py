@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from zmqcluster.commands.command import FAILED, Options, add_security, security_of
+from zmqcluster.commands.command import FAILED, Options, add_security, print_remark, security_of
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.cluster_nodes import list_members
@@ -73,7 +72,7 @@ async def _with_store(action: Action, store: Store, options: Options) -> int:
     except BrokenPipeError:
         raise  # the reader of the output has seen enough
     except OSError as problem:
-        print(f"zmqcluster: {problem}", file=sys.stderr)
+        print_remark(f"zmqcluster: {problem}")
         return FAILED
     finally:
         await store.close()

@@ -3,7 +3,8 @@
     COMMANDS["ping"] = Command(about, configure, perform)    configure adds the options, perform returns the exit code
 
 Exit codes: 0 done, 1 the other node cannot be reached or refuses, 2 wrong arguments or settings, 130 interrupted
-before its end; ``doctor`` has more. Results go to stdout, remarks about them to stderr.
+before its end; ``doctor`` has more. Results go to stdout, remarks about them to stderr. Both pass through
+``print_text`` and ``print_remark``, which escape them; only lines of JSON are printed as they are.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from pathlib import Path
 from typing import Any, get_args
 
 from zmqcluster.program.settings import find_settings
+from zmqcluster.shown_text import printable, printable_lines
 from zmqcluster.transport.security.auth_mechanisms import Encryption
 from zmqcluster.transport.security.cookie import find_keyring, read_cookie_file
 from zmqcluster.transport.security.keyring import Keyring
@@ -36,10 +38,11 @@ __all__ = [
     "keyring_of",
     "non_negative",
     "non_negative_int",
+    "print_remark",
     "print_text",
-    "printable",
     "security_of",
     "to_json",
+    "utf_8_text",
     "writes_utf_8",
 ]
 
@@ -111,6 +114,15 @@ def non_negative_int(text: str) -> int:
     return number
 
 
+def utf_8_text(text: str) -> str:
+    """Check an argument that is sent or stored, unlike a path; a ``type`` for argparse."""
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise argparse.ArgumentTypeError(f"it takes text in UTF-8, not {text!r}") from None
+    return text
+
+
 def json_or_text(text: str) -> Any:
     """Return ``text`` parsed as JSON, or unchanged if it is not JSON: ``5`` is a number, ``"5"`` and ``five`` text."""
     try:
@@ -130,16 +142,13 @@ def to_json(value: object) -> str:
     return printable(text) if sys.stdout.isatty() else text
 
 
-def printable(text: str) -> str:
-    """Return ``text`` as one line that cannot control a terminal. Its escapes are those of JSON."""
-    return text if text.isprintable() else "".join(_escaped(each) for each in text)
-
-
-def _escaped(character: str) -> str:
-    return character if character.isprintable() else json.dumps(character)[1:-1]
-
-
-def print_text(text: str, *, is_repeated: bool = False) -> None:
-    """Print ``text``; on a terminal a repeated text replaces the last one."""
+def print_text(*lines: str, is_repeated: bool = False) -> None:
+    """Print a result, each of ``lines`` as one line; on a terminal a repeated text replaces the last one."""
     clear = CLEAR_SCREEN if is_repeated and sys.stdout.isatty() else ""
-    print(f"{clear}{text}\n", end="", flush=True)  # one write, also when unbuffered: several nodes may share the output
+    text = "".join(f"{printable(line)}\n" for line in lines)
+    print(f"{clear}{text}", end="", flush=True)  # one write, also when unbuffered: several nodes may share the output
+
+
+def print_remark(text: str) -> None:
+    """Print a remark or an error to stderr. Further lines are indented, so that none passes for another remark."""
+    print(printable_lines(text).replace("\n", "\n  "), file=sys.stderr)

@@ -39,7 +39,7 @@ def _perform(_: Options) -> None:
         settings["store"] = Setting(without_password(found["store"].value), found["store"].source)
     rows = [(name, _shown(setting.value), setting.source) for name, setting in settings.items()]
     rows.insert(1, ("cookie", *_cookie(found.get("cookie"))))
-    print_text("\n".join(columns(("SETTING", "VALUE", "FROM"), rows)))
+    print_text(*columns(("SETTING", "VALUE", "FROM"), rows))
 
 
 def _cookie(found: Setting | None) -> tuple[str, str]:

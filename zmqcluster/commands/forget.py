@@ -6,10 +6,9 @@ $ python -m zmqcluster forget donors aisha --store donors.db
 from __future__ import annotations
 
 import argparse
-import sys
 
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
-from zmqcluster.commands.command import DONE, FAILED, Command, Options
+from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, utf_8_text
 from zmqcluster.otp.durable.forgetting import delete_state, remove_rows
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.otp.durable.state_writer import CHECK_S
@@ -20,8 +19,8 @@ __all__ = ["FORGET"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("kind", help='durable="KIND" of the class')
-    options.add_argument("name", help="name of the server")
+    options.add_argument("kind", type=utf_8_text, help='durable="KIND" of the class')
+    options.add_argument("name", type=utf_8_text, help="name of the server")
     add_store(options)
 
 
@@ -35,12 +34,12 @@ async def _forget(store: Store, options: Options) -> int:
     found = await delete_state(store, key)
     await remove_rows(store, key, found, now_ms())
     if found.state is None:
-        print(f"zmqcluster: {key.kind} {key.name!r} has no saved state", file=sys.stderr)
+        print_remark(f"zmqcluster: {key.kind} {key.name!r} has no saved state")
     else:
         stops = f"it stops within {CHECK_S:g} s, or in a shard at its next message after that"
-        print(f"{key.kind} {key.name!r} is forgotten; if it is running, {stops}")
+        print_text(f"{key.kind} {key.name!r} is forgotten; if it is running, {stops}")
     if (rows := await row_store_of(store)) is not None and (count := sum([1 async for _ in rows.letters(*key)])):
-        print(f"zmqcluster: its inbox keeps {count} message(s), which the command mail lists", file=sys.stderr)
+        print_remark(f"zmqcluster: its inbox keeps {count} message(s), which the command mail lists")
     return FAILED if found.state is None else DONE
 
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 import time
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -23,6 +22,7 @@ from zmqcluster.commands.command import (
     Options,
     add_security,
     non_negative,
+    print_remark,
     print_text,
     security_of,
 )
@@ -66,14 +66,14 @@ def _show_host(options: Options) -> None:
         nodes = [row.with_answer(answers.get(row.node)) if row.node in names else row for row in nodes]
     _show(options, nodes, nodes_table(nodes))
     if not nodes:
-        print(f"no node of this user has an entry in {run_dirs}; zc.run and zc.Local() make one", file=sys.stderr)
+        print_remark(f"no node of this user has an entry in {run_dirs}; zc.run and zc.Local() make one")
     elif not has_cookie and any(row.has_cookie for row in nodes):
-        print("to see peers and workers: --cookie-file, or ZMQCLUSTER_COOKIE", file=sys.stderr)
+        print_remark("to see peers and workers: --cookie-file, or ZMQCLUSTER_COOKIE")
 
 
 def _show(options: Options, rows: Sequence[HostRow | MemberRow], table: Sequence[str]) -> None:
-    text = json.dumps([asdict(row) for row in rows], indent=2) if options.json else "\n".join(table)
-    print_text(text, is_repeated=options.watch is not None)
+    lines = json.dumps([asdict(row) for row in rows], indent=2).split("\n") if options.json else table
+    print_text(*lines, is_repeated=options.watch is not None)
 
 
 LS = Command(

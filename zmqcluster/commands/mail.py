@@ -13,12 +13,11 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
-from zmqcluster.commands.command import DONE, FAILED, Command, Options, printable, to_json
+from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, to_json, utf_8_text
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.core import encode, failure_code
 from zmqcluster.errors import CallRefused, ConfigError, DecodeError
@@ -82,8 +81,8 @@ ACTIONS: Mapping[str, tuple[Callable[[Letter], Letter | None], str, str, str]] =
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("kind", nargs="?", help='durable="KIND" of the receivers')
-    options.add_argument("name", nargs="?", help="key of one receiver")
+    options.add_argument("kind", nargs="?", type=utf_8_text, help='durable="KIND" of the receivers')
+    options.add_argument("name", nargs="?", type=utf_8_text, help="key of one receiver")
     options.add_argument("--json", action="store_true", help="print a line of JSON for each message")
     group = options.add_mutually_exclusive_group()
     group.add_argument("--status", choices=STATUSES, help="list only these messages")
@@ -118,9 +117,9 @@ async def _list(store: RowStore, options: Options) -> int:
             _print(letter, fields, options, is_first=letter.to != inbox)
             inbox = letter.to
     summary = ", ".join(f"{count} {status}" for status, count in counts.items() if count)
-    print(summary or "no such message is stored", file=sys.stderr)
+    print_remark(summary or "no such message is stored")
     if counts["waiting"]:
-        print(f"zmqcluster: {WAITING}", file=sys.stderr)
+        print_remark(f"zmqcluster: {WAITING}")
     return DONE
 
 
@@ -135,7 +134,7 @@ async def _act(store: RowStore, options: Options, action: str) -> int:
             if not await store.replace_letter(letter, replacement_of(letter)):
                 raise Unsuitable("its worker has handled or changed it meanwhile")
         except Unsuitable as problem:
-            print(printable(f"zmqcluster: {short_id(letter)} was not {done}: {problem}"), file=sys.stderr)
+            print_remark(f"zmqcluster: {short_id(letter)} was not {done}: {problem}")
             failed_count += 1
         else:
             _print(letter, readable_letter(letter, now_ms()), options, is_first=True)
@@ -143,9 +142,9 @@ async def _act(store: RowStore, options: Options, action: str) -> int:
         if wanted != ALL:
             break
     if wanted != ALL and not done_count + failed_count:
-        print(f"zmqcluster: no message has the id {wanted!r}; it may have been handled", file=sys.stderr)
+        print_remark(f"zmqcluster: no message has the id {wanted!r}; it may have been handled")
         return FAILED
-    print(f"{done_count} message(s) {done}", file=sys.stderr)
+    print_remark(f"{done_count} message(s) {done}")
     return FAILED if failed_count else DONE
 
 
@@ -154,13 +153,13 @@ def _print(letter: Letter, fields: dict[str, Any], options: Options, *, is_first
         print(to_json({"kind": letter.to.kind, "name": letter.to.name, **fields}))
         return
     if is_first:
-        print(printable(f"{letter.to.kind} {letter.to.name!r}"))
+        print_text(f"{letter.to.kind} {letter.to.name!r}")
     sender = "enqueue" if fields["sender"] is None else f"{letter.sender.kind} {letter.sender.name!r}"
     facts = [f"from {sender}", f"due {fields['due']}"]
     facts += [f"{name}: {fields[name]}" for name in ("attempts", "retry") if fields[name]]
-    print(printable(f"  {fields['id']}  {fields['status']:8}  {_call(fields)}  {', '.join(facts)}"))
+    print_text(f"  {fields['id']}  {fields['status']:8}  {_call(fields)}  {', '.join(facts)}")
     if fields["problem"]:
-        print(printable(f"{'':16}{fields['problem']}"))
+        print_text(f"{'':16}{fields['problem']}")
 
 
 def _call(fields: dict[str, Any]) -> str:

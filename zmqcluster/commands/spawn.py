@@ -20,6 +20,7 @@ from zmqcluster.commands.command import (
     json_or_text,
     print_text,
     security_of,
+    utf_8_text,
 )
 from zmqcluster.core import Down
 from zmqcluster.exits import is_expected
@@ -33,9 +34,9 @@ __all__ = ["SPAWN"]
 
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("node", help="full node name, or the part before its @ for a node of this host")
-    options.add_argument("function", metavar="MODULE:FUNCTION", help="exported function of that node")
+    options.add_argument("function", type=utf_8_text, metavar="MODULE:FUNCTION", help="exported function of that node")
     options.add_argument("arguments", nargs="*", metavar="ARGUMENT", help="argument of the function: JSON or text")
-    options.add_argument("--name", help="register the process under this name")
+    options.add_argument("--name", type=utf_8_text, help="register the process under this name")
     options.add_argument("--wait", action="store_true", help="wait until the process ends; exit code 1 if it failed")
     add_security(options)
 

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any
 
-from zmqcluster.commands.command import DONE, FAILED, to_json
+from zmqcluster.commands.command import DONE, FAILED, print_remark, to_json
 from zmqcluster.commands.readable_jobs import jobs_with_rows, readable_jobs
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.readable_rows import ReadableRows
@@ -256,4 +256,4 @@ def _encoded(value: object) -> str:
 
 
 def _tell(text: str) -> None:
-    print(f"zmqcluster: {text}", file=sys.stderr)
+    print_remark(f"zmqcluster: {text}")

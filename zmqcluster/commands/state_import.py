@@ -12,7 +12,6 @@ from __future__ import annotations
 import hashlib
 import marshal
 import secrets
-import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import closing
@@ -21,7 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import uuid4
 
-from zmqcluster.commands.command import DONE, FAILED
+from zmqcluster.commands.command import DONE, FAILED, print_remark
 from zmqcluster.commands.export_file import ExportedLetter, ExportedState, Row, read_export
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError
@@ -102,11 +101,11 @@ async def import_states(store: Store, file: Path) -> int:
                 "import it into SQLite or PostgreSQL"
             )
         if needs_rows and rows is not None and await rows.stage() is Stage.SHARED:
-            print(f"zmqcluster: {OLD_NODES}", file=sys.stderr)
+            print_remark(f"zmqcluster: {OLD_NODES}")
         try:
             await StateImport(store, rows).run(servers, letters, states_count)
         except Refused as refused:
-            print(f"zmqcluster: {refused}", file=sys.stderr)
+            print_remark(f"zmqcluster: {refused}")
             return FAILED
     return DONE
 
@@ -129,14 +128,14 @@ class StateImport:
         if progress.state is None:
             await self._check_receivers(letters)
             await self._save_servers(servers)
-            print("1 state saved" if states_count == 1 else f"{states_count} states saved", file=sys.stderr)
+            print_remark("1 state saved" if states_count == 1 else f"{states_count} states saved")
         else:
             noted: Any = decode(progress.state)
             done_count = noted["letters"]
-            print(f"its states and {done_count} message(s) were imported before, and are skipped", file=sys.stderr)
+            print_remark(f"its states and {done_count} message(s) were imported before, and are skipped")
         if letters.count > done_count:
             await self._save_letters(letters, note, progress.revision, done_count)
-            print(f"{letters.count - done_count} message(s) saved", file=sys.stderr)
+            print_remark(f"{letters.count - done_count} message(s) saved")
 
     # --- states and rows
 

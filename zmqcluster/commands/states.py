@@ -13,7 +13,7 @@ import argparse
 from pathlib import Path
 
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
-from zmqcluster.commands.command import Command, Options
+from zmqcluster.commands.command import Command, Options, utf_8_text
 from zmqcluster.commands.state_export import export_states
 from zmqcluster.commands.state_import import import_states
 from zmqcluster.errors import ConfigError
@@ -22,8 +22,8 @@ __all__ = ["STATES"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("kind", nargs="?", help='durable="KIND" of the class')
-    options.add_argument("name", nargs="?", help="name of one server")
+    options.add_argument("kind", nargs="?", type=utf_8_text, help='durable="KIND" of the class')
+    options.add_argument("name", nargs="?", type=utf_8_text, help="name of one server")
     options.add_argument("--all", action="store_true", help="print all rows of Logs and Tables, and stored messages")
     options.add_argument("--import", dest="file", type=Path, help="import the states in this file; - is standard input")
     add_store(options)

@@ -32,7 +32,7 @@ def _perform(options: Options) -> None:
         return
     top(
         options.node,
-        lambda text: print_text(text, is_repeated=not options.once),
+        lambda text: print_text(*text.split("\n"), is_repeated=not options.once),
         every_s=None if options.once else options.every,
         **security,
     )

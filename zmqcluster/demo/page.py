@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shlex
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
 from importlib.util import find_spec
@@ -17,9 +18,9 @@ async def show_dashboard(run: DemoRun, cookie: str) -> None:
     while not run.started_at:
         await asyncio.sleep(TICK_S)
     if find_spec("starlette") is None or find_spec("uvicorn") is None:
-        python = os.path.relpath(sys.executable)
-        variables = f"ZMQCLUSTER_RUN_DIR={os.environ.get('ZMQCLUSTER_RUN_DIR', '')} ZMQCLUSTER_COOKIE={cookie}"
-        run.on_note(f"in a second terminal: {variables} {python} -m zmqcluster ls --watch")
+        python, run_dir = os.path.relpath(sys.executable), os.environ.get("ZMQCLUSTER_RUN_DIR", "")
+        variables = f"ZMQCLUSTER_RUN_DIR={shlex.quote(run_dir)} ZMQCLUSTER_COOKIE={cookie}"
+        run.on_note(f"in a second terminal: {variables} {shlex.quote(python)} -m zmqcluster ls --watch")
         return
     command = [sys.executable, "-m", "zmqcluster", "dashboard", run.nodes[0].name]
     environment = {**os.environ, "ZMQCLUSTER_COOKIE": cookie}

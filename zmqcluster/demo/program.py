@@ -15,6 +15,7 @@ from zmqcluster.demo.page import show_dashboard
 from zmqcluster.demo.reader import BadRow, UnreadableFile, read
 from zmqcluster.demo.report import Progress, fund_table, fund_totals, miscounted, table, total_table, totals
 from zmqcluster.demo.run import DemoRun
+from zmqcluster.shown_text import printable
 
 SAMPLE = Path(__file__).with_name("donations.csv")
 BAD_ROWS_SHOWN = 10
@@ -40,7 +41,7 @@ async def process(donations: list[Donation], rate: float | None, log_folder: Pat
 
 def report(run: DemoRun, donations: list[Donation], log_folder: Path) -> int:
     found, funds = totals(run, donations), fund_totals(run, donations)
-    print("", *table(run), "", *total_table(found), "", *fund_table(funds), "", sep="\n")
+    print("", *table(run), "", *map(printable, total_table(found)), "", *fund_table(funds), "", sep="\n")
     problems = list(run.problems)
     if len(run.receipts) < run.total:
         problems.append(f"{run.total - len(run.receipts):,} donations are not finished")
@@ -56,20 +57,24 @@ def report(run: DemoRun, donations: list[Donation], log_folder: Path) -> int:
     if any(each.saved != each.donated for _, each in funds):
         problems.append("the funds differ from what was donated to their regions")
     for problem in problems:
-        print(f"problem: {problem}", file=sys.stderr)
+        warn(f"problem: {problem}")
     if problems:
         for log in sorted(log_folder.glob("*.log")):
-            print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-20:], sep="\n", file=sys.stderr)
+            warn(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-20:])
         return 1
     print(f"all {run.total:,} donations count once, and the totals are right to the cent")
     return 0
 
 
+def warn(*lines: str) -> None:
+    print(*map(printable, lines), sep="\n", file=sys.stderr)
+
+
 def warn_of_bad_rows(bad: list[BadRow], path: Path) -> None:
     for row in bad[:BAD_ROWS_SHOWN]:
-        print(f"{path}:{row.line}: {row.problem}; row skipped", file=sys.stderr)
+        warn(f"{path}:{row.line}: {row.problem}; row skipped")
     if len(bad) > BAD_ROWS_SHOWN:
-        print(f"{path}: total of bad rows skipped: {len(bad):,}", file=sys.stderr)
+        warn(f"{path}: total of bad rows skipped: {len(bad):,}")
 
 
 def run_demo(file: Path | None, rate: float | None, store: Path | None = None) -> int:
@@ -80,21 +85,21 @@ def run_demo(file: Path | None, rate: float | None, store: Path | None = None) -
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a terminal may not have the letters of a file's name
     if store is not None and store.exists():
-        print(f"{store} exists, and the demo begins at 0: remove it, or name another file", file=sys.stderr)
+        warn(f"{store} exists, and the demo begins at 0: remove it, or name another file")
         return 2
     path = SAMPLE if file is None else file
     try:
         donations, bad, encoding = read(path)
     except UnreadableFile as error:
-        print(f"cannot read the donations: {error}", file=sys.stderr)
+        warn(f"cannot read the donations: {error}")
         return 2
     if encoding == "cp1252":
-        print(f"{path} is not UTF-8 but in a code page of Windows: names may be shown wrong", file=sys.stderr)
+        warn(f"{path} is not UTF-8 but in a code page of Windows: names may be shown wrong")
     warn_of_bad_rows(bad, path)
     if not donations:
-        print(f"cannot read the donations: {path} has no good row", file=sys.stderr)
+        warn(f"cannot read the donations: {path} has no good row")
         return 2
-    source = "the sample" if file is None else path
+    source = "the sample" if file is None else printable(str(path))
     print(f"{len(donations):,} donations of {len({each.donor for each in donations}):,} donors from {source}")
     with tempfile.TemporaryDirectory(prefix="zmqcluster-demo-") as folder:
         try:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from zmqcluster.demo.finance import Donation
 from zmqcluster.demo.run import DemoRun
+from zmqcluster.shown_text import printable
 
 BAR_COUNT = 40
 FUNDS_SHOWN = 12
@@ -40,6 +41,7 @@ class Progress:
         sys.stdout.flush()
 
     def note(self, line: str) -> None:
+        line = printable(line)
         print(f"\r{line}\x1b[K" if self._is_terminal else line, flush=True)
 
 
@@ -119,6 +121,6 @@ def fund_table(funds: list[tuple[str, Total]]) -> list[str]:
     """Return the lines of the table: what each fund should have and has. Differences come first."""
     lines = [f"{'fund':26}{'donated':>22}{'received':>22}"]
     for region, each in sorted(funds, key=lambda fund: fund[1].saved == fund[1].donated)[:FUNDS_SHOWN]:
-        name = " ".join(region.split())[: REGION_WIDTH - 1]
+        name = printable(" ".join(region.split()))[: REGION_WIDTH - 1]
         lines.append(f"  {name:{REGION_WIDTH}} {each.currency}{each.donated:>22,}{each.saved:>22,}   {each.verdict}")
     return lines + ([f"  and {len(funds) - FUNDS_SHOWN:,} more"] if len(funds) > FUNDS_SHOWN else [])

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
@@ -112,4 +113,5 @@ async def connect_to(target: str, timeout_s: float = TIMEOUT_S, *, known_to: str
     endpoints = await endpoints_of(target, known_to, timeout_s)
     if not await node().connect(target, timeout_s=timeout_s, endpoints=endpoints):
         problem = node().last_problem(target) or f"no answer within {timeout_s:g} s"
-        raise ConnectionFailed(target, f"{problem} (to find out: python -m zmqcluster doctor {target})")
+        arguments = shlex.join(["--", target] if target.startswith("-") else [target])
+        raise ConnectionFailed(target, f"{problem} (to find out: python -m zmqcluster doctor {arguments})")

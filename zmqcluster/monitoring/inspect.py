@@ -48,6 +48,7 @@ from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.process import monitor, receive, spawn, trap_exits
+from zmqcluster.shown_text import encodable
 from zmqcluster.transport.addresses import tcp_address
 
 __all__ = [
@@ -206,7 +207,7 @@ def node() -> NodeInfo:
         scheduler.incarnation,
         os.getpid(),
         scheduler.process_count,
-        tuple(scheduler.registered()),
+        tuple(map(encodable, scheduler.registered())),
         tuple(_peers(scheduler)),
         tuple(registries()),
         scheduler.dropped_messages,
@@ -232,7 +233,7 @@ def registries() -> list[RegistryInfo]:
     node_local = current_scheduler().node_local
     found = [
         *(
-            RegistryInfo(table.name, "unique" if table.unique else "duplicate", Registry(table.name).count())
+            RegistryInfo(encodable(table.name), "unique" if table.unique else "duplicate", Registry(table.name).count())
             for _, table in TABLES.items(node_local)
         ),
         *(RegistryInfo(scope, "cluster", names.count()) for scope, names in REGISTRIES.items(node_local)),
@@ -284,8 +285,8 @@ def process(pid: Pid) -> ProcessInfo | None:
     label = label_text(info["label"])
     return ProcessInfo(
         pid,
-        tuple(info["names"]),
-        f"{label} {child_id}" if child_id else label,
+        tuple(map(encodable, info["names"])),
+        encodable(f"{label} {child_id}") if child_id else label,
         info["status"],
         info["queued"],
         info["bound"],

@@ -25,6 +25,7 @@ from zmqcluster.monitoring.worker_counts import directories
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.runtime.overload import REASONS, describe_overload
+from zmqcluster.shown_text import encodable
 
 __all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RECENT_EVENTS", "Event", "RecentEvents"]
 
@@ -85,7 +86,7 @@ def _node_of(fields: Fields) -> str | None:
 def _as_text(part: Callable[[Fields], object], fields: Fields) -> str:
     """Return a part of a sentence as text that can be sent. What a program raises may fail to be printed."""
     try:
-        return str(part(fields)).encode("utf-8", "backslashreplace").decode()
+        return encodable(str(part(fields)))
     except Exception as error:
         return f"(cannot be formatted: {type(error).__name__})"
 

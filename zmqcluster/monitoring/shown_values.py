@@ -15,6 +15,7 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.masking import MASK, is_secret_name, masked, masked_text
 from zmqcluster.monitoring.readable_state import CLASS, readable_value
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.shown_text import encodable
 
 __all__ = ["ShownValues", "sendable"]
 
@@ -26,7 +27,7 @@ ERROR_CLASS = re.compile(r"\w+(?=: )")
 def sendable(text: str) -> str:
     """Return the beginning of ``text``, with escapes for lone surrogates."""
     cut = text if len(text) <= TEXT_CHARS_MAX else f"{text[:TEXT_CHARS_MAX]} …"
-    return cut.encode(errors="backslashreplace").decode()
+    return encodable(cut)
 
 
 class ShownValues:

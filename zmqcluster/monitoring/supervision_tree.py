@@ -20,6 +20,7 @@ from zmqcluster.monitoring.worker_counts import listed_pids
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.supervision.child_table import ChildInfo
 from zmqcluster.otp.supervisor import Supervisor
+from zmqcluster.shown_text import encodable
 
 __all__ = ["Branch", "label_text", "tree", "tree_with_pauses"]
 
@@ -99,7 +100,7 @@ class TreeBuilder:
             id,
             pid,
             label_text(info.get("label")),
-            tuple(info.get("names", ())),
+            tuple(map(encodable, info.get("names", ()))),
             "supervisor" if children_count or self._is_supervisor(pid) else "worker",
             "running",
             tuple(map(self._child, children)),
@@ -107,9 +108,10 @@ class TreeBuilder:
         )
 
     def _child(self, child: ChildInfo) -> Branch:
+        child_id = encodable(child.id) if isinstance(child.id, str) else child.id
         if child.pid is not None and self._scheduler.describe(child.pid) is not None:
-            return self._branch(child.id or None, child.pid)
-        return Branch(child.id, child.pid, "", (), child.kind, "stopped" if child.pid else child.state)
+            return self._branch(child_id or None, child.pid)
+        return Branch(child_id, child.pid, "", (), child.kind, "stopped" if child.pid else child.state)
 
     def _children(self, pid: Pid) -> tuple[list[ChildInfo], int]:
         """Return the first children, up to the limit, and the number of all."""
@@ -137,6 +139,6 @@ class TreeBuilder:
 def label_text(label: Any) -> str:
     """Return ``str(label)``. A label whose ``__str__`` raises must not hide all other processes."""
     try:
-        return str(label)
+        return encodable(str(label))
     except Exception as error:
         return f"<{type(label).__qualname__}, whose str raised {error!r}>"

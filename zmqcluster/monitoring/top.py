@@ -20,6 +20,7 @@ from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidd
 from zmqcluster.monitoring.inspect import Branch, Event, NodeInfo, Order, OverloadInfo, ProcessInfo
 from zmqcluster.monitoring.text_table import columns, listed, size
 from zmqcluster.monitoring.worker_counts import KindCounts, shards_setting
+from zmqcluster.shown_text import printable
 
 __all__ = [
     "PROCESS_COLUMNS",
@@ -126,11 +127,11 @@ def screen(
     overload: Sequence[OverloadInfo] = (),
     kinds: Sequence[KindCounts] = (),
 ) -> Iterator[str]:
-    """Yield the lines of one screen."""
-    yield from summary(node, events, overload, kinds)
+    """Yield the lines of one screen, escaped."""
+    yield from map(printable, summary(node, events, overload, kinds))
     yield ""
     for branch in trees:
-        yield from _branch(branch, "")
+        yield from map(printable, _branch(branch, ""))
     yield ""
     yield from columns(PROCESS_COLUMNS, [process_cells(process) for process in processes])
     if len(processes) < node.processes:

@@ -20,6 +20,7 @@ import sys
 import threading
 from typing import Any, ClassVar
 
+from rich.text import Text
 from textual import work
 from textual.app import App, ComposeResult
 from textual.binding import BindingType
@@ -37,6 +38,7 @@ from zmqcluster.monitoring.top import (
     summary,
     with_snapshots,
 )
+from zmqcluster.shown_text import printable
 
 __all__ = ["TopScreen", "top_screen"]
 
@@ -98,7 +100,7 @@ class TopScreen(App[None]):
         yield Static(id="summary", markup=False)
         with Horizontal():
             yield Tree[None]("trees", id="trees")
-            yield DataTable[str](id="processes", cursor_type="row", zebra_stripes=True)
+            yield DataTable[Text](id="processes", cursor_type="row", zebra_stripes=True)
         yield Footer()
 
     def on_mount(self) -> None:
@@ -133,7 +135,7 @@ class TopScreen(App[None]):
         paused = "  paused" if self._is_paused else ""
         lines = [*summary(snapshot.node, snapshot.events, snapshot.overload, snapshot.kinds)]
         lines.append(f"processes by {self._order}{paused}")
-        self.query_one("#summary", Static).update("\n".join(lines))
+        self.query_one("#summary", Static).update("\n".join(map(printable, lines)))
         trees = self.query_one("#trees", Tree)
         trees.clear()
         for branch in snapshot.trees:
@@ -141,15 +143,20 @@ class TopScreen(App[None]):
         table = self.query_one(DataTable)
         row = table.cursor_row
         table.clear()
-        table.add_rows([process_cells(process) for process in snapshot.processes])
+        table.add_rows([[*map(_plain, process_cells(process))] for process in snapshot.processes])
         table.move_cursor(row=row)
+
+
+def _plain(text: str) -> Text:
+    """A widget would read a ``str`` as markup."""
+    return Text(printable(text), no_wrap=True, end="")
 
 
 def _add_branch(parent: TreeNode[None], branch: Branch) -> None:
     if not branch.children:
-        parent.add_leaf(branch_title(branch))
+        parent.add_leaf(_plain(branch_title(branch)))
         return
-    node = parent.add(branch_title(branch), expand=True)
+    node = parent.add(_plain(branch_title(branch)), expand=True)
     for child in branch.children:
         _add_branch(node, child)
     if branch.left_out:

@@ -45,6 +45,7 @@ from zmqcluster.runtime.connections.node_subscriptions import NodeEvent, NodeSel
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.isolation import Isolation
+from zmqcluster.runtime.log_escaping import escape_logs
 from zmqcluster.runtime.loop_lag import LoopLag
 from zmqcluster.runtime.node_identity import NO_NAME, capabilities_of, new_incarnation
 from zmqcluster.runtime.node_loop import check_main_guard, claim_thread, keep_node, release_node
@@ -113,6 +114,7 @@ class Node:
     transport_type: ClassVar[type[ZmqTransport]] = ZmqTransport  # for nodes with a name, unless ``transport`` is given
 
     def __init__(self, name: str | None = None, **given: Unpack[KeywordOptions]) -> None:
+        escape_logs()
         self._options = options = checked_options(name, given)
         self.name = NO_NAME if name is None else NodeName.parse(name)
         self.incarnation = new_incarnation() if options["incarnation"] is None else options["incarnation"]

@@ -16,6 +16,7 @@ from zmqcluster.constants import MAILBOX_BYTES_MAX
 from zmqcluster.errors import ConfigError
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.topologies import Topology, check_topologies
+from zmqcluster.shown_text import encodable
 from zmqcluster.stores.store import Store
 from zmqcluster.transport.interface import Transport
 from zmqcluster.transport.security.auth_mechanisms import Encryption
@@ -104,6 +105,8 @@ def checked_options(name: str | None, given: Mapping[str, Any]) -> NodeOptions:
     for each, (types, expected) in CHECKED_TYPES.items():
         if not isinstance(options[each], types):
             raise ConfigError(f"{each}={options[each]!r}: it is {expected}")
+    if encodable(options["cluster"]) != options["cluster"]:
+        raise ConfigError(f"cluster={options['cluster']!r}: it is a name in UTF-8")
     check_topologies(options["topologies"])
     if type(limit := options["mailbox_bytes_max"]) is not int or limit < MAILBOX_BYTES_MIN:
         raise ConfigError(f"mailbox_bytes_max is an int of at least {MAILBOX_BYTES_MIN} (1 MiB), not {limit!r}")

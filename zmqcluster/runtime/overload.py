@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from zmqcluster import telemetry
 from zmqcluster.core import Scheduler
 from zmqcluster.node_log import log_fields
+from zmqcluster.shown_text import printable
 
 __all__ = ["REASONS", "OverloadReports", "describe_overload", "overload_counts", "report_overload"]
 
@@ -200,9 +201,7 @@ class OverloadReports:
 
     def _tally_of_new(self, reason: str, subject: str) -> Tally:
         tallies = self._tallies[reason]
-        subject = subject[:SUBJECT_CHARS_MAX]
-        if not subject.isprintable():  # it becomes a line of the log, and a label in UTF-8
-            subject = ascii(subject)[1:-1]
+        subject = printable(subject[:SUBJECT_CHARS_MAX])  # it becomes a label in UTF-8
         if subject not in tallies and len(tallies) >= SUBJECTS_MAX:
             subject = OTHER
         return tallies.get(subject) or tallies.setdefault(subject, Tally(reason, subject))

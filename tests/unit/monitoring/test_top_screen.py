@@ -57,7 +57,7 @@ def test_screen_shows_the_node_its_trees_and_its_processes() -> None:
             assert str(books.label) == "Books"
             assert [str(child.label) for child in books.children] == ["Ledger (accounts)", "... and 7 more"]
             table = app.query_one(DataTable)
-            assert [table.get_row_at(row)[1:4] for row in range(table.row_count)] == [
+            assert [[*map(str, table.get_row_at(row)[1:4])] for row in range(table.row_count)] == [
                 ["accounts", "waiting", "12"],
                 ["receipts", "waiting", "1"],
             ]
@@ -100,5 +100,26 @@ def test_screen_when_a_snapshot_fails_then_it_closes_with_the_error() -> None:
                     break
                 await asyncio.sleep(0.01)
         assert app.failure is snapshots.failure
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("key", "shown"),
+    [("logs[/var/log]",) * 2, ("[team]lobby",) * 2, (":smile: \\[a]",) * 2, ("a\x1b[2J\nb", r"a\u001b[2J\nb")],
+)
+def test_keys_are_not_markup(key: str, shown: str) -> None:
+    async def take_snapshot(_: Order) -> NodeSnapshot:
+        books = replace(BOOKS, label=key, children=(replace(LEDGER, label=key),))
+        return NodeSnapshot(replace(NODE, name=key), [books], [replace(PROCESS, names=(key,))])
+
+    async def main() -> None:
+        app = TopScreen(take_snapshot, every_s=3600)
+        async with app.run_test(size=(160, 30)) as pilot:
+            await until_shown(pilot, f"{shown}  os pid")
+            await pilot.pause()
+            tree, table = app.query_one("#trees", Tree), app.query_one(DataTable)
+            assert all(shown in line.text for line in (tree.render_line(0), tree.render_line(1), table.render_line(1)))
+        assert app.failure is None
 
     asyncio.run(main())

@@ -68,7 +68,7 @@ def derive_key(cookie: str | bytes) -> CookieKey:
     """
     if not isinstance(cookie, str | bytes):
         raise ConfigError(f"a cookie is text or bytes, not {type(cookie).__name__}")
-    encoded = cookie.encode() if isinstance(cookie, str) else cookie
+    encoded = cookie.encode(errors="surrogateescape") if isinstance(cookie, str) else cookie
     if not encoded:
         raise ConfigError("the cookie is empty; give none for a node that only this host can reach")
     return _derive(encoded)

@@ -42,3 +42,7 @@ def test_empty_cookie_is_a_config_error(cookie: str | bytes) -> None:
 def test_cookie_of_another_type_is_a_config_error() -> None:
     with pytest.raises(ConfigError, match="a cookie is text or bytes, not int"):
         derive_key(5)  # type: ignore[arg-type]
+
+
+def test_cookie_from_an_argument_that_is_not_utf_8_is_its_bytes() -> None:
+    assert derive_key(b"caf\xe9".decode(errors="surrogateescape")) == derive_key(b"caf\xe9")
