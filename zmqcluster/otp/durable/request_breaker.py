@@ -1,8 +1,8 @@
 """Circuit breaker for the servers whose requests keep timing out, in a store that works.
 
 All servers of a node wait while such a request is tried. When it happens to a server twice in a row, its requests of
-that sort fail at once for PAUSE_FACTOR times as long as the last one took. A caller that retries in a loop therefore
-takes about a fifth of the node's time with the store.
+that sort fail at once for PAUSE_FACTOR times as long as the node has waited for it. Callers that retry in a loop
+therefore take about a fifth of the node's time with the store.
 """
 
 from __future__ import annotations

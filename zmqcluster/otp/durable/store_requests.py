@@ -123,13 +123,12 @@ class StoreRequests:
         return [next(left) if each is None else StoreTimeout(repr(self._store), each) for each in refusals]
 
     async def _ask(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
-        began_s = _now_s()
         outcome = await self._ask_during_outage(request, rows)
         if not isinstance(outcome, Exception):
             return outcome
         if isinstance(outcome, TimeoutError):
             if len(rows) == 1:
-                return [self._give_up(request, rows[0], _text_of(outcome), began_s)]
+                return [self._give_up(request, rows[0], _text_of(outcome))]
             part_count = 1 if len(rows) <= SINGLES_MAX else math.isqrt(len(rows))
         elif (refusal := await self._refusal_of_all()) is not None:
             return [ConfigError(refusal) for _ in rows]  # each raise adds to the traceback of an error
@@ -155,7 +154,7 @@ class StoreRequests:
                 if (faults_count and len(rows) > 1) or (faults_count > 1 and self._has_waited(PATIENCE_S)):
                     self._on_success()
                     return problem
-                await asyncio.sleep(RETRY_S_MIN if faults_count == 1 else pause_s)
+                await asyncio.sleep(0 if faults_count == 1 else pause_s)
                 pause_s = min(2 * pause_s, RETRY_S_MAX)
             except RevisionsWentBack:
                 raise
@@ -189,10 +188,10 @@ class StoreRequests:
     def _has_waited(self, wait_s: float) -> bool:
         return _now_s() >= self._suspect_since_s + wait_s or _now_s() < self._impatient_until_s
 
-    def _give_up(self, request: Request[R, T], row: R, cause: str, began_s: float) -> StoreTimeout:
+    def _give_up(self, request: Request[R, T], row: R, cause: str) -> StoreTimeout:
         now_s, (sort, key) = _now_s(), _subject(request, row)
         self._impatient_until_s = now_s + IMPATIENT_S
-        self._breaker.on_timeout((sort, key), cause, now_s - began_s, now_s)
+        self._breaker.on_timeout((sort, key), cause, now_s - self._suspect_since_s, now_s)
         if self._logged.allows(cause, self._unix_ms()):
             server = f" for {key.kind} {key.name!r}" if isinstance(key, Key) else ""
             log.error("%r serves other requests, so %s()%s is given up: %s", self._store, sort, server, cause)
