@@ -54,6 +54,7 @@ DO $$ BEGIN
 END $$
 """)
 AFTER_RESTORE = Statement("LOCK TABLE zmqcluster_state IN ROW SHARE MODE")  # no commit of a node conflicts with it
+LOCK_WAIT = "SELECT set_config('lock_timeout', $1, true)"
 # OFFSET keeps it a lookup of each key: a join may read the whole index.
 OF_KEYS = """unnest($1, $2) AS k(kind, name),
     LATERAL (SELECT * FROM zmqcluster_state WHERE kind = k.kind AND name = k.name OFFSET 0) AS s"""
@@ -297,7 +298,8 @@ class PostgresStore:
 
     async def _delete(self, text: str, *values: Value) -> int:
         """Return the count of a statement that deletes without locking a state."""
-        return int((await self._read(AFTER_RESTORE, BY_INDEX, Statement(text, values)))[0][0])
+        wait = Statement(LOCK_WAIT, [str(LOCK_MS)])
+        return int((await self._read(AFTER_RESTORE, wait, BY_INDEX, Statement(text, values)))[0][0])
 
     async def _read(self, *statements: Statement) -> list[Row]:
         """Return the rows of a query when the synchronous standbys have them: its commit follows all it has seen."""
