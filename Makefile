@@ -6,6 +6,7 @@ INPUT ?=
 ARGS ?=
 BASE ?=
 RELEASED_PYTHON ?=
+FIRST_PYTHON ?=
 
 venv := .venv$(if $(PYTHON),-$(notdir $(PYTHON)))
 python := $(venv)/bin/python
@@ -13,8 +14,9 @@ sources := pyproject.toml setup.py $(shell find zmqcluster -name "*.pyx" -o -nam
 sources += $(wildcard $(patsubst %.pxd,%.py,$(filter %.pxd,$(sources))))
 pip := $(python) -m pip install --quiet --disable-pip-version-check
 lowest := build/lowest
-released_commit := d315de1f
-released := build/$(released_commit)
+# Releases 0.2.0 and 0.1.0, for test-upgrade.
+released := build/d605f86e
+first := build/d315de1f
 # The tests that use a library of pyproject.toml, for test-lowest.
 library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cluster/test_zmq_transport.py \
 	tests/conformance/test_wire_format.py tests/conformance/test_transport_security.py tests/cluster/test_node_connections.py \
@@ -70,16 +72,17 @@ test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary 
 test-overload: $(venv)/.built  ## a minute of each flood and of a store outage, with figures: [RELEASED_PYTHON=path]
 	@$(python) -m pytest -m soak -s tests/cluster/test_overload.py $(ARGS)
 
-test-upgrade: $(venv)/.built $(if $(RELEASED_PYTHON),,$(released)/$(venv)/.ready)  ## build 0.1.0, upgrade from it under load, and roll back: [RELEASED_PYTHON=path]
+test-upgrade: $(venv)/.built $(if $(RELEASED_PYTHON),,$(released)/$(venv)/.ready) $(if $(FIRST_PYTHON),,$(first)/$(venv)/.ready)  ## upgrade from 0.2.0 under load, and roll back: [RELEASED_PYTHON=path] [FIRST_PYTHON=path]
 	@RELEASED_PYTHON="$(abspath $(or $(RELEASED_PYTHON),$(released)/$(python)))" \
+		FIRST_PYTHON="$(abspath $(or $(FIRST_PYTHON),$(first)/$(python)))" \
 		$(python) -m pytest -rs tests/cluster/test_upgrade.py $(ARGS)
 
-$(released)/$(venv)/.ready:
-	@git cat-file -e $(released_commit) 2>/dev/null || { echo "0.1.0 ($(released_commit)) is not in this folder's git history:" \
-		"run git fetch --unshallow, or set RELEASED_PYTHON to a Python that has it installed"; exit 1; }
-	@echo "building 0.1.0 in $(released), once" && mkdir -p $(released)
-	@git archive $(released_commit) | tar -x -C $(released)
-	@$(MAKE) --no-print-directory -C $(released) develop
+$(released)/$(venv)/.ready $(first)/$(venv)/.ready: build/%/$(venv)/.ready:
+	@git cat-file -e $* 2>/dev/null || { echo "the release $* is not in this folder's git history: run git fetch --unshallow," \
+		"or set RELEASED_PYTHON and FIRST_PYTHON to Pythons that have 0.2.0 and 0.1.0 installed"; exit 1; }
+	@echo "building a release in build/$*, once" && mkdir -p build/$*
+	@git archive $* | tar -x -C build/$*
+	@$(MAKE) --no-print-directory -C build/$* develop
 	@touch $@
 
 bench: $(venv)/.built  ## measure against the baselines, write benchmarks/latest.json and the README's figures

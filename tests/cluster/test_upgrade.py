@@ -1,7 +1,7 @@
-"""The upgrade from 0.1.0 and its rollbacks as CHANGELOG.md describes them, on OS processes and under load.
+"""The upgrade from 0.2.0 and its rollback, on OS processes and under load, and the refusal beside a node of 0.1.0.
 
-``make test-upgrade`` builds 0.1.0, and sets RELEASED_PYTHON to its interpreter. Without that, only the command
-``upgrade`` and the switch to shards are tested.
+``make test-upgrade`` builds both releases, and sets RELEASED_PYTHON and FIRST_PYTHON to their interpreters. Without
+these, only the command ``upgrade`` and the switch to shards are tested.
 """
 
 from __future__ import annotations
@@ -9,10 +9,14 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import sqlite3
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
 
 import pytest
 
@@ -22,18 +26,24 @@ from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database
 from tests.support.running import run_real
+from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.cluster.workers.directory import directory_of
+from zmqcluster.discovery.local import AnnounceOnly
 from zmqcluster.otp.durable.state_format import decode_entries
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.stores.migrations import MIGRATIONS
+from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Key
+from zmqcluster.transport.node_entry import list_entries
 
 pytestmark = pytest.mark.cluster
 
-OLD, NEW = os.environ.get("RELEASED_PYTHON", ""), sys.executable
-needs_release = pytest.mark.skipif(not OLD, reason="needs a built 0.1.0: make test-upgrade")
+FIRST, OLD, NEW = os.environ.get("FIRST_PYTHON", ""), os.environ.get("RELEASED_PYTHON", ""), sys.executable
+needs_release = pytest.mark.skipif(not OLD, reason="needs a built 0.2.0: make test-upgrade")
+needs_first_release = pytest.mark.skipif(not FIRST, reason="needs a built 0.1.0: make test-upgrade")
 SERVE = "from tests.support.upgrade_node import main; main()"
 KIND, KEYS, WITHIN_S = "test upgrade accounts", "abcdef", 90.0
+MIGRATED = (Stage.UPGRADED, len(MIGRATIONS))
 
 
 class Site:
@@ -41,14 +51,46 @@ class Site:
 
     def __init__(self, store: str, folder: Path) -> None:
         self.store, self.folder = store, folder
-        (folder / "tests").symlink_to(ROOT / "tests")  # in ROOT, 0.1.0 would import this release
+        (folder / "tests").symlink_to(ROOT / "tests")  # in ROOT, an earlier release would import this one
         self.names, self.web = [free_name("shop0"), free_name("shop1")], free_name("web")
         self.client = zc.Workers(upgrade_node.Account, supervisor=zc.ClusterSupervisor(KIND, hosts=False))
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.replies: dict[tuple[str, str], int] = {}
 
     def run(self, main) -> None:
-        run_real(main, name=self.web, cookie=COOKIE, topologies=[zc.Static(self.names)], store=self.store)
+        """The client has no store, so only the nodes migrate it."""
+        run_real(main, name=self.web, cookie=COOKIE, topologies=[zc.Static(self.names)])
+
+    def open_with(self, python: str) -> subprocess.CompletedProcess[str]:
+        """Run a command of that release, which creates the store if it is an earlier one."""
+        if self.store.endswith(".db") and not Path(self.store).exists():
+            Path(self.store).touch()
+        command = [python, "-B", "-m", "zmqcluster", "states", KIND, "--store", self.store]
+        return subprocess.run(command, cwd=self.folder, check=False, capture_output=True, text=True)
+
+    @asynccontextmanager
+    async def reading(self) -> AsyncIterator[Any]:
+        store = open_store(self.store)
+        store.only_reads = True
+        try:
+            yield store
+        finally:
+            await store.close()
+
+    async def schema(self) -> tuple[Stage, int]:
+        async with self.reading() as store:
+            return await store.stage(), (await store.schema()).applied_count
+
+    async def wait_for_migration(self) -> None:
+        async with asyncio.timeout(WITHIN_S):
+            while await self.schema() != MIGRATED:
+                await asyncio.sleep(0.1)
+
+    def spawn(self, name: str, python: str, peers: list[str], shards: int = 0, **options: Any) -> subprocess.Popen[Any]:
+        command = [python, "-Bc", SERVE, self.store, COOKIE, name, *peers]
+        environment = {**os.environ, "ACCOUNT_SHARDS": str(shards), **options.pop("env", {})}
+        self.processes[name] = subprocess.Popen(command, cwd=self.folder, env=environment, **options)
+        return self.processes[name]
 
     async def stop(self, name: str) -> None:
         if name in self.processes:
@@ -58,10 +100,7 @@ class Site:
 
     async def restart(self, name: str, python: str, shards: int = 0) -> None:
         await self.stop(name)
-        command = [python, "-Bc", SERVE, self.store, COOKIE, name, self.web, *self.names]
-        self.processes[name] = subprocess.Popen(
-            command, cwd=self.folder, env={**os.environ, "ACCOUNT_SHARDS": str(shards)}
-        )
+        self.spawn(name, python, [self.web, *self.names], shards)
         await until(lambda: name in self.client.supervisor.members())
 
     async def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -82,8 +121,10 @@ class Site:
                     await asyncio.sleep(0.02)
         assert self.replies.setdefault((key, once_key), reply) == reply
 
-    async def load(self, key: str, is_over: asyncio.Event) -> None:
+    async def load(self, key: str, is_over: asyncio.Event, *, waits_for_format_2: bool = False) -> None:
         for number in itertools.takewhile(lambda _: not is_over.is_set(), itertools.count()):
+            while waits_for_format_2 and number == 20 and (await self.schema())[0] is Stage.NEW:
+                await self.add(key, "0")  # with more replies, 0.2.0 would change the format first
             await self.add(key, str(number))
             await self.add(key, str(max(0, number - 20)))
             await asyncio.sleep(0.05)
@@ -112,130 +153,142 @@ async def until(is_true) -> None:
 
 
 @pytest.fixture
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
+def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     made = Site(new_database() if request.param == "postgres" else str(tmp_path / "state.db"), tmp_path)
-    yield made
-    for process in made.processes.values():
-        process.kill()
-        process.wait()
+    with TemporaryDirectory(dir="/tmp") as run_dir:  # a short path, as sockets need
+        monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", run_dir)
+        yield made
+        for process in made.processes.values():
+            process.kill()
+            process.communicate()
 
 
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
-def test_the_command_upgrades_the_store_of_running_nodes(site: Site) -> None:
-    async def main() -> None:
-        await zc.Supervisor.start_link([site.client])
-        await site.restart(site.names[0], NEW)
-        await site.add("a", "first")
-        done = await site.upgrade("--cookie", COOKIE)
-        assert done.returncode == 0 and "no rollback" in done.stdout and site.web in done.stdout, done.stderr
-        assert await zc.node().store.stage() is Stage.UPGRADED
-        await site.add("a", "first")
+def test_a_node_of_another_cluster_on_this_host_neither_prevents_a_migration_nor_is_joined(site: Site) -> None:
+    with closing(sqlite3.connect(site.store)) as old:
+        old.executescript(OLD_TABLES)
 
-    site.run(main)
+    async def main() -> None:
+        events = []
+        zc.node().watch(events.append)
+        site.spawn(site.names[0], NEW, [])
+        await site.wait_for_migration()
+        assert events == []
+
+    run_real(main, name=site.web, cookie=COOKIE, topologies=[AnnounceOnly()])
+
+
+@needs_first_release
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("found_by", ["topology", "run directory", "run directory, without a name"])
+@pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
+def test_a_node_refuses_to_start_beside_the_first_release(site: Site, found_by: str) -> None:
+    first, second = site.names
+    site.open_with(FIRST)
+
+    async def main() -> None:
+        old = site.spawn(first, FIRST, [])
+        await until(lambda: any(entry.is_alive for entry in list_entries()))
+        with TemporaryDirectory(dir="/tmp") as other_host:
+            peers, env = ([first], {"ZMQCLUSTER_RUN_DIR": other_host}) if found_by == "topology" else ([], {})
+            new = site.spawn(
+                "" if "name" in found_by else second, NEW, peers, env=env, stderr=subprocess.PIPE, text=True
+            )
+            _, errors = await asyncio.to_thread(new.communicate, timeout=WITHIN_S)
+        assert new.returncode != 0 and f"{first} runs zmqcluster 0.1.0" in errors.splitlines()[-1], errors
+        refused = await site.upgrade("--cookie", COOKIE)
+        assert refused.returncode == 1 and f"{first} runs 0.1.0" in refused.stderr, refused.stderr
+        assert old.poll() is None and site.open_with(FIRST).returncode != 2 and await site.schema() != MIGRATED
+        old.terminate()
+        await asyncio.to_thread(old.wait, WITHIN_S)
+        site.spawn(second, NEW, [first])
+        await site.wait_for_migration()
+        assert "later" in site.open_with(FIRST).stderr
+
+    asyncio.run(main())
 
 
 @needs_release
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
-def test_a_new_store_stays_open_to_a_node_of_the_release_that_joins(site: Site) -> None:
+def test_the_command_migrates_the_store_of_running_nodes(site: Site) -> None:
     async def main() -> None:
         await zc.Supervisor.start_link([site.client])
-        await site.restart(site.names[0], NEW)
+        await site.restart(site.names[0], OLD)
         await site.add("a", "first")
-        assert current_writer().stage is Stage.NEW
-        await site.restart(site.names[1], OLD)
-        await asyncio.gather(*(site.add(key, str(number)) for key in KEYS for number in range(100)))
         refused = await site.upgrade("--cookie", COOKIE[::-1])
         assert refused.returncode == 1 and "cannot be checked" in refused.stderr
-        assert await zc.node().store.stage() is Stage.SHARED
+        assert (await site.upgrade("--cookie", COOKIE, "--check")).returncode == 0
+        assert await site.schema() == (Stage.NEW, 2)
+        done = await site.upgrade("--cookie", COOKIE)
+        assert done.returncode == 0 and site.web in done.stdout and await site.schema() == MIGRATED, done.stderr
+        await site.add("a", "first")
+        await site.add("a", "second")
 
     site.run(main)
 
 
 @needs_release
 @pytest.mark.timeout(600)
+@pytest.mark.parametrize("stage", [Stage.NEW, Stage.SHARED, Stage.UPGRADED], ids=lambda stage: stage.value)
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
-def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site) -> None:
-    client, (first, second), backup = site.client, site.names, str(site.folder / "before.db")
-    states = [OLD, "-B", "-m", "zmqcluster", "states", KIND, "a", "--store", site.store]
-    if site.store.endswith(".db"):
-        Path(site.store).touch()
-    subprocess.run(states, cwd=site.folder, check=False, capture_output=True)  # 0.1.0 creates the store
-
-    async def roll_back() -> None:
-        await site.restart_under_load(first, OLD)
-        refused = await site.upgrade("--cookie", COOKIE)
-        assert refused.returncode == 1 and f"{first} runs 0.1.0" in refused.stderr
-        await site.restart_under_load(second, OLD)
-        for _ in range(2):
-            await client["fund"].receive.enqueue.once("during the rollback")()
-        assert [letter async for letter in zc.node().store.letters(KIND)]
-        assert await client["a"].forget_other("gone")
+def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site, stage: Stage) -> None:
+    """0.2.0 has created a NEW store, of format 1. A SHARED one has the tables of 0.1.0."""
+    client, backup = site.client, str(site.folder / "before.db")
+    if stage is Stage.SHARED and not FIRST:
+        pytest.skip("needs a built 0.1.0: make test-upgrade")
+    site.open_with(FIRST if stage is Stage.SHARED else OLD)
 
     async def main() -> None:
         await zc.Supervisor.start_link([client])
         for name in site.names:
             await site.restart(name, OLD)
-        assert current_writer().stage is Stage.SHARED
         await site.add("early", "before the backup")
-        is_over = asyncio.Event()
-        load = asyncio.gather(*(site.load(key, is_over) for key in KEYS))
-        await site.wait_for_replies()
         done = await site.command("backup", backup)
         assert done.returncode == 0, done.stderr
         await site.add("early", "after the backup")
-        for name in site.names:
-            await site.restart_under_load(name, NEW)
-        await site.add("gone", "first")
-        await site.add("gone", "second")
-        await asyncio.gather(*(site.add("busy", str(number)) for number in range(1_200)))
-        await roll_back()
-        await site.add("busy", "1199")
-        await site.add("busy", "on 0.1.0")
-        for name in site.names:
-            await site.restart_under_load(name, NEW)
-        for options, stage in ((["--check"], Stage.SHARED), ([], Stage.UPGRADED)):
-            done = await site.upgrade("--cookie", COOKIE, *options)
-            assert done.returncode == 0 and await zc.node().store.stage() is stage, done.stderr
-        async with asyncio.timeout(WITHIN_S):  # the nodes keep running, and notice it
-            for key in (*KEYS, "busy", "gone"):
-                while await client[key].read_stage.within(WITHIN_S)() != Stage.UPGRADED.name:
-                    await asyncio.sleep(0.2)
-        await site.wait_for_replies()
-        is_over.set()
-        await load
-        await check()
-
-    async def check() -> None:
-        del site.replies["gone", "first"], site.replies["gone", "second"]
-        await site.add("gone", "second")
-        await site.add("busy", "upgraded")
-        await asyncio.gather(*(site.add(*each) for each in list(site.replies)))
-        sent_count = 3  # by the first life of "gone", and by ``enqueue``
-        for key in (*KEYS, "busy", "gone"):
-            total, sent, _ = await client[key].read()
-            assert sorted(reply for (each, _), reply in site.replies.items() if each == key) == [*range(1, total + 1)]
-            assert await client[key].read_history() == [*range(1, sent + 1)]
-            (saved,) = await zc.node().store.load([Key(KIND, key)])
-            assert "zc.replies" not in decode_entries(saved.state)
-            sent_count += sent
-        async with asyncio.timeout(WITHIN_S):
-            while [letter async for letter in zc.node().store.letters(KIND)]:
+        await asyncio.gather(*(site.add("busy", str(number)) for number in range(5 if stage is Stage.NEW else 100)))
+        async with asyncio.timeout(WITHIN_S):  # with so many replies, 0.2.0 takes a NEW store to format 2
+            while await site.schema() != (stage, 2):
                 await asyncio.sleep(0.1)
-        assert await client["fund"].read() == (0, 0, sent_count)
+        is_over = asyncio.Event()
+        async with asyncio.TaskGroup() as group:
+            for key in KEYS:
+                group.create_task(site.load(key, is_over, waits_for_format_2=stage is Stage.NEW))
+            for python in (NEW, OLD, NEW):
+                for name in site.names:
+                    await site.restart_under_load(name, python)
+                    await site.wait_for_migration()
+            is_over.set()
+        await check()
         for name in site.names:
             await site.stop(name)
 
+    async def check() -> None:
+        await site.add("busy", "upgraded")
+        await asyncio.gather(*(site.add(*each) for each in list(site.replies)))
+        async with site.reading() as store:
+            for key in (*KEYS, "busy"):
+                total = await client[key].read()
+                assert sorted(reply for (each, _), reply in site.replies.items() if each == key) == [
+                    *range(1, total + 1)
+                ]
+                assert await client[key].read_history() == [*range(1, total + 1)]
+                (saved,) = await store.load([Key(KIND, key)])
+                assert "zc.replies" not in decode_entries(saved.state)
+            async with asyncio.timeout(WITHIN_S):
+                while [letter async for letter in store.letters(KIND)]:
+                    await asyncio.sleep(0.1)
+        assert await client["fund"].read() == len(site.replies)
+
     async def check_restored() -> None:
         await zc.Supervisor.start_link([client])
-        await site.restart(first, OLD)
-        assert await client["early"].read.within(WITHIN_S)() == (1, 0, 0)
+        await site.restart(site.names[0], OLD)
+        assert await client["early"].read.within(WITHIN_S)() == 1
         await site.add("early", "before the backup")
         await site.add("early", "after the backup")
+        assert await site.schema() == MIGRATED
 
     site.run(main)
-    refused = subprocess.run(states, cwd=site.folder, check=False, capture_output=True, text=True)
-    assert refused.returncode != 0 and "later" in refused.stderr, refused.stderr
     site.store = str(site.folder / "restored.db") if site.store.endswith(".db") else new_database()
     restored = asyncio.run(site.command("restore", backup))
     assert restored.returncode == 0, restored.stderr
@@ -293,7 +346,7 @@ def test_shards_come_with_the_upgrade_and_go_with_a_rollback(site: Site) -> None
         await load
         assert [child for child, _, _ in client.supervisor.which_children() if child not in (*KEYS, "fund")] == []
         for key in KEYS:
-            total, _, _ = await client[key].read()
+            total = await client[key].read()
             assert sorted(reply for (each, _), reply in site.replies.items() if each == key) == [*range(1, total + 1)]
 
     site.run(main)

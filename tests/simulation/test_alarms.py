@@ -1,4 +1,4 @@
-"""Alarms in a cluster: a failing one, clusters that share a store, and members of an older release."""
+"""Alarms in a cluster: a failing one, and clusters that share a store."""
 
 from __future__ import annotations
 
@@ -10,10 +10,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, instance_of
-from zmqcluster.cluster.workers.stalled_alarms import StalledAlarms
-from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.stores.row_store import Stage
-from zmqcluster.stores.store import Change, Key
+from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
 
 pytestmark = both_layouts
@@ -134,57 +131,3 @@ def test_restarts_are_not_taken_for_another_cluster(
         cluster.run_ms(22_000)
     assert Key("zc.clusters", KIND) in cluster.store.rows
     assert warnings_of_a_shared_store(caplog) == []
-
-
-@pytest.mark.parametrize("is_older", [True, False])
-def test_stalled_alarms_are_searched_when_an_older_member_leaves(
-    monkeypatch: pytest.MonkeyPatch, is_older: bool
-) -> None:
-    tell = StalledAlarms._tell
-    silent = "c@" if is_older else "nobody"
-    monkeypatch.setattr(StalledAlarms, "_tell", lambda *all: zc.node().name.startswith(silent) or tell(*all))
-    monkeypatch.setattr("zmqcluster.cluster.workers.stalled_alarms.READ_MAX", 3)
-    store = MemoryStore()
-
-    async def ring_as_older_release() -> None:
-        async for name, saved in store.states(KIND):
-            state = {entry: value for entry, value in zc.decode(saved.state).items() if entry != "zc.alarms"}
-            await store.save([Change(Key(KIND, name), "older", saved.revision, 1, zc.encode(state))])
-
-    async def leave() -> None:
-        await trees[zc.node().name].terminate_child(subscriptions.child_spec().id)
-
-    rings.clear()
-    with Simulation(seed=1, nodes=3, store=store) as cluster:
-        for name in cluster.names:
-            cluster.start(name, member)
-        cluster.run_ms(1_000)
-        cluster.run_on("a", subscribe_all)
-        cluster.run_ms(15_000)
-        cluster.run_on("a", ring_as_older_release)
-        cluster.run_ms(30_000)
-        cluster.run_on("c", leave)
-        cluster.run_on("a", lambda: subscriptions["other"].subscribe(1e6))  # a commit, after which the clocks check
-        cluster.run_ms(6_000)
-        assert rings == []
-        cluster.stop("c")
-        cluster.run_ms(12_000)
-        assert sorted({key for key, _, _ in rings}) == (KEYS if is_older else [])
-
-
-@pytest.mark.parametrize(("stage", "searches_count"), [(Stage.SHARED, 3), (Stage.UPGRADED, 1)])
-def test_an_upgraded_store_is_searched_for_stalled_alarms_only_once(
-    monkeypatch: pytest.MonkeyPatch, stage: Stage, searches_count: int
-) -> None:
-    store, searches = MemoryStore(), []
-    store.present_stage, states = stage, store.states
-    monkeypatch.setattr(store, "states", lambda *arguments: searches.append(arguments) or states(*arguments))
-    with Simulation(seed=1, nodes=1, store=store) as cluster:
-        cluster.start("a", member)
-        cluster.run_ms(1_000)
-        cluster.run_on("a", subscribe_all)
-        for _ in range(3):
-            cluster.run_ms(11_000)
-            cluster.stop("a")
-            cluster.restart("a")
-    assert len(searches) == searches_count

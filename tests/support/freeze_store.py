@@ -21,7 +21,6 @@ from tests.support.accounts import KIND, accounts, do_business
 from tests.support.running import run_real
 from zmqcluster.__main__ import main
 from zmqcluster.otp.durable.mail.descriptions import describe
-from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.sqlite.store import SqliteStore
 
 BACK_S = 5 * 365 * 86_400  # so that the retry is due on any machine that runs the test
@@ -42,11 +41,7 @@ async def fill(store: SqliteStore) -> None:
 def freeze(stem: str, path: Path) -> None:
     store = SqliteStore(path)
 
-    async def upgrade_and_fill() -> None:
-        assert await store.change_stage(Stage.NEW, Stage.UPGRADED) is Stage.UPGRADED
-        await fill(store)
-
-    run_real(upgrade_and_fill, store=store)
+    run_real(lambda: fill(store), store=store)
     with closing(sqlite3.connect(path)) as database, open(f"{stem}.sql", "x", encoding="utf-8") as file:
         file.writelines(f"{statement}\n" for statement in database.iterdump())
     with open(f"{stem}.jsonl", "x", encoding="utf-8") as file, redirect_stdout(file):

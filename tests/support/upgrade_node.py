@@ -1,4 +1,4 @@
-"""A node with accounts, for release 0.1.0 and for this one. Only this one also writes rows and mail."""
+"""A node with accounts, for this release and the earlier ones. 0.1.0 has no rows and no mail, and is never called."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ HAS_MAIL = hasattr(zc, "Undelivered")
 
 class Account(zc.GenServer, durable="test upgrade accounts"):
     total: int = 0
-    sent: int = 0
-    received: int = 0
     counted: int = 0  # -1 after a cast that was lost, repeated or overtaken
     if HAS_MAIL:
         history: zc.Log[int]
@@ -22,15 +20,13 @@ class Account(zc.GenServer, durable="test upgrade accounts"):
     @zc.call
     def add(self) -> int:
         self.total += 1
-        if HAS_MAIL:
-            self.sent += 1
-            self.history.append(self.sent)
-            accounts["fund"].receive.on_commit.after(0.3)()
+        self.history.append(self.total)
+        accounts["fund"].receive.on_commit.after(0.3)()
         return self.total
 
     @zc.call
     def receive(self) -> None:
-        self.received += 1
+        self.total += 1
 
     @zc.cast
     def count(self, number: int) -> None:
@@ -41,22 +37,12 @@ class Account(zc.GenServer, durable="test upgrade accounts"):
         return self.counted
 
     @zc.call
-    def read(self) -> tuple[int, int, int]:
-        return self.total, self.sent, self.received
+    def read(self) -> int:
+        return self.total
 
     @zc.call
     async def read_history(self) -> list[int]:
         return [each async for each in self.history]
-
-    @zc.call
-    def read_stage(self) -> str:
-        from zmqcluster.otp.durable.state_writer import current_writer  # 0.1.0 has no such module
-
-        return current_writer().stage.name
-
-    @zc.call
-    async def forget_other(self, key: str) -> bool:
-        return await zc.forget("test upgrade accounts", key)
 
 
 SHARDS = int(os.environ.get("ACCOUNT_SHARDS", "0"))
@@ -70,4 +56,6 @@ async def serve() -> None:
 
 def main() -> None:
     store, cookie, name, *peers = sys.argv[1:]
-    zc.run(serve, name=name, cookie=cookie, topologies=[zc.Static(peers)], store=store)
+    network = {"name": name, "topologies": [zc.Static(peers)] if peers else []} if name else {}
+    os.environ["ZMQCLUSTER_COOKIE"] = cookie
+    zc.run(serve, store=store, **network)

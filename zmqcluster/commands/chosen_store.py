@@ -6,6 +6,7 @@ import argparse
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import Any
 
 from zmqcluster.commands.command import FAILED, Options, add_security, print_remark, security_of
 from zmqcluster.errors import ConfigError
@@ -15,9 +16,10 @@ from zmqcluster.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.open_store import COPIES, open_store
+from zmqcluster.stores.sql_store import SqlStore
 from zmqcluster.stores.store import Store
 
-__all__ = ["add_store", "check_kind", "run_with_store"]
+__all__ = ["add_store", "check_kind", "run_with_store", "store_name"]
 
 Action = Callable[[Store, Options], Awaitable[int]]  # returns the exit code
 
@@ -35,10 +37,15 @@ def check_kind(kind: str) -> None:
         raise ConfigError(f'{kind!r} is internal to zmqcluster: write durable="..." of one of your classes')
 
 
-def run_with_store(action: Action, options: Options, *, may_create: bool = False) -> int:
-    """Open the store, run ``action`` and close the store. Raises ConfigError."""
+def store_name(options: Options) -> Any:
+    """Return the value for ``store=``."""
     setting = find_settings().get("store")
-    name = options.store or (COPIES if options.node else setting.value if setting else None)
+    return options.store or (COPIES if options.node else setting.value if setting else None)
+
+
+def run_with_store(action: Action, options: Options, *, may_create: bool = False, only_reads: bool = False) -> int:
+    """Open the store, run ``action`` and close the store. Raises ConfigError."""
+    name = store_name(options)
     if name == COPIES:
         return _run_in_cluster(action, options)
     store = open_store(name)
@@ -47,6 +54,8 @@ def run_with_store(action: Action, options: Options, *, may_create: bool = False
     path = getattr(store, "path", None)  # of a SQLite file, which would be created
     if not may_create and isinstance(path, Path) and not path.exists():
         raise ConfigError(f"there is no file {path}: name the one that the program uses")
+    if isinstance(store, SqlStore):
+        store.only_reads = only_reads
     return asyncio.run(_with_store(action, store, options))
 
 

@@ -96,7 +96,7 @@ def _perform(options: Options) -> int:
         check_kind(options.kind)
     elif any(getattr(options, action) == ALL for action in ACTIONS):
         raise ConfigError(f'{ALL} of which receivers? write durable="..." of their class, such as: mail accounts')
-    return run_with_store(_with_store, options)
+    return run_with_store(_with_store, options, only_reads=all(getattr(options, each) is None for each in ACTIONS))
 
 
 async def _with_store(store: Store, options: Options) -> int:

@@ -29,7 +29,7 @@ from zmqcluster.otp.durable.alarm_tables import next_wake_ms
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.row_sweep import IMPORT_MS_MAX, names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.state_entries import FORMER_LIVES, IMPORTING, entry_of, with_entries
-from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites, Stage
+from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
@@ -38,7 +38,6 @@ __all__ = ["import_states"]
 IMPORTS_NOTE = "zc.imports"
 STATES_MAX, ROWS_MAX, BYTES_MAX = 500, 5_000, 4 * 1024 * 1024  # of one transaction
 FORMER_LIVES_MAX = 16  # an Undelivered that is in transit through more imports is parked
-OLD_NODES = "this store is not upgraded, and nodes of release 0.1.0 do not see the rows, replies and mail of this file"
 REPEAT = "The import is incomplete: repeat it"
 
 
@@ -100,8 +99,6 @@ async def import_states(store: Store, file: Path) -> int:
                 f"{file} has rows (of a Log, a Table or once) or mail, which {store!r} cannot keep. Nothing was saved: "
                 "import it into SQLite or PostgreSQL"
             )
-        if needs_rows and rows is not None and await rows.stage() is Stage.SHARED:
-            print_remark(f"zmqcluster: {OLD_NODES}")
         try:
             await StateImport(store, rows).run(servers, letters, states_count)
         except Refused as refused:

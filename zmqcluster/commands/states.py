@@ -35,7 +35,9 @@ def _perform(options: Options) -> int:
     if options.kind is None:
         raise ConfigError('which states? write durable="..." of their class, such as: states donors')
     check_kind(options.kind)
-    return run_with_store(lambda store, _: export_states(store, options.kind, options.name, options.all), options)
+    return run_with_store(
+        lambda store, _: export_states(store, options.kind, options.name, options.all), options, only_reads=True
+    )
 
 
 STATES = Command("list, export and import the saved states of durable servers", _configure, _perform)

@@ -1,9 +1,9 @@
-"""``upgrade``: end the upgrade from release 0.1.0, after which that release no longer opens the store.
+"""``upgrade``: migrate a store without starting a node, or print the SQL that does it.
 
 $ python -m zmqcluster upgrade --store state.db --check
-$ python -m zmqcluster upgrade --store postgresql://app@db/shop --node shop@10.0.0.7
+$ python -m zmqcluster upgrade --store postgresql://app@db/shop --sql
 
-It first asks the nodes of this host, or ``--node``, and their peers for their releases.
+Before the step from format 1 it asks the nodes of this host, or ``--node``, and their peers for their releases.
 """
 
 from __future__ import annotations
@@ -11,95 +11,93 @@ from __future__ import annotations
 import argparse
 import asyncio
 import sys
-from pathlib import Path
+from functools import partial
 
+from zmqcluster.commands.chosen_store import run_with_store, store_name
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, add_security, security_of
-from zmqcluster.discovery.node_entries import list_entries
 from zmqcluster.errors import ClusterError, ConfigError, NoProcessError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
-from zmqcluster.otp.durable.store_stage import is_first_release
-from zmqcluster.program.settings import find_settings
-from zmqcluster.runtime.current_node import node
-from zmqcluster.stores.open_store import COPIES, open_store
+from zmqcluster.otp.durable.store_upgrade import change_to_upgraded
+from zmqcluster.protocol.session.handshake import is_too_old
+from zmqcluster.stores.open_store import COPIES
 from zmqcluster.stores.row_store import RowStore, Stage
-from zmqcluster.transport.run_directory import RunDirectories
+from zmqcluster.stores.sql_store import NotMigrated, SqlStore
+from zmqcluster.stores.store import Store
+from zmqcluster.transport.node_entry import list_entries
 
 __all__ = ["UPGRADE"]
 
-STAGES = {
-    Stage.NO_ROWS: "the tables of rows and mail are missing, and this user cannot create them",
-    Stage.NEW: "no node of 0.1.0 is known to have used it, so it upgrades itself when needed",
-    Stage.SHARED: "nodes of 0.1.0 can use it, so a rollback is possible",
-    Stage.UPGRADED: "nodes of 0.1.0 cannot open it, so there is no rollback to that release",
-}
+NO_SCHEMA = "this store has no rows, and needs no upgrade: only SQLite and PostgreSQL do"
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.epilog = "There is no rollback to 0.1.0 after this command, except from an earlier backup in a new store."
+    options.epilog = "A node migrates its store by itself, if its role may. After that, release 0.1.0 cannot open it."
     options.add_argument("--store", help="as in zc.run(main, store=...); default: from the settings")
     options.add_argument("--node", help="check this node and its peers; default: those of this host and their peers")
     options.add_argument("--check", action="store_true", help="show the stage and the nodes, and change nothing")
     options.add_argument("--force", action="store_true", help="upgrade without checking any node")
+    options.add_argument("--sql", action="store_true", help="print the migrations for PostgreSQL, and change nothing")
     add_security(options)
 
 
 def _perform(options: Options) -> int:
-    try:
-        stage = asyncio.run(_stage_of(_store_of(options), upgrades=False))
-        _show(stage)
-        if stage is Stage.UPGRADED:
-            return DONE
-        if stage is Stage.NO_ROWS:
-            return _refuse(["run this command as a user who may create tables"])
-        if not options.force and (obstacles := _check_nodes(options)):
-            return _refuse(obstacles)
-        if not options.check:
-            _show(asyncio.run(_stage_of(_store_of(options), upgrades=True)))
-    except OSError as problem:
-        print(f"zmqcluster: {problem}. Run the command again to see the stage", file=sys.stderr)
-        return FAILED
+    of_store = argparse.Namespace(store=options.store, node=None)  # --node does not name the store here
+    if store_name(of_store) == COPIES:
+        raise ConfigError(NO_SCHEMA)
+    if options.sql:
+        return run_with_store(_print_sql, of_store, only_reads=True)
+    stages: list[Stage] = []
+    if options.check or not options.force:
+        if run_with_store(partial(_show, stages), of_store, only_reads=options.check) != DONE:
+            return FAILED
+        if stages != [Stage.UPGRADED] and not options.force and (obstacles := _check_nodes(options)):
+            print("zmqcluster: the store is not upgraded:", *obstacles, sep="\n  ", file=sys.stderr)
+            return FAILED
+    return DONE if options.check else run_with_store(_migrate, of_store)
+
+
+async def _print_sql(store: Store, _: Options) -> int:
+    if not isinstance(store, SqlStore):
+        raise ConfigError(NO_SCHEMA)
+    print(await store.migration_script())
     return DONE
 
 
-def _show(stage: Stage) -> None:
-    print(f"stage: {stage.value} ({STAGES[stage]})", flush=True)
+async def _show(stages: list[Stage], store: Store, _: Options) -> int:
+    stages.append(await _print_stage(store))
+    return DONE
 
 
-def _refuse(obstacles: list[str]) -> int:
-    print("zmqcluster: the store is not upgraded:", *obstacles, sep="\n  ", file=sys.stderr)
-    return FAILED
-
-
-def _store_of(options: Options) -> RowStore:
-    setting = find_settings().get("store")
-    name = options.store if options.store is not None else setting.value if setting else None
-    if name is None:
-        raise ConfigError("which store? write --store state.db or --store postgresql://..., or set ZMQCLUSTER_STORE")
-    store = None if name == COPIES else open_store(name)
+async def _print_stage(store: Store) -> Stage:
     if not isinstance(store, RowStore):
-        raise ConfigError("this store has no rows, and needs no upgrade: only SQLite and PostgreSQL do")
-    path = getattr(store, "path", None)  # of a SQLite file, which would be created
-    if isinstance(path, Path) and not path.exists():
-        raise ConfigError(f"there is no file {path}: name the one that the program uses")
-    return store
+        raise ConfigError(NO_SCHEMA)
+    stage = await store.stage()
+    counts = "; {} of {} migrations".format(*await store.schema()) if isinstance(store, SqlStore) else ""
+    format_text = "format 2, so no rollback to 0.1.0" if stage is Stage.UPGRADED else "format 1"
+    print(f"stage: {stage.value} ({format_text}{counts})", flush=True)
+    return stage
 
 
-async def _stage_of(store: RowStore, *, upgrades: bool) -> Stage:
+async def _migrate(store: Store, _: Options) -> int:
+    """A role that may not migrate may still have the right to set the format."""
+    if not isinstance(store, RowStore):
+        raise ConfigError(NO_SCHEMA)
+    stage = await store.stage()  # which fails at once if the store is unreachable
     try:
-        stage = await store.stage()
-        for old in (Stage.NEW, Stage.SHARED):  # a node may take it from the first to the second meanwhile
-            if upgrades and stage is old:
-                stage = await store.change_stage(old, Stage.UPGRADED)
-        return stage
-    finally:
-        await store.close()
+        if isinstance(store, SqlStore):
+            await store.migrate()
+    except NotMigrated as problem:
+        print(f"zmqcluster: {store!r} is not migrated: {problem}", file=sys.stderr)
+    if stage in (Stage.NEW, Stage.SHARED):
+        await change_to_upgraded([store])
+    return DONE if await _print_stage(store) is Stage.UPGRADED else FAILED
 
 
 def _check_nodes(options: Options) -> list[str]:
     """Print the nodes that run a later release than 0.1.0; return a sentence for each other one."""
     target = None if options.node is None else full_name_of(options.node)
-    names = [target] if target else [entry.name for entry in list_entries(RunDirectories()) if entry.is_alive]
+    names = [target] if target else [entry.name for entry in list_entries() if entry.is_alive]
     if not names:
         print("nodes: none runs on this host; those of other hosts are checked only with --node")
         return []
@@ -124,14 +122,14 @@ async def _obstacles(names: list[str]) -> dict[str, str]:
 async def _ask(name: str, known_to: str | None) -> tuple[str, list[str]]:
     try:
         await connect_to(name, known_to=known_to)
-        if is_first_release(node(), name):
-            return f"{name} runs 0.1.0: upgrade or stop it first", []
         overview = await inspect.at(name).overview()
     except NoProcessError:  # it runs no inspector, so only its own release is known
         return "", []
     except ClusterError as error:
+        if is_too_old(str(error)):
+            return f"{name} runs 0.1.0: stop it first, or upgrade it to 0.2.0", []
         return f"{name} cannot be checked; give its cookie, name another cluster with --node, or --force: {error}", []
     return "", [peer.node for peer in overview.peers if peer.node_type == "visible"]
 
 
-UPGRADE = Command("end the upgrade of a store from release 0.1.0; there is no rollback after it", _configure, _perform)
+UPGRADE = Command("migrate a store to this release, or print the SQL for that", _configure, _perform)

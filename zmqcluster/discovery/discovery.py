@@ -33,6 +33,7 @@ from zmqcluster.protocol.timing import Timing
 
 __all__ = ["Discovery", "DiscoveryOptions"]
 
+NO_ANSWER = "no answer yet"
 PAUSE_S = 0.01  # debounce after a change, because changes often come in bursts
 
 log = logging.getLogger("zmqcluster.discovery")
@@ -100,7 +101,7 @@ class Discovery(ABC):
         self._list_nodes = options.get("list_nodes")
         self._known: dict[str, Address] = {}
         self._absences: dict[str, int] = {}  # by node: how many answers in a row lack it
-        self._find_problem: str | None = "no answer yet"  # None: the last ``find`` has answered
+        self._find_problem: str | None = NO_ANSWER  # None: the last ``find`` has answered
         self._warnings = RateLimit()
         self._connecting: dict[str, asyncio.Task[None]] = {}
         self._poller: asyncio.Task[None] | None = None
@@ -123,6 +124,11 @@ class Discovery(ABC):
     def label(self) -> str:
         """The name of the topology in logs and telemetry."""
         return self._label
+
+    @property
+    def has_searched(self) -> bool:
+        """Whether the first ``find`` has ended."""
+        return self._find_problem != NO_ANSWER
 
     # --- to be written by subclasses
 

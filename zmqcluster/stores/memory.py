@@ -20,7 +20,7 @@ class MemoryStore:
         self.alarms: dict[Key, int] = {}
         self.row_table = RowTable()
         self.mail_table = MailTable()
-        self.present_stage = Stage.NEW
+        self.present_stage = Stage.UPGRADED
         self.commits_count = 0
         self._numbers: dict[Key, tuple[str, int]] = {}  # the writer and the number of the last RowChange
         self._delay_s = delay_s

@@ -122,12 +122,12 @@ class StoredRow(NamedTuple):
 
 
 class Stage(enum.Enum):
-    """How far a store is in the upgrade from format 1, the only one that release 0.1.0 opens, to format 2."""
+    """Whether a store has rows, and its format. A node takes it from NEW or SHARED to UPGRADED when it opens it."""
 
     NO_ROWS = "no rows"  # format 1, and the tables of rows and mail are missing and cannot be created
-    NEW = "new"  # format 1, created with these tables; no node of 0.1.0 is known to have used it
-    SHARED = "shared"  # format 1, with these tables; nodes of 0.1.0 may use it
-    UPGRADED = "upgraded"  # format 2
+    NEW = "new"  # format 1, created with these tables
+    SHARED = "shared"  # format 1, with these tables; release 0.1.0 has used it
+    UPGRADED = "upgraded"  # format 2, which release 0.1.0 does not open
 
 
 @runtime_checkable

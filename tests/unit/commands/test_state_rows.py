@@ -283,7 +283,7 @@ def test_an_export_of_a_changing_worker_is_consistent_or_says_so(terminal: Termi
     assert terminal.run("states", "--import", "export.jsonl", store="new") == 2 * (changes_count > 1)
 
 
-@pytest.mark.parametrize(("stage", "target"), [(Stage.UPGRADED, Stage.NEW), (Stage.SHARED, Stage.NO_ROWS)])
+@pytest.mark.parametrize(("stage", "target"), [(Stage.UPGRADED, Stage.NEW), (Stage.NO_ROWS, Stage.NO_ROWS)])
 def test_the_one_line_of_a_plain_class_keeps_replies_and_alarms_through_an_edit(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch, stage: Stage, target: Stage
 ) -> None:

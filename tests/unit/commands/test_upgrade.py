@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.__main__ import main
-from zmqcluster.stores.sqlite.store import SqliteStore
+from zmqcluster.stores.migrations import MIGRATIONS
 
 
 @pytest.fixture
@@ -19,20 +21,36 @@ def run_dir() -> Iterator[str]:
         yield folder
 
 
-async def create(file: Path) -> None:
-    store = SqliteStore(file)
-    await store.identity()
-    await store.close()
+def create(file: Path) -> None:
+    with closing(sqlite3.connect(file)) as old:
+        old.executescript(OLD_TABLES)
 
 
-def test_check_changes_nothing_and_the_upgrade_can_be_repeated(tmp_path: Path, run_dir: str, capsys) -> None:
-    asyncio.run(create(tmp_path / "state.db"))
-    command = ["upgrade", "--store", str(tmp_path / "state.db"), "--run-dir", run_dir]
-    for options, stages in [(["--check"], ["new"]), ([], ["new", "upgraded"]), ([], ["upgraded"])]:
-        assert main([*command, *options]) == 0
-        lines = capsys.readouterr().out.splitlines()
-        assert [line.split()[1] for line in lines if line.startswith("stage:")] == stages
-    assert "no rollback" in lines[-1]
+def dump(file: Path) -> list[str]:
+    with closing(sqlite3.connect(file)) as database:
+        return list(database.iterdump())
+
+
+def test_the_upgrade_applies_all_migrations_and_can_be_repeated(tmp_path: Path, run_dir: str, capsys) -> None:
+    create(tmp_path / "state.db")
+    for options in ([], [], ["--force"], ["--check"]):
+        assert main(["upgrade", "--store", str(tmp_path / "state.db"), "--run-dir", run_dir, *options]) == 0
+        last = capsys.readouterr().out.splitlines()[-1]
+        assert last.startswith("stage: upgraded") and "no rollback" in last
+        assert f"{len(MIGRATIONS)} of {len(MIGRATIONS)} migrations" in last
+
+
+@pytest.mark.parametrize("command", ["upgrade --check", "upgrade --sql", "states donors", "mail", "backup copy.db"])
+def test_a_command_that_only_reads_changes_no_file(command: str, tmp_path: Path, run_dir: str, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", run_dir)
+    create(tmp_path / "old.db")
+    (tmp_path / "empty.db").touch()
+    before = dump(tmp_path / "old.db")
+    main([*command.split(), "--store", "old.db"])
+    assert dump(tmp_path / "old.db") == before
+    assert main([*command.split(), "--store", "empty.db"]) == 2
+    assert not any("zmqcluster" in line for line in dump(tmp_path / "empty.db"))
 
 
 @pytest.mark.parametrize(("store", "problem"), [("copies", "needs no upgrade"), ("missing.db", "there is no file")])

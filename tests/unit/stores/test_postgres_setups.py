@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.postgres_server import new_database, pgbouncer, postgres_program, sql
 from tests.support.running import until
+from zmqcluster.__main__ import main as command
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.store import Change, Key
@@ -117,13 +118,14 @@ def test_a_later_format_is_refused_at_each_request() -> None:
             asyncio.run(store.load([KEY]))
 
 
-def test_a_role_without_create_works_after_the_ddl_of_the_docs() -> None:
+def test_a_role_without_create_works_after_the_sql_that_the_command_prints(capsys) -> None:
     url, automatic = new_database(), new_database()
     sql(url, "CREATE ROLE app LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC")
     as_app = url.replace("test@", "app@")
-    with pytest.raises(ConfigError, match=r"cannot be created: permission denied.*docs/guides/postgresql\.md"):
+    with pytest.raises(ConfigError, match=r"cannot be created: permission denied.*upgrade --sql"):
         asyncio.run(use(as_app))
-    sql(url, "".join(re.findall(r"```sql\n(CREATE TABLE.*?)```", PAGE.read_text(), re.DOTALL)))
+    assert command(["upgrade", "--sql", "--store", as_app]) == 0
+    sql(url, capsys.readouterr().out)
     assert asyncio.run(use(as_app)) == sql(url, "SELECT id FROM zmqcluster_store")[0][0]
     asyncio.run(use(automatic))
     assert schema(url) == schema(automatic)

@@ -174,13 +174,14 @@ def test_neither_a_query_nor_the_idle_checkpoint_waits_for_a_writer_that_is_stop
             assert file.reader().execute("SELECT id FROM zmqcluster_store").fetchall() == [("in the log",)]
 
 
-def test_a_file_without_room_for_its_migration_still_works(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_file_without_room_for_its_migration_still_works() -> None:
     with small_disk() as folder:
         path = folder / "s.db"
         with closing(sqlite3.connect(path)) as old:
             old.executescript(OLD_TABLES.replace("2000000", "400000"))
+        with pytest.raises(ConfigError, match="free bytes"):
+            migrate(path)
         assert use(path) == b"1" and use(path, b"2") == b"2"
-        assert "migration is retried" in caplog.text
 
 
 def test_an_old_log_is_not_applied_to_a_backup_that_was_copied_over_the_file(path: Path) -> None:
@@ -254,6 +255,17 @@ def test_a_restore_with_the_tools_of_sqlite_is_noticed_once(path: Path, last: Ke
     asyncio.run(main())
 
 
+def migrate(path: Path) -> None:
+    async def main() -> None:
+        store = SqliteStore(path)
+        try:
+            await store.migrate()
+        finally:
+            await store.close()
+
+    asyncio.run(main())
+
+
 def test_a_file_of_an_earlier_release_is_migrated_under_its_open_connection(path: Path) -> None:
     with closing(sqlite3.connect(path, isolation_level=None)) as old:
         old.executescript(OLD_TABLES)
@@ -261,13 +273,14 @@ def test_a_file_of_an_earlier_release_is_migrated_under_its_open_connection(path
             "CREATE VIEW own AS SELECT name FROM zmqcluster_state; CREATE INDEX w ON zmqcluster_state (writer)"
         )
         rows = old.execute("SELECT * FROM zmqcluster_state ORDER BY name").fetchall()
+        migrate(path)
         assert use(path) == b"1"
         assert old.execute("SELECT * FROM zmqcluster_state ORDER BY name").fetchall() == rows
         assert old.execute("SELECT count(rowid) FROM zmqcluster_state").fetchone() == (2,)
-        assert old.execute("SELECT * FROM zmqcluster_store").fetchall() == [("old", 1)]
+        assert old.execute("SELECT id, format FROM zmqcluster_store").fetchall() == [("old", 2)]
         assert old.execute("SELECT count(*) FROM own").fetchone() == (2,)
         names = {name for (name,) in old.execute("SELECT name FROM sqlite_master WHERE sql LIKE '%_state%'")}
-        assert names == {"zmqcluster_state", "zmqcluster_alarms", "own", "w"}
+        assert names == {"zmqcluster_state", "zmqcluster_alarms", "zmqcluster_upgraded", "own", "w"}
 
 
 @pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="it takes Linux to count the bytes that are read")
@@ -289,4 +302,5 @@ def test_a_change_does_not_read_a_large_state_beside_it(path: Path, is_migrated:
     if is_migrated:
         with closing(sqlite3.connect(path)) as old:
             old.executescript(OLD_TABLES)
+        migrate(path)
     asyncio.run(main())

@@ -154,13 +154,15 @@ def test_open_connection_of_the_release_writes_until_the_upgrade(tmp_path: Path)
         using(path, lambda store: store.stage())
 
 
-@pytest.mark.parametrize("stage", [Stage.NEW, Stage.SHARED, Stage.UPGRADED])
+@pytest.mark.parametrize("stage", [Stage.SHARED, Stage.UPGRADED])
 def test_restore_replaces_rows_and_mail_and_brings_the_stage(tmp_path: Path, stage: Stage) -> None:
     source, file, target = (tmp_path / name for name in ("source.db", "backup.db", "target.db"))
     sent = [letter(b"1"), letter(b"2", due_ms=None)]
+    for path in (source, target):
+        with closing(sqlite3.connect(path)) as old:
+            old.executescript(f"{OLD_TABLES} DELETE FROM zmqcluster_state")
     using(source, lambda store: store.save([row_change(1, written=put(b"", b"k", value=b""), sent=sent)]))
-    if stage is not Stage.NEW:
-        using(source, lambda store: store.change_stage(Stage.NEW, stage))
+    using(source, lambda store: store.change_stage(Stage.SHARED, stage))
     using(target, lambda store: store.save([row_change(1, written=put(b"later"), sent=[letter(b"later")])]))
     backup.write_backup(file, backup.read_rows(source))
     backup.restore_rows(target, backup.read_rows(file), may_replace=True)
@@ -195,7 +197,7 @@ def test_file_of_the_release_is_a_backup_and_a_target_of_a_restore(tmp_path: Pat
     for name in ("backup.db", "old.db"):
         with closing(sqlite3.connect(tmp_path / name)) as old:
             old.executescript(OLD_TABLES)
-    for name in ("old.db", "new.db"):
+    for name, stage in (("old.db", Stage.SHARED), ("new.db", Stage.UPGRADED)):
         backup.restore_rows(tmp_path / name, backup.read_rows(tmp_path / "backup.db"), may_replace=True)
-        assert using(tmp_path / name, lambda store: store.stage()) is Stage.SHARED
+        assert using(tmp_path / name, lambda store: store.stage()) is stage
         assert using(tmp_path / name, load).state == b"1"

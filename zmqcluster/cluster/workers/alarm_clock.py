@@ -20,7 +20,6 @@ from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.other_clusters import OtherClusters
-from zmqcluster.cluster.workers.stalled_alarms import StalledAlarms
 from zmqcluster.core import Down, LocalMessage, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import Overloaded
@@ -40,7 +39,7 @@ __all__ = ["AlarmClock"]
 log = logging.getLogger("zmqcluster.cluster")
 
 ALARM_CHECK_S = 5.0  # polling interval: the longest delay of a sleeping worker's alarm
-BUSY_CHECK_S = 1.0  # polling interval while probing for another cluster, or searching for stalled alarms
+BUSY_CHECK_S = 1.0  # polling interval while probing for another cluster
 GATHER_S = 0.02  # from the start of a shard to the look, which covers the shards that start meanwhile
 
 
@@ -72,10 +71,8 @@ class AlarmClock(GenServer):
         self._is_store_lost = False
         self._failed_count = 0
         self._clusters = OtherClusters(workers.names.scope)
-        self._stalled = StalledAlarms(workers.names.scope)
         self._checked_s = current_scheduler().loop.time()
         self._timer: Ref | None = send_after(ALARM_CHECK_S, current_pid(), AlarmsDue())
-        self._unrepaired: list[str] = []  # workers with a stalled alarm that have not started yet
         self._is_watching = False  # whether a StoreChanged will come
         self._pid = current_pid()
         self._is_gathering = False  # whether a NewKeys will come
@@ -106,8 +103,6 @@ class AlarmClock(GenServer):
         elif isinstance(message, StoreChanged):
             self._is_watching = False
             self._check_in(0.0)
-        elif self._stalled.on_message(message):
-            self._check_in(0.0)
         else:
             super().handle_info(message)
 
@@ -126,9 +121,9 @@ class AlarmClock(GenServer):
 
     def _plan_check(self) -> None:
         store = node().store
-        if not self._is_store_lost and (self._clusters.is_busy or self._stalled.is_busy):
+        if not self._is_store_lost and self._clusters.is_busy:
             self._timer = send_after(BUSY_CHECK_S, current_pid(), AlarmsDue())
-        elif self._is_store_lost or self._unrepaired or not (self._is_watching and isinstance(store, MemoryStore)):
+        elif self._is_store_lost or not (self._is_watching and isinstance(store, MemoryStore)):
             self._check_in(0.0)
         elif (wake_ms := _first_due_ms(store, self._workers.names.scope)) is not None:
             self._check_in((wake_ms - current_writer().unix_ms()) / 1000)
@@ -149,10 +144,8 @@ class AlarmClock(GenServer):
         bell_of(self._workers.names.scope).scan.start()
         try:
             failed = await self._wake_all(0.0 if is_periodic else ALARM_CHECK_S)
-            if is_periodic:
-                failed += await self._start_stalled()
-                if not isinstance(node().store, CopiesStore):  # which no other cluster can reach
-                    await self._clusters.look()
+            if is_periodic and not isinstance(node().store, CopiesStore):  # which no other cluster can reach
+                await self._clusters.look()
             self._is_store_lost = False
         except Exception as problem:
             if not self._is_store_lost:
@@ -197,13 +190,6 @@ class AlarmClock(GenServer):
             self._draining.add(pid)
             monitor(pid)
         return pid is None
-
-    async def _start_stalled(self) -> Sequence[Exception]:
-        self._unrepaired += await self._stalled.step(self._workers.supervisor.members())
-        failed = await self._start(self._unrepaired)
-        notes = {note for error in failed for note in error.__notes__}
-        self._unrepaired = [key for key in dict.fromkeys(self._unrepaired) if f"child {key!r}" in notes]
-        return failed
 
     async def _start(self, keys: list[str]) -> Sequence[Exception]:
         """Start workers. Each node begins at a different offset, so that the nodes seldom start the same worker."""

@@ -14,17 +14,14 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 from zmqcluster.constants import STATE_BYTES_MAX
-from zmqcluster.core import UndroppableMessage, current_scheduler, hide_from_collector, is_exiting, message
+from zmqcluster.core import UndroppableMessage, hide_from_collector, is_exiting, message
 from zmqcluster.errors import CommitTooLarge, find_process_exit
 from zmqcluster.ids import Ref
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.alarm_retries import retry_later
 from zmqcluster.otp.durable.alarm_schedule import Schedule
 from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, RETRIES, attempts_of, stalled_repeats
-from zmqcluster.otp.durable.store_notes import REPEATS_NOTE, write_note
 from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.runtime.process import cancel_timer, send_after
-from zmqcluster.stores.store import Key
 
 __all__ = ["Alarm", "AlarmDue", "Alarms", "alarms_of", "begin_alarms", "ring"]
 
@@ -34,7 +31,6 @@ SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall 
 LOOP_MS = 1_000  # see ``Alarms.may_loop``
 ALARM_BYTES = 10  # in the saved state, beside its name
 TOO_MANY = "the alarms of a server are part of its state, which has at most {} bytes"
-NOTED: NodeKey[set[str]] = NodeKey("durable.repeating_kinds")
 CONTINUED = "%s %r: the repeating alarm %r continues, after a node of an older release has rung or cancelled it"
 
 
@@ -122,8 +118,6 @@ class Alarms:
         """Schedule ``Alarm(name)``. ``init`` runs at each start, so it must not postpone a saved alarm."""
         if self._size_bytes + _bytes_of(name) > STATE_BYTES_MAX and name not in self._saved:
             raise CommitTooLarge(f"the alarm {name!r:.80}", TOO_MANY.format(STATE_BYTES_MAX))
-        if schedule is not None:
-            _note_repeats(self._state.store_key.kind)
         if self._loaded and name in self._loaded:
             before = self._schedule(name)
             if is_relative and schedule is not None and before is not None and before.every_ms == schedule.every_ms:
@@ -258,11 +252,3 @@ async def _finish_later(server: Any, alarms: Alarms, result: Any) -> Any:
 
 def _bytes_of(name: object) -> int:
     return ALARM_BYTES + len(str(name))
-
-
-def _note_repeats(kind: str) -> None:
-    """Record in the store, once per node and before the alarm itself, that this kind has repeating alarms."""
-    noted = current_scheduler().node_local.setdefault(NOTED, set())
-    if kind not in noted:
-        noted.add(kind)
-        write_note(Key(REPEATS_NOTE, kind), 0, {})

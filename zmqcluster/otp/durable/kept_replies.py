@@ -1,6 +1,6 @@
 """Replies of ``once`` calls in the blob of a durable server: the last REPLIES_MAX, beside its fields.
 
-A store without rows has them only here. One with rows (reply_rows.py) has a copy here until it is upgraded.
+A store without rows has them only here. One with rows (reply_rows.py) has a copy here while it is of format 1.
 
     "zc.replies"   {key: reply}, the latest last. A second method that is called with a key has "key\\0method"
     "zc.once"      bytes: a record for each reply, with hashes of its key, method and arguments, and its stamp

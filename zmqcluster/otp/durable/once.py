@@ -8,8 +8,8 @@ A job's step numbers its calls, and the number is part of their keys (jobs/runni
 a refusal once. If it comes again with other arguments, the step may have changed the order of its calls, so that one
 would be lost and another doubled: the call with the next number is then refused.
 
-Replies are rows (reply_rows.py), or part of the blob (kept_replies.py) if the store has no rows. Until the store is
-upgraded (store_stage.py) they are both, because release 0.1.0 reads and writes only the blob.
+Replies are rows (reply_rows.py), or part of the blob (kept_replies.py) if the store has no rows. They are both only
+in a store that could not be migrated to format 2: release 0.1.0 can still open it, and reads only the blob.
 """
 
 from __future__ import annotations
@@ -45,7 +45,6 @@ log = logging.getLogger("zmqcluster.durable")
 
 TRY = "@try"
 WINDOW_S = 86_400.0  # unless the class has ``once_window_s``
-NEW_STORE_REPLIES_MAX = 32  # a blob with more upgrades a new store
 TOO_LATE = "a server that has dropped the replies of that time"  # ``server`` of the CallTimeout that refuses a retry
 OTHER_ARGUMENTS = "%s %r: %s.once(%.100r) came again with other arguments. It did not run, and got the first reply"
 REORDERED = (
@@ -219,16 +218,12 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
 
 
 def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
-    blob, stages = KeptReplies(state.extra_fields), state.writer.stages
-    if stages.present is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
+    blob, stage = KeptReplies(state.extra_fields), state.writer.stage
+    if stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
         blob.note_dropped(blob.keep(*call, reply))
         return
-    if blob.has_foreign():
-        stages.share()
     _reply_rows(state).keep(call.key, ReplyRecord(0, hash_of_method(call.method), call.arguments, call.stamp), reply)
-    if stages.present is Stage.UPGRADED:
+    if stage is Stage.UPGRADED:
         blob.clear()
-        return
-    blob.keep(*call, reply)
-    if len(blob) > NEW_STORE_REPLIES_MAX:
-        stages.upgrade_if_new()
+    else:
+        blob.keep(*call, reply)

@@ -45,6 +45,7 @@ from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.store_queries import StoreQueries
 from zmqcluster.otp.durable.store_requests import StoreRequests
 from zmqcluster.otp.durable.store_stage import StoreStage
+from zmqcluster.otp.durable.store_upgrade import StoreUpgrade
 from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.protocol.node_events import NodeUp
@@ -135,7 +136,8 @@ class StateWriter(ChangeQueue):
         self._checking: list[TrackedState] = []  # those of the open request that have no change
         self._loads: list[tuple[Key, StateReceiver]] = []
         self.queries = StoreQueries(self._requests, self.wake, ROWS_MAX)
-        self.stages = StoreStage(store, self.queries, node(), self.now_s)
+        self.stages = StoreStage(store, self.queries, self.now_s)
+        self._upgrade = StoreUpgrade(store, self.stages, self._requests, self)
         self._unanswered: tuple[list[TrackedState], list[Change]] = ([], [])  # see ``_save_last_changes``
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
         self._other_stores = OtherStores(store)
@@ -284,10 +286,8 @@ class StateWriter(ChangeQueue):
                     self._check_later()
                 else:
                     self._other_stores.on_message(message)
-                    if isinstance(message, NodeUp):
-                        self.stages.on_node_up(message.node)
-                        if self._has_servers():  # those that start later load a newer state
-                            self._checks_all |= message.node in node().nodes_without_clients()
+                    if isinstance(message, NodeUp) and self._has_servers():  # those that start later load a newer state
+                        self._checks_all |= message.node in node().nodes_without_clients()
         finally:
             await self._save_last_changes()
             await self.store.close()
@@ -354,6 +354,7 @@ class StateWriter(ChangeQueue):
 
         (found,) = await self._requests.ask(identity, [None])
         if not isinstance(found, Exception):
+            await self._upgrade.begin()
             await self._other_stores.compare(found)
 
     def _tell_problem(self, problem: str) -> None:
@@ -383,8 +384,9 @@ class StateWriter(ChangeQueue):
         forgetting.reply(None)
 
     def check_stores(self) -> None:
-        """Raise ConfigError if a connected node has another store."""
+        """Raise ConfigError if a connected node has another store, or a node of release 0.1.0 may use this one."""
         self._other_stores.check()
+        self._upgrade.check()
 
     async def _save_changes(self) -> None:
         """Save all that has changed until now, in one transaction unless it would be too large.

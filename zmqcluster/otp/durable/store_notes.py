@@ -13,11 +13,10 @@ from zmqcluster.core import CommitTracker, decode, encode
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.store import Key, Saved
 
-__all__ = ["CLUSTERS_NOTE", "REPEATS_NOTE", "read_note", "write_note"]
+__all__ = ["CLUSTERS_NOTE", "read_note", "write_note"]
 
-# The kinds of the rows. The name of a row is the kind of the servers that it is about.
+# The kind of the rows. The name of a row is the kind of the servers that it is about.
 CLUSTERS_NOTE = "zc.clusters"  # see cluster/workers/other_clusters.py
-REPEATS_NOTE = "zc.repeats"  # it exists if any of them has had a repeating alarm: see cluster/workers/stalled_alarms.py
 
 FIELDS = SimpleNamespace(version=1)
 

@@ -37,6 +37,7 @@ __all__ = [
     "Main",
     "close_at_end",
     "end_last",
+    "fail_program",
     "finish_before_stop",
     "first_pid",
     "is_stopping",
@@ -48,6 +49,7 @@ __all__ = [
 Main = Callable[..., Any]  # an async function, or a Supervisor or Application class
 IGNORED_CLOSE = "coroutine ignored GeneratorExit"  # Python's text for a function that catches everything and continues
 FIRST: NodeKey[Pid] = NodeKey("runtime.first")
+ENDED: NodeKey[asyncio.Future[Any]] = NodeKey("runtime.ended")  # the result of the first process
 LAST: NodeKey[list[Pid]] = NodeKey("runtime.last")  # the processes of ``end_last``
 CLOSED: NodeKey[list[Pid]] = NodeKey("runtime.closed")  # the processes of ``close_at_end``
 FINISHED: NodeKey[list[Callable[[], bool]]] = NodeKey("runtime.finished")  # the functions of ``finish_before_stop``
@@ -66,7 +68,7 @@ def start_first_process(
     if not getattr(main, "is_supervisor", False):
         set_phase(node.scheduler, phase)
     first: Pid = node.scheduler.spawn(_run_main(main, arguments, ended))
-    node.scheduler.node_local[FIRST] = first
+    node.scheduler.node_local[FIRST], node.scheduler.node_local[ENDED] = first, ended
     node.scheduler.spawn(_watch(first, ended))
     return first, ended
 
@@ -74,6 +76,14 @@ def start_first_process(
 def first_pid() -> Pid | None:
     """Return the first process of this node; None if the node was started without one."""
     return current_scheduler().node_local.get(FIRST)
+
+
+def fail_program(error: Exception) -> None:
+    """Shut the first process down, and let the program raise ``error``. A node without one keeps running."""
+    scheduler, first = current_scheduler(), first_pid()
+    if first is not None and not scheduler.node_local[ENDED].done():
+        scheduler.node_local[ENDED].set_exception(error)
+        scheduler.exit(first, first, Shutdown("the program ends"))
 
 
 def end_last(pid: Pid) -> None:

@@ -12,8 +12,9 @@ import psycopg
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
-from zmqcluster.stores.postgres import row_security
-from zmqcluster.stores.postgres.schema import ADVICE, CHANGE_STAGE, FENCE, LOCK, STAGE
+from zmqcluster.stores.migrations import MIGRATIONS
+from zmqcluster.stores.postgres import migration_sql, row_security
+from zmqcluster.stores.postgres.schema import ADVICE, LOCK, STAGE
 from zmqcluster.stores.postgres.statement_parts import (
     FULL_NAME,
     LETTER,
@@ -25,6 +26,7 @@ from zmqcluster.stores.postgres.statement_parts import (
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.row_store import Letter, Stage
+from zmqcluster.stores.sql_store import Schema
 from zmqcluster.stores.sqlite.schema import check_format
 from zmqcluster.stores.store import Key
 
@@ -117,6 +119,8 @@ def restore_rows(conninfo: str, rows: Iterable[BackupItem], *, may_replace: bool
 
 def _stage(connection: Connection) -> Stage:
     """Without rights on the tables this raises, because a backup would be incomplete."""
+    ((count,),) = connection.execute(migration_sql.APPLIED_COUNT.encode())
+    Schema(count, len(MIGRATIONS)).check_known("the store")
     if connection.execute("SELECT to_regclass('zmqcluster_rows')").fetchone() == (None,):
         return Stage.NO_ROWS
     ((stage,),) = connection.execute(STAGE.text.encode())
@@ -133,9 +137,7 @@ def _put(connection: Connection, page: list[Any], restore: Restore, present: Sta
     """Write items of one type."""
     if isinstance(page[0], Stage):
         if (stage := restored_stage(present, page[0])) is not present:
-            change = CHANGE_STAGE.replace("$1", "%(old)s").replace("$2", "%(new)s")
-            connection.execute(change.encode(), {"old": present.value, "new": stage.value})
-            connection.execute(FENCE.text.encode())
+            connection.execute(migration_sql.change_stage(present, stage).encode())
     elif isinstance(page[0], LifeRow):
         connection.execute(PUT_ROWS.encode(), _columns(page))
     elif isinstance(page[0], Letter):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 import re
+from collections.abc import Callable
 from contextlib import suppress
 
 from zmqcluster.stores.postgres.connection import Connection, Statement
@@ -40,9 +41,10 @@ REFUSED = re.compile(
 class PostgresClient:
     """Connects at the first transaction, and at the next one after a failure."""
 
-    def __init__(self, url: PostgresUrl) -> None:
+    def __init__(self, url: PostgresUrl, only_reads: Callable[[], bool] = lambda: False) -> None:
         self.quickest_commit_s = math.inf  # on this connection; the store measures it
         self._url = url
+        self._only_reads = only_reads
         self._connection: Connection | None = None
         self._turn = asyncio.Lock()
         self._was_connected = False
@@ -57,7 +59,7 @@ class PostgresClient:
             connection.silence_s_max = ANSWER_S_MAX
             try:
                 if not is_prepared:
-                    await prepare_tables(connection)
+                    await prepare_tables(connection, only_reads=self._only_reads())
                     is_prepared = self._was_connected = True
                 return await _transact(connection, statements)
             except BaseException as error:

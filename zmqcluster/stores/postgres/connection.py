@@ -62,7 +62,7 @@ class Connection:
         self._settings = [SETTINGS]
         self._waiting: tuple[int, asyncio.Future[bool]] | None = None  # for this socket
         self._closed_because = ""
-        self._is_direct = False  # a pooler announces a process id of its own
+        self.is_direct = False  # a pooler announces a process id of its own
         self._prepared: dict[str, bytes] = {}  # names by SQL; planning takes longer than saving one state
         self._pq = pq.PGconn.connect_start(make_conninfo("", **parameters).encode())
         sources: set[str] = set()  # functions of the server that have sent a warning: its text depends on the locale
@@ -93,7 +93,7 @@ class Connection:
             Rejected: it was not committed.
         """
         settings = self._settings
-        failed = await self._prepare(statements) if self._is_direct else None
+        failed = await self._prepare(statements) if self.is_direct else None
         self._warning_sources.clear()
         results = [] if failed else await self._exchange([BEGIN, *settings, *statements, COMMIT])
         if failed := failed or _failed(results):
@@ -107,10 +107,19 @@ class Connection:
         if "SyncRepWaitForLSN" in self._warning_sources:  # PostgreSQL reports such a commit as a success
             raise OSError(UNREPLICATED)
         ((self.server, is_standby, process_id, *_),) = rows_in(results[1])
-        self._is_direct = process_id == self._pq.backend_pid
+        self.is_direct = process_id == self._pq.backend_pid
         if is_standby and self._needs_primary:
             raise OSError(STANDBY)
         return [rows_in(result) for result in results[1 + len(settings) : -1]]
+
+    async def execute(self, statement: Statement) -> None:
+        """Run a statement that cannot be part of a transaction. Raises as ``transact``."""
+        if failed := _failed(await self._exchange([statement])):
+            raise _error_of(failed)
+
+    async def fetch(self, *statements: Statement) -> list[Row]:
+        """As ``transact``, and return the rows of the last statement."""
+        return (await self.transact(*statements))[-1]
 
     def close(self, because: str = "the connection was closed") -> None:
         """Close the socket at once. A transaction that waits for its answer raises OSError."""

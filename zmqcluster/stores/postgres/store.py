@@ -19,17 +19,20 @@ from typing import TypeVar
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
-from zmqcluster.stores.postgres import row_queries
+from zmqcluster.stores.migrations import MIGRATIONS
+from zmqcluster.stores.postgres import migration_sql, row_queries
 from zmqcluster.stores.postgres.batch import LETTER_IS_GONE, is_committed, statements_for, writer_in
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.failures import LOCK_TIMEOUT, Rejected, Unfinished
-from zmqcluster.stores.postgres.schema import CHANGE_STAGE, FENCE, HAS_ROWS, IDENTITY, LOCK, NEW_IDENTITY, STAGE
+from zmqcluster.stores.postgres.migrator import Migrator
+from zmqcluster.stores.postgres.schema import HAS_ROWS, IDENTITY, NEW_IDENTITY, STAGE, applied_count
 from zmqcluster.stores.postgres.statement_parts import BY_INDEX, LETTER_TYPES, ROW_TYPES, letter_of, row_of_letter
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, Value, columns_of
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, expired_tombstones, parts_of_large
+from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["PostgresStore"]
@@ -80,12 +83,13 @@ WHERE kind = $1 AND name > $2 AND state IS NOT NULL ORDER BY name LIMIT $3
 """
 
 
-class PostgresStore:
+class PostgresStore(SqlStore):
     """The database at ``url``. Its tables are created at the first use. Raises ConfigError for an invalid URL."""
 
     def __init__(self, url: str) -> None:
         self._url = PostgresUrl(url)
-        self._client = PostgresClient(self._url)
+        self._client = PostgresClient(self._url, lambda: self.only_reads)
+        self._migrator = Migrator(self._url)
         self._saves_count = 0
         self._short_locks_until_s = 0.0
         self._last_commit = LastCommit()
@@ -198,16 +202,31 @@ class PostgresStore:
     async def close(self) -> None:
         self._client.close()
 
+    # --- the schema
+
+    async def schema(self) -> Schema:
+        try:
+            return Schema(await applied_count(self._fetch) or 0, len(MIGRATIONS))
+        except Rejected as error:
+            raise ConfigError(f"{self!r}: {error}") from None
+
+    async def migration_script(self) -> str:
+        return await self._migrator.script()
+
+    async def _apply_next(self) -> None:
+        await self._migrator.apply_next()
+
     # --- rows and mail
 
     async def stage(self) -> Stage:
-        await self.identity()  # which decides whether empty tables are a new store
+        if not self.only_reads:
+            await self.identity()  # which decides whether empty tables are a new store
         if await self._fetch(HAS_ROWS) != [(True,)]:
             return Stage.NO_ROWS
         return Stage((await self._read(STAGE))[0][0])
 
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
-        rows = await self._read(LOCK, Statement(CHANGE_STAGE, (old.value, new.value)), FENCE, STAGE)
+        rows = await self._read(Statement(migration_sql.change_stage(old, new)), STAGE)
         return Stage(rows[0][0])
 
     async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:

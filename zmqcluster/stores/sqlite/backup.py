@@ -18,13 +18,19 @@ from zmqcluster.stores.sqlite.file import SqliteFile, check_log, explained_error
 from zmqcluster.stores.sqlite.lock import LockFile
 from zmqcluster.stores.sqlite.pin import beside
 from zmqcluster.stores.sqlite.row_writes import PUT_LETTERS, PUT_ROWS
-from zmqcluster.stores.sqlite.schema import change_stage, check_format, check_library, create_tables, read_stage
+from zmqcluster.stores.sqlite.schema import (
+    change_stage,
+    check_format,
+    check_library,
+    create_tables,
+    read_schema,
+    read_stage,
+)
 from zmqcluster.stores.store import Key
 
 __all__ = ["read_rows", "restore_rows", "write_backup"]
 
 TABLES = "SELECT count(*) FROM sqlite_master WHERE name IN ('zmqcluster_store', 'zmqcluster_state')"
-HAS_ROWS = "SELECT count(*) FROM sqlite_master WHERE name = 'zmqcluster_stage'"
 LIFE_ROWS = "SELECT kind, name, life, collection, key, value FROM zmqcluster_rows"
 LETTERS = "SELECT kind, name, id, sender_kind, sender_name, due_ms, body FROM zmqcluster_mail"
 FORGET = "UPDATE zmqcluster_state SET writer = ?, revision = ?, state = NULL, wake_ms = ? WHERE state IS NOT NULL"
@@ -53,6 +59,7 @@ def read_rows(path: Path) -> Generator[BackupItem, None, None]:
             if database.execute(TABLES).fetchone() != (2,):
                 raise ConfigError(f"{path} has no tables of zmqcluster. If it is a copy, it may lack its -wal file")
             check_format(path, database.execute("SELECT coalesce(max(format), 0) FROM zmqcluster_store").fetchone()[0])
+            read_schema(database).check_known(path)
             (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()
             pages = database.execute("PRAGMA page_size").fetchone()[0]
             if verdict != "ok" or path.stat().st_size % pages:
@@ -74,7 +81,8 @@ def write_backup(path: Path, rows: Iterable[BackupItem]) -> None:
             create_tables(database, path)
             with database:
                 database.execute("BEGIN")
-                _put_items(database, rows, None, "backup")
+                if _put_items(database, rows, None, "backup") is not Stage.UPGRADED:
+                    database.execute("UPDATE zmqcluster_store SET format = 1")  # so that the older release opens it
         os.rename(name, path)
     finally:
         Path(name).unlink(missing_ok=True)
@@ -89,31 +97,34 @@ def restore_rows(path: Path, rows: Iterable[BackupItem], *, may_replace: bool) -
     """Replace all states, rows and mail of a store in one transaction. Raises ConfigError, OSError."""
     with explained_errors(path), closing(SqliteFile(path)) as file, file.transaction() as database:
         database.execute("PRAGMA temp_store=FILE")  # the undo journal of FORGET is as large as the states
+        read_schema(database).check_known(path)
         summary = database.execute(SUMMARY).fetchone()
         (letters_count,) = database.execute("SELECT count(*) FROM zmqcluster_mail").fetchone()
         restore = Restore.after(path, summary, may_replace=may_replace, letters_count=letters_count)
         database.execute(FORGET, (restore.writer, restore.revision, restore.forgotten_ms))
         database.execute("DELETE FROM zmqcluster_rows")
         database.execute("DELETE FROM zmqcluster_mail")
-        _put_items(database, rows, restore.revision, restore.writer)
+        present = read_stage(database)
+        stage = restored_stage(present, _put_items(database, rows, restore.revision, restore.writer))
+        if stage is not present:
+            change_stage(database, present, stage)
 
 
 def _items_of(database: sqlite3.Connection) -> Iterator[BackupItem]:
-    (has_rows,) = database.execute(HAS_ROWS).fetchone()
-    yield read_stage(database) if has_rows else Stage.NO_ROWS
+    yield (stage := read_stage(database))
     yield from database.execute(ROWS)
-    if has_rows:
+    if stage is not Stage.NO_ROWS:
         yield from starmap(LifeRow, database.execute(LIFE_ROWS))
         for kind, name, letter_id, sender_kind, sender_name, due_ms, body in database.execute(LETTERS):
             yield Letter(Key(kind, name), letter_id, Key(sender_kind, sender_name), due_ms, body)
 
 
-def _put_items(database: sqlite3.Connection, items: Iterable[Any], revision: int | None, writer: str) -> None:
-    """Insert the items of a backup. Without a ``revision``, the states keep theirs."""
-    stage = present = read_stage(database)
+def _put_items(database: sqlite3.Connection, items: Iterable[Any], revision: int | None, writer: str) -> Stage:
+    """Insert the items of a backup, and return its stage. Without a ``revision``, the states keep theirs."""
+    stage = Stage.NEW
     for item_type, alike in groupby(items, type):
         if item_type is Stage:
-            stage = restored_stage(present, next(alike))
+            stage = next(alike)
         elif item_type is LifeRow:
             database.executemany(PUT_ROWS.format(rows="(?, ?, ?, ?, ?, ?)"), alike)
         elif item_type is Letter:
@@ -123,5 +134,4 @@ def _put_items(database: sqlite3.Connection, items: Iterable[Any], revision: int
             database.executemany(
                 PUT, ((kind, name, revision or own, *rest, writer) for kind, name, own, *rest in alike)
             )
-    if stage is not present:
-        change_stage(database, present, stage)
+    return stage

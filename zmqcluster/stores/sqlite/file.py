@@ -21,7 +21,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LogBase
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id, read_index
 from zmqcluster.stores.sqlite.place import check_place
-from zmqcluster.stores.sqlite.schema import allow_writes, create_tables, migrate
+from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
 
 __all__ = ["SqliteFile", "check_log", "explained_errors"]
 
@@ -68,10 +68,11 @@ def check_log(path: Path, lock: LockFile) -> None:
 
 
 class SqliteFile:
-    """Opens ``path``, and creates or migrates its tables. Raises ConfigError, OSError and the errors of SQLite."""
+    """Opens ``path``, and creates its tables unless it ``only_reads``. Raises ConfigError, OSError, SQLite's errors."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, only_reads: bool = False) -> None:
         self._path, self._log_path = path, beside(path, "-wal")
+        self._prepare_tables = check_tables if only_reads else create_tables
         lock_path = path.with_name(path.name + "-lock")
         check_place(path, lock_path)
         self._is_open = False
@@ -166,8 +167,7 @@ class SqliteFile:
         self._connect()
         try:
             self._examine()  # other nodes may have it open, and have cached the pages of the file before
-            create_tables(self._database, self._path)
-            migrate(self._database, self._path)
+            self._prepare_tables(self._database, self._path)
             self._database.execute("PRAGMA temp_store=MEMORY")  # each statement of a batch has an undo journal
             self._try_checkpoint("TRUNCATE")
         except BaseException:

@@ -17,10 +17,11 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import expired_tombstones
+from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.sqlite import batches as sqlite_batches
 from zmqcluster.stores.sqlite import row_reads, row_writes
 from zmqcluster.stores.sqlite.file import SqliteFile, explained_errors
-from zmqcluster.stores.sqlite.schema import change_stage, check_library, read_stage
+from zmqcluster.stores.sqlite.schema import apply_next, change_stage, check_library, read_schema, read_stage
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["SqliteStore"]
@@ -44,7 +45,7 @@ WHERE kind = ? AND name > ? AND state IS NOT NULL ORDER BY name LIMIT ?
 T = TypeVar("T")
 
 
-class SqliteStore:
+class SqliteStore(SqlStore):
     """The file ``path``; it is created at the first use, with a lock file beside it."""
 
     def __init__(self, path: str | Path) -> None:
@@ -95,6 +96,14 @@ class SqliteStore:
             self._idle_timer.cancel()
         await self._run(self._close)
         self._thread.shutdown(wait=False)
+
+    # --- the schema
+
+    async def schema(self) -> Schema:
+        return await self._run(self._read, read_schema)
+
+    async def _apply_next(self) -> None:
+        await self._run(self._write, apply_next)
 
     # --- rows and mail
 
@@ -170,7 +179,7 @@ class SqliteStore:
 
     def _open(self) -> SqliteFile:
         if self._file is None:
-            self._file = SqliteFile(self.path)
+            self._file = SqliteFile(self.path, only_reads=self.only_reads)
         return self._file
 
     def _reader(self) -> sqlite3.Connection:

@@ -408,6 +408,7 @@ async def test_a_repeating_alarm_survives_a_ring_on_an_older_node_but_no_cancel(
     await save_as_older_release({})
     await asyncio.sleep(away_s)
     await tree.restart_child(accounts.child_spec().id)
+    await accounts["ada"].set("other", {"after_s": 1e6})  # which starts it, as the repair of stalled alarms does
     await asyncio.sleep(3_100 - away_s)
     assert [alarm.at_ms // 1000 for alarm in script.alarms] == expected
 

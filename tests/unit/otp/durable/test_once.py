@@ -56,13 +56,14 @@ def saved_replies(store: SlowStore) -> dict[str, object]:
     return decode_state(store.rows[Key(KIND, "x")][1].state)["zc.replies"]
 
 
-async def test_a_key_belongs_to_its_method_also_after_a_restart(store: SlowStore) -> None:
+@pytest.mark.parametrize("stage", [Stage.NO_ROWS, Stage.UPGRADED])
+async def test_a_key_belongs_to_its_method_also_after_a_restart(store: SlowStore, stage: Stage) -> None:
+    store.present_stage = stage
     for _ in range(2):
         wallet = await Wallet.start_link(name="x")
         assert [await wallet.debit.once("t1")(30), await wallet.refund.once("t1")(30)] == [70, 100]
         await zc.stop(wallet)
     assert saved_fields(store, KIND, "x") == {"balance": 100}
-    assert saved_replies(store)["t1"] == 70  # where the last release looks for it
 
 
 async def test_the_second_method_still_counts_once_when_the_first_reply_is_dropped(store: SlowStore) -> None:
@@ -89,6 +90,7 @@ async def test_other_arguments_get_the_first_reply_and_a_warning(store: SlowStor
 
 
 async def test_a_reply_in_the_middle_leaves_when_the_whole_call_is_committed(store: SlowStore) -> None:
+    store.present_stage = Stage.NO_ROWS  # so that the reply is in the state
     wallet = await Wallet.start_link(name="x")
     watching, debiting = wallet.watch(), wallet.debit_slowly.once("t1")(30)
     await asyncio.sleep(0.5)

@@ -14,7 +14,7 @@ from tests.unit.otp.durable.slow_store import SlowStore
 from zmqcluster.core import current_scheduler
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable import kept_replies, known_keys, reply_generations
-from zmqcluster.otp.durable.once import NEW_STORE_REPLIES_MAX, TOO_LATE, TRY, WINDOW_S
+from zmqcluster.otp.durable.once import TOO_LATE, TRY, WINDOW_S
 from zmqcluster.otp.durable.reply_generations import SLICE_ROWS, Generations
 from zmqcluster.otp.durable.state_format import decode_state, encode_state
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
@@ -67,8 +67,11 @@ class OddTill(Till, durable="test odd tills"):
 class CountingStore(SlowStore):
     def __init__(self) -> None:
         super().__init__()
-        self.present_stage = Stage.UPGRADED
         self.queries_count = 0
+
+    async def change_stage(self, old: Stage, new: Stage) -> Stage:
+        """It keeps its stage, as a database whose role may not migrate it."""
+        return self.present_stage
 
     async def read_rows(self, ranges: Any) -> Any:
         self.queries_count += 1
@@ -331,26 +334,6 @@ async def test_a_server_that_the_first_release_has_forgotten_has_no_replies(stor
     await store.save([Change(KEY, "forget", 0, 1, None)])
     await store.run_on_first_release(["b"])
     assert await add(await Till.start_link(name="x"), ["c", "a 70", "b"]) == [2, 3, 1]
-
-
-async def test_a_new_store_upgrades_itself_when_a_blob_has_many_replies(store: CountingStore) -> None:
-    store.present_stage = Stage.NEW
-    till = await Till.start_link(name="x")
-    await add(till, keys("a", NEW_STORE_REPLIES_MAX))
-    await asyncio.sleep(60)
-    assert store.present_stage is Stage.NEW
-    await add(till, ["b"])
-    await asyncio.sleep(0.1)
-    await add(till, ["c"])
-    assert store.present_stage is Stage.UPGRADED and "zc.replies" not in store.blob()
-
-
-async def test_a_new_store_with_replies_of_the_first_release_becomes_shared(store: CountingStore) -> None:
-    store.present_stage = Stage.NEW
-    await store.run_on_first_release(["old"])
-    await add(await Till.start_link(name="x"), keys("a", LAST))
-    await asyncio.sleep(60)
-    assert store.present_stage is Stage.SHARED
 
 
 async def test_tables_that_appear_get_the_replies_of_the_blob(store: CountingStore) -> None:

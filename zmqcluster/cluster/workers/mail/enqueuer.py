@@ -7,14 +7,12 @@ which it expires: if the node is killed, the next node that opens a row after th
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from contextlib import suppress
-from types import SimpleNamespace
 from typing import NamedTuple
 
 from zmqcluster.cluster.workers.mail.bell import bell_of
-from zmqcluster.core import Call, CommitTracker, current_scheduler, encode, hash64
+from zmqcluster.core import Call, current_scheduler, encode, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, Overloaded
 from zmqcluster.node_local import NodeKey
@@ -22,6 +20,7 @@ from zmqcluster.otp.durable.mail.body import Body
 from zmqcluster.otp.durable.mail.posting import new_letter
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.durable.store_notes import read_note
+from zmqcluster.otp.durable.submission import Submission
 from zmqcluster.otp.durable.write_set import ROW_BYTES
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.overload import report_overload
@@ -39,7 +38,6 @@ CALLER_BYTES = 2048  # memory of a waiting caller beside its letter
 BATCH_MAX, BATCH_BYTES_MAX = 1_000, 4 * 1024 * 1024  # plus one letter
 EXPIRY_MS = 24 * 3_600_000  # after the last batch
 REUSE_MS = 3_600_000  # after a longer pause the node opens another row, long before a peer may delete this one
-FIELDS = SimpleNamespace(version=1)
 UNSURE = "The letter may be committed, and then it is delivered. To retry safely, use enqueue.once(key)."
 REFUSED = "{!r} has refused the letter, as after the restore of a backup. " + UNSURE
 
@@ -146,7 +144,7 @@ class Enqueuer:
         self._writer.check_stores()
         self._number, self._used_ms = self._number + 1, self._writer.unix_ms()
         self._row = row = row._replace(wake_ms=self._used_ms + EXPIRY_MS)
-        if not await Submission(RowChange.of(row, RowWrites(self._number, 1, sent=letters))).answer:
+        if not await Submission(self._writer, RowChange.of(row, RowWrites(self._number, 1, sent=letters))).answer:
             self._row = None
             raise ConfigError(REFUSED.format(self._writer.store))
         for letter in letters:
@@ -162,14 +160,14 @@ class Enqueuer:
             raise ConfigError(f"{writer.store!r} cannot hold messages to workers: use SQLite or PostgreSQL")
         with suppress(OSError, TimeoutError):  # the commit waits for the store, and a later row deletes the others
             for expired in [each async for each in writer.store.due(KIND, writer.unix_ms())][:BATCH_MAX]:
-                Submission(Change(Key(KIND, expired), name, 0, 1, None))
+                Submission(self._writer, Change(Key(KIND, expired), name, 0, 1, None))
         return Change(Key(KIND, name), name, 0, 1, encode({}))
 
     async def _close_row(self) -> None:
         row, self._row = self._row, None
         if row is not None:
             with suppress(Exception):  # the state writer has logged it, and the row expires
-                await Submission(row._replace(state=None, wake_ms=None)).answer
+                await Submission(self._writer, row._replace(state=None, wake_ms=None)).answer
 
 
 def _answer(batch: list[Waiting], error: Exception | None) -> None:
@@ -180,28 +178,3 @@ def _answer(batch: list[Waiting], error: Exception | None) -> None:
             committed.reply(None)
         else:
             committed.fail(error)
-
-
-class Submission(CommitTracker):
-    """A change that waits for the next transaction. Its ``rows`` replace the change that the core makes."""
-
-    __slots__ = ("answer",)
-
-    def __init__(self, change: Change) -> None:
-        CommitTracker.__init__(self, FIELDS, change.key, current_writer())
-        self.answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()  # whether it is accepted
-        letters = change.rows.sent if isinstance(change, RowChange) else ()
-        self.rows = SimpleNamespace(
-            sent_bytes=sum(len(letter.body) for letter in letters),
-            attach=lambda _: change,
-            on_saved=lambda: self.on_answer(True),
-        )
-        self.writer.save(self)
-
-    def on_answer(self, answer: bool | Exception | None, *, is_unsure: bool = False) -> None:
-        if self.answer.done():
-            return  # the node stops
-        if isinstance(answer, Exception):
-            self.answer.set_exception(answer)
-        else:
-            self.answer.set_result(bool(answer))

@@ -1,0 +1,110 @@
+"""StoreUpgrade: what a node does to an older store when it has opened it, before its first load.
+
+    format 1? ──> look for nodes of 0.1.0 ── none ──> migrate ──> repair the alarms that 0.1.0 has stalled
+                      └── found: the program fails        └── not allowed: a warning
+
+The node serves after START_S at the latest, with the schema that the store has then. Clients and the hidden nodes of
+commands change nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from zmqcluster.core import ChangeQueue
+from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.stalled_alarms import repair_stalled_alarms
+from zmqcluster.otp.durable.store_requests import StoreRequests
+from zmqcluster.otp.durable.store_stage import StoreStage
+from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.lifecycle.first_process import fail_program
+from zmqcluster.runtime.old_nodes import find_old_nodes
+from zmqcluster.runtime.process import spawn
+from zmqcluster.stores.copies.store import CopiesStore
+from zmqcluster.stores.row_store import RowStore, Stage
+from zmqcluster.stores.sql_store import SqlStore
+from zmqcluster.stores.store import Store
+
+__all__ = ["StoreUpgrade", "change_to_upgraded"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+START_S = 2.0  # enough for a small store, which is thus migrated also by a program that ends at once
+RETRY_S = 5.0
+BESIDE_OLD_NODES = (
+    "{0} runs zmqcluster 0.1.0, and would be locked out of {1!r} if this node migrated it. Stop all nodes of 0.1.0 "
+    "first, or upgrade them to 0.2.0. If they use another store, run: python -m zmqcluster upgrade --force"
+)
+NOT_MIGRATED = "%r works, but is not migrated; the next node that starts tries again: %s"
+LATER_RELEASE = "%r has %d migrations, of a later release of zmqcluster. This one knows %d, and ignores the others"
+
+
+class StoreUpgrade:
+    """Of the store of one node. ``begin`` runs in the process of its state writer."""
+
+    def __init__(self, store: Store, stages: StoreStage, requests: StoreRequests, writer: ChangeQueue) -> None:
+        self._store = store
+        self._stages = stages
+        self._requests = requests
+        self._writer = writer
+        self._refusal = ""
+
+    def check(self) -> None:
+        """Raise ConfigError if a node of 0.1.0 was found."""
+        if self._refusal:
+            raise ConfigError(self._refusal)
+
+    async def begin(self) -> None:
+        """Call it once, when the stage has been read."""
+        store, stages = self._store, self._stages
+        if isinstance(store, CopiesStore) or {CLIENT, HIDDEN} & set(node().capabilities):
+            return
+        is_format_1 = stages.may_have_rows and stages.present is not Stage.UPGRADED
+        if is_format_1 and (old := await find_old_nodes(node())):
+            self._refusal = BESIDE_OLD_NODES.format(", ".join(old), store)
+            log.error("%s", self._refusal)
+            fail_program(ConfigError(self._refusal))
+            return
+        if isinstance(store, SqlStore):
+            migrated = asyncio.get_running_loop().create_future()
+            spawn(self._migrate, store, migrated)
+            await asyncio.wait([migrated], timeout=START_S)
+        else:
+            if isinstance(store, RowStore) and stages.present in (Stage.NEW, Stage.SHARED):
+                await self._requests.ask(change_to_upgraded, [store])
+            spawn(self._repair)
+        if is_format_1:
+            await self._requests.ask(stages.update, [None])
+
+    async def _migrate(self, store: SqlStore, migrated: asyncio.Future[None]) -> None:
+        try:
+            schema = await store.migrate()
+            if schema.applied_count > schema.known_count:
+                log.warning(LATER_RELEASE, store, *schema)
+        except ConfigError as problem:
+            log.warning(NOT_MIGRATED, store, problem)
+        migrated.set_result(None)
+        if self._stages.present is not Stage.UPGRADED:
+            await asyncio.wait([self._stages.refresh()])
+        await self._repair()
+
+    async def _repair(self) -> None:
+        while True:
+            is_final = not self._stages.may_have_rows or self._stages.present is Stage.UPGRADED
+            try:
+                return await repair_stalled_alarms(self._store, self._writer, is_final=is_final)
+            except OSError:  # the state writer reports an outage
+                await asyncio.sleep(RETRY_S)
+            except Exception as problem:
+                log.warning("%r: the search for alarms that release 0.1.0 has stalled fails: %r", self._store, problem)
+                return None
+
+
+async def change_to_upgraded(stores: list[RowStore]) -> list[Stage]:
+    """Take a store to UPGRADED, as a request. A node of 0.2 may take it from NEW to SHARED meanwhile."""
+    (store,) = stores
+    if (stage := await store.change_stage(Stage.NEW, Stage.UPGRADED)) is Stage.SHARED:
+        stage = await store.change_stage(Stage.SHARED, Stage.UPGRADED)
+    return [stage]

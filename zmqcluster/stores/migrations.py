@@ -1,0 +1,264 @@
+"""Schema migrations of the SQLite and PostgreSQL stores: one list, in which a migration's number is its position.
+
+    a new store       gets all of them in one transaction
+    an older store    gets the first BASE when it is opened for writing, and the others from a node or from ``upgrade``
+
+The column ``zmqcluster_store.migrations`` counts those that are applied, so an older dump brings its own count back.
+
+Rules for a new one, which goes to the end of the list:
+
+- Nodes of the last release run beside it, and return after a rollback. It only adds, and ``format`` stays 2.
+- Nodes of this release run without it: while it is applied, and for good if their role may not apply it.
+- Its statements can run twice. They are one transaction, which holds its locks, so on PostgreSQL they take no time that
+  grows with a table. An index is built before them, without blocking commits: see ``Migration.postgres_index``.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from zmqcluster.stores.sqlite_row_ids import give_row_ids
+
+__all__ = [
+    "BASE",
+    "COUNTED",
+    "FENCE_COLLATION",
+    "FORMAT",
+    "MIGRATIONS",
+    "POSTGRES_FIRST_ROW",
+    "POSTGRES_FORMAT_2",
+    "SQLITE_FORMAT_2",
+    "Index",
+    "Migration",
+    "postgres_has_rows",
+]
+
+FORMAT = 2  # release 0.2 refuses a higher one, and 0.1.0 any but 1
+BASE = 2  # migrations that add only tables, and so affect no running node of any release
+COUNTED = 3  # the migration that adds the count. The format changes in the next
+
+
+class Index(NamedTuple):
+    """``CREATE INDEX {name} ON {table} {definition}``. It replaces an index of that name."""
+
+    name: str
+    table: str
+    definition: str
+
+    @property
+    def draft(self) -> str:
+        """Its name while it is built."""
+        return f"{self.name}_new"
+
+
+class Migration(NamedTuple):
+    """One step of the schema, in both dialects. ``postgres`` are statements of PL/pgSQL."""
+
+    name: str
+    sqlite: Sequence[str | Callable[[sqlite3.Connection], None]] = ()
+    postgres: Sequence[str] = ()
+    postgres_index: Index | None = None  # built with CONCURRENTLY, before the statements
+
+
+# --- what the stores also run outside of a migration
+
+# A node of 0.1.0 reads the format only when it opens the file. Without this collation it cannot prepare its INSERT,
+# and the name is in its error. The body never runs. UPDATE and DELETE, as from a shell, need no collation.
+FENCE_COLLATION = "the store was upgraded, and this node needs a later release of zmqcluster"
+SQLITE_FORMAT_2 = (
+    f"UPDATE zmqcluster_store SET format = {FORMAT}",
+    f"""CREATE TRIGGER IF NOT EXISTS zmqcluster_upgraded BEFORE INSERT ON zmqcluster_state WHEN NEW.kind IS NULL
+BEGIN SELECT NEW.kind < NEW.name COLLATE "{FENCE_COLLATION}"; END""",
+)
+# A node of 0.1.0 reads the format only when it connects. The trigger knows it by its writer, which ends with 15 digits.
+# An update moves the rows, of which there may be several before migration 3, so each gets the id that counts.
+POSTGRES_FORMAT_2 = f"""IF (SELECT max(format) FROM zmqcluster_store) < {FORMAT} THEN
+    UPDATE zmqcluster_store SET format = {FORMAT}, id = (SELECT id FROM zmqcluster_store ORDER BY ctid LIMIT 1);
+    IF (
+        SELECT has_table_privilege(oid, 'TRIGGER') AND has_schema_privilege(relnamespace, 'CREATE')
+            AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname = 'zmqcluster_upgraded')
+        FROM pg_class c WHERE oid = 'zmqcluster_state'::regclass
+    ) THEN
+        CREATE OR REPLACE FUNCTION zmqcluster_upgraded() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF (SELECT max(format) FROM zmqcluster_store) >= {FORMAT} THEN
+                RAISE '{FENCE_COLLATION}';
+            END IF;
+            RETURN NEW;
+        END $$;
+        CREATE TRIGGER zmqcluster_upgraded BEFORE INSERT ON zmqcluster_state FOR EACH ROW
+        WHEN (right(NEW.writer, 16) LIKE '#%' AND NEW.writer NOT LIKE 'restore %')
+        EXECUTE FUNCTION zmqcluster_upgraded();
+    END IF;
+END IF"""
+
+
+def postgres_has_rows(role: str = "current_user") -> str:
+    """Return a query: whether the role may use the tables of rows and mail. To read states, it need only read them."""
+    return f"""SELECT bool_and(coalesce(has_table_privilege({role}, to_regclass(name), privilege), false))
+        FROM unnest(ARRAY['zmqcluster_rows', 'zmqcluster_mail', 'zmqcluster_stage']) AS name,
+            unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS privilege
+        WHERE privilege = 'SELECT' OR has_table_privilege({role}, 'zmqcluster_state', 'INSERT')"""
+
+
+POSTGRES_FIRST_ROW = f"""INSERT INTO zmqcluster_store (id, format)
+SELECT gen_random_uuid()::text, CASE WHEN NOT EXISTS (SELECT FROM zmqcluster_state) AND (
+        {postgres_has_rows()}
+    ) THEN {FORMAT} ELSE 1 END
+WHERE NOT EXISTS (SELECT FROM zmqcluster_store)"""
+
+# --- parts of migrations
+
+# Replies of ``once`` are rows, so a role that saves states needs these tables too.
+_GRANT_ROWS = f"""DECLARE writer regrole; BEGIN
+    FOR writer IN SELECT DISTINCT grantee FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+    WHERE oid = 'zmqcluster_state'::regclass AND privilege_type = 'INSERT' AND CASE WHEN grantee <> 0 THEN NOT (
+        {postgres_has_rows("grantee")}
+    ) END LOOP
+        EXECUTE 'GRANT SELECT, INSERT, UPDATE, DELETE ON zmqcluster_rows, zmqcluster_mail, zmqcluster_stage TO '
+            || writer::text;
+    END LOOP;
+END"""
+
+
+def _add_count(database: sqlite3.Connection) -> None:
+    if "migrations" not in (column[1] for column in database.execute("PRAGMA table_info(zmqcluster_store)")):
+        database.execute("ALTER TABLE zmqcluster_store ADD COLUMN migrations INTEGER")
+
+
+def _set_format_2(database: sqlite3.Connection) -> None:
+    if database.execute("SELECT format FROM zmqcluster_store").fetchone()[0] < FORMAT:
+        for statement in SQLITE_FORMAT_2:
+            database.execute(statement)
+
+
+MIGRATIONS = (
+    Migration(
+        "states",
+        sqlite=(
+            """CREATE TABLE IF NOT EXISTS zmqcluster_state (
+    kind TEXT NOT NULL,
+    name TEXT NOT NULL,
+    revision INTEGER NOT NULL,
+    writer TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    state BLOB,
+    wake_ms INTEGER,
+    PRIMARY KEY (kind, name)
+)""",
+            """CREATE INDEX IF NOT EXISTS zmqcluster_alarms ON zmqcluster_state (kind, wake_ms, name)
+WHERE wake_ms IS NOT NULL""",
+            "CREATE TABLE IF NOT EXISTS zmqcluster_store (id TEXT NOT NULL, format INTEGER NOT NULL)",
+        ),
+        postgres=(
+            """CREATE TABLE IF NOT EXISTS zmqcluster_state (
+    kind text NOT NULL,
+    name text NOT NULL,
+    revision bigint NOT NULL,
+    writer text NOT NULL,
+    version integer NOT NULL,
+    state bytea,
+    wake_ms bigint,
+    PRIMARY KEY (kind, name)
+)""",
+            """CREATE INDEX IF NOT EXISTS zmqcluster_alarms ON zmqcluster_state (kind, wake_ms)
+WHERE wake_ms IS NOT NULL""",
+            "CREATE TABLE IF NOT EXISTS zmqcluster_store (id text NOT NULL, format integer NOT NULL)",
+        ),
+    ),
+    Migration(
+        "rows and mail",
+        sqlite=(
+            """CREATE TABLE IF NOT EXISTS zmqcluster_rows (
+    kind TEXT NOT NULL,
+    name TEXT NOT NULL,
+    life INTEGER NOT NULL,
+    collection TEXT NOT NULL,
+    key BLOB NOT NULL,
+    value BLOB NOT NULL,
+    PRIMARY KEY (kind, name, life, collection, key)
+)""",
+            """CREATE TABLE IF NOT EXISTS zmqcluster_mail (
+    kind TEXT NOT NULL,
+    name TEXT NOT NULL,
+    id BLOB NOT NULL,
+    sender_kind TEXT NOT NULL,
+    sender_name TEXT NOT NULL,
+    due_ms INTEGER,
+    body BLOB NOT NULL
+)""",
+            "CREATE UNIQUE INDEX IF NOT EXISTS zmqcluster_mail_ids ON zmqcluster_mail (kind, name, id)",
+            "CREATE INDEX IF NOT EXISTS zmqcluster_mail_due ON zmqcluster_mail (kind, due_ms, name, id)",
+            """CREATE INDEX IF NOT EXISTS zmqcluster_mail_delayed ON zmqcluster_mail (kind, name, due_ms)
+WHERE due_ms <> 0""",
+            """CREATE TABLE IF NOT EXISTS zmqcluster_numbers (
+    kind TEXT NOT NULL,
+    name TEXT NOT NULL,
+    writer TEXT NOT NULL,
+    number INTEGER NOT NULL,
+    PRIMARY KEY (kind, name)
+) WITHOUT ROWID""",
+            "CREATE TABLE IF NOT EXISTS zmqcluster_stage (is_new INTEGER NOT NULL)",
+            f"""INSERT INTO zmqcluster_store (id, format)
+SELECT lower(hex(randomblob(16))), CASE WHEN EXISTS (SELECT * FROM zmqcluster_state) THEN 1 ELSE {FORMAT} END
+WHERE NOT EXISTS (SELECT * FROM zmqcluster_store)""",
+        ),
+        postgres=(
+            """CREATE TABLE IF NOT EXISTS zmqcluster_rows (
+    kind text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    long_name text COLLATE "C",
+    life bigint NOT NULL,
+    collection text COLLATE "C" NOT NULL,
+    key bytea NOT NULL,
+    value bytea NOT NULL,
+    PRIMARY KEY (kind, name, life, collection, key)
+) WITH (autovacuum_vacuum_scale_factor = 0.02)""",
+            # A queue: it is vacuumed after a number of deletions, however many letters wait, without an exclusive lock.
+            """CREATE TABLE IF NOT EXISTS zmqcluster_mail (
+    kind text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    long_name text COLLATE "C",
+    id bytea NOT NULL,
+    sender_kind text NOT NULL,
+    sender_name text NOT NULL,
+    due_ms bigint,
+    body bytea NOT NULL,
+    PRIMARY KEY (kind, name, id)
+) WITH (
+    autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000, autovacuum_vacuum_cost_limit = 2000,
+    vacuum_index_cleanup = on, vacuum_truncate = off
+)""",
+            """CREATE INDEX IF NOT EXISTS zmqcluster_due ON zmqcluster_mail (kind, name, due_ms)
+WHERE due_ms IS NOT NULL""",
+            "CREATE TABLE IF NOT EXISTS zmqcluster_stage (stage text PRIMARY KEY)",
+            _GRANT_ROWS,
+            POSTGRES_FIRST_ROW,
+        ),
+    ),
+    Migration(
+        "a key and a count for zmqcluster_store",
+        sqlite=(_add_count,),
+        postgres=(
+            """ALTER TABLE zmqcluster_store
+ADD IF NOT EXISTS migrations integer, ADD IF NOT EXISTS claimed_at timestamptz""",
+            POSTGRES_FIRST_ROW,
+            # A published table without a key allows no DELETE. Nodes of 0.1.0 that start together each insert a row.
+            """IF NOT EXISTS (SELECT FROM pg_index WHERE indrelid = 'zmqcluster_store'::regclass AND indisprimary) THEN
+    ALTER TABLE zmqcluster_store REPLICA IDENTITY FULL;
+    DELETE FROM zmqcluster_store WHERE ctid <> (SELECT ctid FROM zmqcluster_store ORDER BY ctid LIMIT 1);
+    ALTER TABLE zmqcluster_store ADD PRIMARY KEY (id), REPLICA IDENTITY DEFAULT;
+END IF""",
+        ),
+    ),
+    Migration("format 2", sqlite=(_set_format_2,), postgres=(_GRANT_ROWS, POSTGRES_FORMAT_2)),
+    Migration(
+        "names in the index of alarms",
+        sqlite=(give_row_ids,),
+        # It keeps its name, so that the CREATE INDEX IF NOT EXISTS of earlier releases does nothing.
+        postgres_index=Index(
+            "zmqcluster_alarms", "zmqcluster_state", "(kind, wake_ms, name) WHERE wake_ms IS NOT NULL"
+        ),
+    ),
+)
