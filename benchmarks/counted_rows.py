@@ -7,10 +7,12 @@ Everything runs in virtual time, where turns of the event loop are counted and n
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 
 import zmqcluster as zc
 from benchmarks import local_ours
+from zmqcluster.runtime.lifecycle.collector import YOUNG_OBJECTS_MAX
 from zmqcluster.testing import Simulation, VirtualLoop
 
 __all__ = ["MARK", "ROWS"]
@@ -77,5 +79,8 @@ def run_links() -> None:
 
 
 if __name__ == "__main__":
+    thresholds = gc.get_threshold()
+    gc.set_threshold(YOUNG_OBJECTS_MAX)  # as on a busy node, without the thread whose work depends on time
     zc.run(run_local, loop_factory=VirtualLoop)
+    gc.set_threshold(*thresholds)
     run_links()

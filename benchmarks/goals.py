@@ -7,6 +7,8 @@ from benchmarks.plan import GROWTH, MEASURES
 
 GOALS = {
     **{name: 1.5 for names in GROWTH.values() for name in names},
+    "collector.cpu": 1.1,
+    "collector.memory": 1.5,
     "commit.lone_send_postgres": 1.0,
     "commit.lone_send_sqlite": 1.0,
     "detect.sigstop_over_timeout": 1.10,

@@ -201,6 +201,11 @@ MEASURES += [
     Measure("follow.many_logs_mb", SIZE, "MB", ("goal",), fresh=True),
 ]
 
+MEASURES += [
+    Measure("collector.memory", SIZE, "x", ("goal",)),  # over that with Python's threshold
+    Measure("collector.cpu", TIME, "x", ("goal",), row_s=20.0),  # over that with a high threshold alone
+]
+
 MEASURES += [  # link_calls: as link.call_100, which saves nothing
     Measure("copies.change", RATE, "changes/s", ("link_calls",)),
 ]

@@ -84,6 +84,7 @@ MODULES = {
     ("jobs", OURS): "benchmarks.jobs_ours",
     ("jobs", "dbos"): "benchmarks.jobs_dbos",
     ("jobs", "durable"): "benchmarks.durable_ours",
+    ("collector", OURS): "benchmarks.collector_ours",
     ("follow", OURS): "benchmarks.follow_ours",
     ("copies", OURS): "benchmarks.copies_ours",
     ("copies", "link_calls"): "benchmarks.copies_link",

@@ -16,10 +16,11 @@ import contextlib
 import gc
 import importlib
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Unpack
 
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.runtime.lifecycle.collector import frozen_objects, paced_collections
 from zmqcluster.runtime.lifecycle.daemon_threads import DaemonThreads
 from zmqcluster.runtime.lifecycle.first_process import Main, start_first_process, stop_remaining
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, end_processes, end_tasks_and_threads
@@ -29,8 +30,6 @@ from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["LoopFactory", "fastest_loop", "run_in_new_loop", "run_node", "stop_node"]
 
-DEFAULT_THRESHOLDS = (700, 2_000)  # of the garbage collector, before and since Python 3.13
-YOUNG_OBJECTS_MAX = 50_000  # more than a thousand jobs and their commit hold at once: collecting those frees nothing
 STDERR = 2
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
@@ -54,7 +53,7 @@ def run_in_new_loop(
         loop_factory: makes the event loop; by default uvloop's where that is installed, else asyncio's own.
         shutdown_s: the time that the program has to stop, after a signal or the end of ``main``.
         freeze: hide what exists before the node starts, such as imported modules, from the garbage collector; then also
-            each process and its server until they end.
+            each process and its server until they end. It also paces the collector: see collector.py.
         raises_on_signal: raise KeyboardInterrupt after a graceful shutdown on a signal, instead of returning None.
         node: the arguments of ``Node``: name, cookie, topologies, ... Without a name the node opens no socket.
     Raises:
@@ -71,30 +70,11 @@ def run_in_new_loop(
             "or async with running(...) for a node beside what the loop does"
         )
     with (
-        _frozen_objects() if freeze else contextlib.nullcontext(),
+        frozen_objects() if freeze else contextlib.nullcontext(),
         asyncio.Runner(loop_factory=loop_factory or fastest_loop()) as runner,
+        paced_collections(runner.get_loop()) if freeze else contextlib.nullcontext(),
     ):
         return runner.run(_run_to_the_end(Node(**node), main, arguments, shutdown_s, raises_on_signal))
-
-
-@contextlib.contextmanager
-def _frozen_objects() -> Iterator[None]:
-    """Hide all objects that exist from the garbage collector, which blocks the event loop while it scans them.
-
-    If the program has hidden some itself, they all stay hidden afterwards. Young collections become rarer, unless the
-    program has set their threshold.
-    """
-    has_frozen, threshold = gc.get_freeze_count() > 0, gc.get_threshold()[0]
-    gc.freeze()
-    if threshold in DEFAULT_THRESHOLDS:
-        gc.set_threshold(YOUNG_OBJECTS_MAX)
-    try:
-        yield
-    finally:
-        if gc.get_threshold()[0] == YOUNG_OBJECTS_MAX:
-            gc.set_threshold(threshold)
-        if not has_frozen:
-            gc.unfreeze()
 
 
 def fastest_loop() -> LoopFactory | None:

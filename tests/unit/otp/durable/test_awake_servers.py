@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import weakref
 from collections.abc import AsyncIterator, Callable
 from typing import Any, ClassVar
@@ -16,7 +15,6 @@ from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.state_writer import CHECK_S, current_writer
 from zmqcluster.otp.durable.store_requests import LATE_S
-from zmqcluster.runtime.lifecycle.run_node import YOUNG_OBJECTS_MAX
 from zmqcluster.stores.store import Change, Key
 
 KIND = "test idle meters"
@@ -199,20 +197,3 @@ async def test_a_change_by_a_callback_is_saved(
     await asyncio.sleep(2 * after_s + CHECK_S)
     assert saved_fields(store, KIND, "a") == {"total": [7]}
     assert "Meter.total was changed outside of a handler" in caplog.text
-
-
-# --- the garbage collector
-
-
-def test_run_makes_young_collections_rarer_unless_the_program_has_chosen() -> None:
-    async def main() -> int:
-        return gc.get_threshold()[0]
-
-    before = gc.get_threshold()
-    try:
-        gc.set_threshold(700)
-        assert (zc.run(main), zc.run(main, freeze=False), gc.get_threshold()[0]) == (YOUNG_OBJECTS_MAX, 700, 700)
-        gc.set_threshold(123)
-        assert zc.run(main) == 123
-    finally:
-        gc.set_threshold(*before)

@@ -1,0 +1,164 @@
+"""The collector under ``zc.run``: rare while the node is busy, and in time when cycles hold much memory."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.node_process import ROOT
+from zmqcluster.runtime.lifecycle import collector
+from zmqcluster.runtime.lifecycle.collector import YOUNG_OBJECTS_MAX, Pacer
+
+pytestmark = pytest.mark.skipif(not os.path.exists(collector.MEMORY_FILE), reason="the memory cannot be read")
+MB = 2**20
+
+
+@pytest.fixture(autouse=True)
+def default_threshold() -> Iterator[None]:
+    before = gc.get_threshold()
+    gc.set_threshold(700)
+    yield
+    gc.set_threshold(*before)
+
+
+@pytest.fixture
+def always_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(collector, "BUSY_SHARE_MIN", -1)
+
+
+class Memory:
+    """The resident memory as the pacer sees it: what is used, and garbage that a collection frees."""
+
+    def __init__(self) -> None:
+        self.used, self.young, self.old = 100 * MB, 0, 0
+        self.collections: list[int] = []
+        self.reads_count = 0
+
+    def read(self) -> int:
+        self.reads_count += 1
+        return self.used + self.young + self.old
+
+    def collect(self, generation: int) -> None:
+        assert threading.current_thread() is threading.main_thread()
+        self.collections.append(generation)
+        self.young, self.old = 0, 0 if generation == 2 else self.old
+
+    async def change(self, **sizes_mb: int) -> list[int]:
+        """Return the collections that follow."""
+        self.collections = []
+        vars(self).update({name: size * MB for name, size in sizes_mb.items()})
+        for _ in range(2):
+            until_count = self.reads_count + 2
+            while self.reads_count < until_count:
+                await asyncio.sleep(0.001)
+            await asyncio.sleep(0)
+        return self.collections
+
+
+@pytest.fixture
+def memory(monkeypatch: pytest.MonkeyPatch, always_busy: None) -> Memory:
+    memory = Memory()
+    monkeypatch.setattr(Pacer, "_resident_bytes", staticmethod(memory.read))
+    monkeypatch.setattr(gc, "collect", memory.collect)
+    monkeypatch.setattr(collector, "DECAY", 1)
+    return memory
+
+
+async def threshold() -> int:
+    return gc.get_threshold()[0]
+
+
+async def until_threshold(wanted: int) -> None:
+    async with asyncio.timeout(30):
+        while gc.get_threshold()[0] != wanted:
+            await asyncio.sleep(0.001)
+
+
+def test_run_makes_young_collections_rarer_unless_the_program_has_chosen(memory: Memory) -> None:
+    assert (zc.run(threshold), zc.run(threshold, freeze=False), gc.get_threshold()[0]) == (YOUNG_OBJECTS_MAX, 700, 700)
+    gc.set_threshold(123)
+    assert zc.run(threshold) == 123
+
+
+def test_threshold_that_the_program_sets_later_stays(memory: Memory) -> None:
+    async def main() -> None:
+        gc.set_threshold(123)
+        while any(thread.name == "zmqcluster-collector" for thread in threading.enumerate()):
+            await asyncio.sleep(0.001)
+
+    zc.run(main)
+    assert gc.get_threshold()[0] == 123
+
+
+def test_growth_starts_a_young_collection_and_a_full_one_if_that_is_not_enough(memory: Memory) -> None:
+    async def main() -> None:
+        assert await memory.change(young=15) == []
+        assert await memory.change(young=25) == [1]
+        assert await memory.change(old=25) == [1, 2]
+        assert await memory.change(used=200) == [1, 2]
+        assert await memory.change(young=35) == []
+        await until_threshold(YOUNG_OBJECTS_MAX)
+
+    zc.run(main)
+
+
+def test_peak_is_forgotten(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        assert await memory.change(used=400) == [1, 2]
+        await memory.change(used=100)
+        monkeypatch.setattr(collector, "PERIOD_S", 0)
+        monkeypatch.setattr(collector, "DECAY", 0.9)
+        for _ in range(5):
+            await memory.change()
+        assert await memory.change(young=50) == [1]
+
+    zc.run(main)
+
+
+def test_disabled_collector_stays_off(memory: Memory) -> None:
+    gc.disable()
+    try:
+        assert zc.run(lambda: memory.change(young=500)) == []
+    finally:
+        gc.enable()
+
+
+def test_long_handler_and_idle_node_get_the_threshold_of_python(memory: Memory, monkeypatch) -> None:
+    async def main() -> None:
+        memory.young = 500 * MB
+        while gc.get_threshold()[0] != 700:  # the loop does not turn
+            pass
+        await until_threshold(YOUNG_OBJECTS_MAX)
+        monkeypatch.setattr(collector, "BUSY_SHARE_MIN", 1000)
+        await until_threshold(700)
+        monkeypatch.setattr(collector, "BUSY_SHARE_MIN", -1)
+        await until_threshold(YOUNG_OBJECTS_MAX)
+
+    zc.run(main)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_forked_child_has_the_threshold_of_python(memory: Memory) -> None:
+    async def main() -> int:
+        if (child := os.fork()) == 0:
+            os._exit(gc.get_threshold()[0] // 100)
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
+    assert zc.run(main) == 7
+
+
+@pytest.mark.parametrize("load", ["downloads", "sleepers"])
+def test_cycles_take_at_most_half_as_much_again_as_with_python(load: str) -> None:
+    def peak_mb(kind: str) -> float:
+        command = [sys.executable, "-m", "benchmarks.collector_loads", load, kind]
+        return float(subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout.split()[1])
+
+    assert peak_mb("paced") < 1.5 * peak_mb("python")

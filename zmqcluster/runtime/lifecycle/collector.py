@@ -1,0 +1,133 @@
+"""Pacing of the garbage collector under ``zc.run``: a busy node collects when its memory grows.
+
+Python starts a young collection every few hundred objects, which takes up to a quarter of a busy node's time and frees
+nothing. A higher threshold alone multiplies the memory, because it counts objects and one cycle may hold megabytes.
+
+    idle ──> Python's threshold                             a thread reads the resident memory now and then
+    busy ──> a high threshold                               it does so every few milliseconds
+    the memory has grown ──> Python's threshold, until the loop has collected: young objects, and all if it stays high
+
+The thread collects nothing itself, so that finalizers run on the event loop.
+Source: Go's GOGC, which also starts a collection when the heap has grown by a share.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import gc
+import mmap
+import os
+import threading
+import time
+from collections.abc import Iterator
+
+from zmqcluster.transport.fork_cleanup import on_fork
+
+__all__ = ["YOUNG_OBJECTS_MAX", "frozen_objects", "paced_collections"]
+
+DEFAULT_THRESHOLDS = (700, 2_000)  # of the garbage collector, before and since Python 3.13
+YOUNG_OBJECTS_MAX = 50_000  # more than a thousand jobs and their commit hold at once: collecting those frees nothing
+GROWTH_MAX = 1.2  # of the memory that is known to be in use
+GROWTH_LEFT_MAX = 1.1  # after a young collection; more needs a full one
+BUSY_POLL_S = 0.005  # Python's switch interval
+PERIOD_S = 0.25  # over which the load is measured; also the interval of an idle node's polls
+BUSY_SHARE_MIN = 0.05  # of a core
+DECAY = 0.995  # in a period. A peak is forgotten slowly, so that a load that swings starts no collection at each rise
+MEMORY_FILE = "/proc/self/statm"
+
+
+@contextlib.contextmanager
+def frozen_objects() -> Iterator[None]:
+    """Hide all objects that exist from the garbage collector, which blocks the event loop while it scans them.
+
+    If the program has hidden some itself, they all stay hidden afterwards.
+    """
+    has_frozen = gc.get_freeze_count() > 0
+    gc.freeze()
+    try:
+        yield
+    finally:
+        if not has_frozen:
+            gc.unfreeze()
+
+
+@contextlib.contextmanager
+def paced_collections(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+    """Pace the collector during the block, unless the program has set a threshold, or the memory cannot be read."""
+    if gc.get_threshold()[0] not in DEFAULT_THRESHOLDS or not os.access(MEMORY_FILE, os.R_OK):
+        yield
+        return
+    with contextlib.closing(Pacer(loop)):
+        yield
+
+
+class Pacer:
+    """Owns the collector's first threshold until it is closed, or the program sets another one."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._default = gc.get_threshold()[0]
+        self._threshold = self._default  # the last one that this object has set
+        self._memory_file = os.open(MEMORY_FILE, os.O_RDONLY)
+        self._trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc keeps freed memory until it is called
+        self._used_bytes: float = self._resident_bytes()  # after the last full collection, or less since
+        self._is_due = False  # the loop has been asked to collect
+        self._running = threading.Lock()  # held until ``close``
+        self._running.acquire()
+        self._set_threshold(YOUNG_OBJECTS_MAX)
+        self._forget_fork = on_fork(lambda: self._set_threshold(self._default))  # the child has no such thread
+        self._thread = threading.Thread(target=self._run, name="zmqcluster-collector", daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        self._running.release()
+        self._thread.join()
+        self._is_due = False
+        self._forget_fork()
+        self._set_threshold(self._default)
+        os.close(self._memory_file)
+
+    def _resident_bytes(self) -> int:
+        return int(os.pread(self._memory_file, 128, 0).split()[1]) * mmap.PAGESIZE
+
+    def _set_threshold(self, threshold: int) -> bool:
+        """Return False if the program has set one of its own, which stays."""
+        if gc.get_threshold()[0] != self._threshold:
+            return False
+        if threshold != self._threshold:
+            self._threshold = threshold
+            gc.set_threshold(threshold)
+        return True
+
+    def _collect(self) -> None:
+        """Collect on the event loop. What a full collection leaves is in use."""
+        if self._is_due and gc.isenabled() and self._after_collection(1) > GROWTH_LEFT_MAX * self._used_bytes:
+            self._used_bytes = self._after_collection(2)
+        self._is_due = False
+
+    def _after_collection(self, generation: int) -> int:
+        gc.collect(generation)
+        if self._trim is not None:
+            self._trim(0)
+        return self._resident_bytes()
+
+    # --- in the thread
+
+    def _run(self) -> None:
+        is_busy, began_s, cpu_s = True, time.monotonic(), time.process_time()
+        while not self._running.acquire(timeout=BUSY_POLL_S if is_busy else PERIOD_S):
+            resident_bytes, now_s = self._resident_bytes(), time.monotonic()
+            if now_s - began_s >= PERIOD_S:
+                is_busy = time.process_time() - cpu_s > BUSY_SHARE_MIN * (now_s - began_s)
+                began_s, cpu_s = now_s, time.process_time()
+                if resident_bytes < DECAY * self._used_bytes:
+                    self._used_bytes *= DECAY
+            has_grown = not self._is_due and resident_bytes > GROWTH_MAX * self._used_bytes
+            may_wait = is_busy and not has_grown and not self._is_due
+            if not self._set_threshold(YOUNG_OBJECTS_MAX if may_wait else self._default):
+                return
+            if has_grown:
+                self._is_due = True
+                self._loop.call_soon_threadsafe(self._collect)
