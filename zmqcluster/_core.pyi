@@ -112,6 +112,7 @@ class Behaviour:
     ) -> None: ...
 
 STATE_WRITER: Final[NodeKey[Any]]
+THREAD_POOL: Final[NodeKey[Any]]
 
 class ChangeQueue:
     now_s: Callable[[], float]

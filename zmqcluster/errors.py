@@ -362,6 +362,7 @@ class CallTimeout(ProcessError, TimeoutError):
     circle: tuple[str, ...] = ()  # the requests of servers that wait for each other, on any nodes
     is_unsaved: bool = False  # the server has replied, and the store has not committed its state yet
     store_problem: str = ""  # which store fails, since when and why; then durable servers wait for it
+    thread_problem: str = ""  # what fills the threads for blocking code on the caller's node
 
     @property
     def whom(self) -> str:
@@ -371,7 +372,7 @@ class CallTimeout(ProcessError, TimeoutError):
 
     @property
     def why(self) -> str:
-        """The cycle of servers that wait for each other, or what is wrong with the store."""
+        """The cycle of servers that wait for each other, or what is wrong with the store or the threads."""
         if self.is_unsaved:
             problem = self.store_problem or "see the log."
             return f" It was handled, and waits for the store, which has not saved it yet: {problem}"
@@ -379,7 +380,7 @@ class CallTimeout(ProcessError, TimeoutError):
             return f" They wait for each other: {' -> '.join((*self.circle, self.circle[0]))}."
         if self.store_problem:
             return f" States of durable servers cannot be saved or loaded: {self.store_problem}"
-        return ""
+        return self.thread_problem and f" {self.thread_problem}"
 
 
 class Overloaded(CallTimeout):

@@ -141,7 +141,7 @@ def _with_tls(sock: socket.socket, folder: Path, authority: Path) -> ssl.SSLSock
     key, certificate = folder / "server.key", folder / "server.crt"
     _certify("kubernetes", folder / "authority.key", authority, "-addext", "basicConstraints=critical,CA:TRUE")
     signed = ("-CA", authority, "-CAkey", folder / "authority.key")
-    _certify("apiserver", key, certificate, *signed, "-addext", "subjectAltName=IP:127.0.0.1")
+    _certify("apiserver", key, certificate, *signed, "-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, key)
     return context.wrap_socket(sock, server_side=True)

@@ -64,7 +64,7 @@ def test_host_of_listen_is_unknown_then_the_error_names_the_option(
     async def look_up(_: str) -> list[str]:
         raise OSError("unknown")
 
-    monkeypatch.setattr(addresses, "_look_up", look_up)
+    monkeypatch.setattr(addresses, "look_up", look_up)
     assert main(["node", "a@127.0.0.1", "--listen", "shop"]) == 2
     assert "listen='shop': its name cannot be resolved" in capsys.readouterr().err
 

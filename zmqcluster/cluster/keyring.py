@@ -14,10 +14,10 @@ The new cookie is sent over the connections, so a step is refused if they are no
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass
 from typing import Literal
 
+from zmqcluster.daemon_threads import in_own_thread
 from zmqcluster.errors import UsageError
 from zmqcluster.otp import erpc
 from zmqcluster.runtime.current_node import node, nodes
@@ -99,7 +99,7 @@ async def _on_all_nodes(step: Step, cookie: str | bytes) -> KeyringReport:
 async def _step(step: Step, cookie: str | bytes) -> tuple[str, ...]:
     keyring = _keyring()
     if step != "ids":
-        await asyncio.to_thread(derive_key, cookie)  # 50 ms the first time, too long for the loop
+        await in_own_thread("zmqcluster-key", derive_key, cookie)  # 50 ms the first time, too long for the loop
         {"add": keyring.add, "use": keyring.use, "remove": keyring.remove}[step](cookie)
     return keyring.ids()
 

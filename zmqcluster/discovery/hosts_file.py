@@ -7,13 +7,13 @@ shop@10.0.0.6       the new machine does not need a comment, only a line
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import re
 from collections.abc import Collection
 from pathlib import Path
 from typing import Unpack
 
+from zmqcluster.daemon_threads import in_own_thread
 from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
@@ -44,7 +44,7 @@ class HostsFile(Discovery):
 
     async def find(self) -> Collection[str]:
         """Raises OSError if the file cannot be read."""
-        content = await asyncio.to_thread(self._read)
+        content = await in_own_thread("zmqcluster-hosts", self._read)
         names: list[str] = []
         problems: set[str] = set()
         for number, line in enumerate(_text(content).splitlines(), 1):

@@ -17,8 +17,9 @@ import logging
 import os
 import ssl
 from collections.abc import AsyncIterator, Collection
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from contextvars import ContextVar
+from copy import copy
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Literal, Unpack
@@ -29,6 +30,7 @@ from zmqcluster.discovery.dns import domain_of_cluster
 from zmqcluster.discovery.host_addresses import without_second_names
 from zmqcluster.discovery.kubernetes_pods import HOSTS, LOOKUPS
 from zmqcluster.errors import ConfigError
+from zmqcluster.host_lookup import look_up
 from zmqcluster.ids import NodeName
 
 __all__ = ["Kubernetes"]
@@ -55,18 +57,34 @@ def _is_worth_logging(record: logging.LogRecord) -> bool:
     return not _is_own_request.get() or record.levelno > logging.INFO or log.isEnabledFor(logging.DEBUG)
 
 
-class _SingleRequest:
-    """Transport of httpx for a watch: when a watch ends, lightkube begins another one, without a pause or an end."""
+class _Transport:
+    """Transport of httpx that resolves the server's name itself: httpx waits for the threads of ``asyncio.to_thread``.
 
-    def __init__(self, transport: Any) -> None:
-        self._transport = transport
+    A watch gets only one request: when it ends, lightkube begins another one, without a pause or an end.
+    """
+
+    def __init__(self, httpx: Any, trusted: ssl.SSLContext, is_for_watch: bool) -> None:
+        self._httpx = httpx
+        self._transport = httpx.AsyncHTTPTransport(verify=trusted)
+        self._is_for_watch = is_for_watch
         self._is_used = False
 
     async def handle_async_request(self, request: Any) -> Any:
-        if self._is_used:
+        if self._is_used and self._is_for_watch:
             raise EOFError("the server has ended the watch")
         self._is_used = True
-        return await self._transport.handle_async_request(request)
+        *first, last = await look_up(request.url.host)
+        for address in first:
+            with suppress(self._httpx.ConnectError, self._httpx.ConnectTimeout):
+                return await self._send(request, address)
+        return await self._send(request, last)
+
+    async def _send(self, request: Any, address: str) -> Any:
+        """Send ``request`` to ``address``. The certificate and the header ``Host`` still have the server's name."""
+        direct = copy(request)
+        direct.url = request.url.copy_with(host=address)
+        direct.stream, direct.extensions = request.stream, {**request.extensions, "sni_hostname": request.url.host}
+        return await self._transport.handle_async_request(direct)
 
     async def aclose(self) -> None:
         await self._transport.aclose()
@@ -206,7 +224,6 @@ class Kubernetes(Discovery):
         trusted = ssl.create_default_context(cafile=authority)
         # The default of Python 3.13 refuses the certificates of older clusters, which lack fields. kubectl does not.
         trusted.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        transport = self._httpx.AsyncHTTPTransport(verify=trusted)
         config = {
             "current-context": "pod",
             "contexts": [{"name": "pod", "context": {"cluster": "pod", "user": "pod", "namespace": namespace}}],
@@ -216,7 +233,7 @@ class Kubernetes(Discovery):
         client = self._lightkube.AsyncClient(
             self._lightkube.KubeConfig.from_dict(config),
             trust_env=False,  # the server is in the same cluster, not behind a proxy
-            transport=_SingleRequest(transport) if is_for_watch else transport,
+            transport=_Transport(self._httpx, trusted, is_for_watch),
         )
         before = _is_own_request.set(True)
         try:

@@ -16,12 +16,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 from base64 import b64decode
 from collections.abc import AsyncGenerator, Callable
 from ssl import SSLContext
 from typing import Any, Protocol, TypeVar
 
 import aiohttp
+from aiohttp.abc import AbstractResolver
 
 from zmqcluster.etcd.transactions import (
     EtcdRefusal,
@@ -33,6 +35,7 @@ from zmqcluster.etcd.transactions import (
     WatchEvent,
     encode_bytes,
 )
+from zmqcluster.host_lookup import look_up
 
 __all__ = ["EtcdClient"]
 
@@ -53,6 +56,20 @@ class EtcdAccess(Protocol):
     user: str
     password: str
     ssl: SSLContext | None
+
+
+class _Resolver(AbstractResolver):
+    """aiohttp's own resolver waits for the threads of ``asyncio.to_thread``."""
+
+    async def resolve(self, host: str, port: int = 0, family: int = socket.AF_UNSPEC) -> list[Any]:
+        common = {"hostname": host, "port": port, "proto": 0, "flags": socket.AI_NUMERICHOST}
+        return [
+            {**common, "host": address, "family": socket.AF_INET6 if ":" in address else socket.AF_INET}
+            for address in await look_up(host)
+        ]
+
+    async def close(self) -> None:
+        """There is nothing to close."""
 
 
 class EtcdClient:
@@ -231,8 +248,8 @@ class EtcdClient:
     ) -> aiohttp.ClientResponse:
         if self._session is None:
             # Never ssl=True: before 3.9.2 aiohttp takes it for "do not verify".
-            ssl = self._etcd.ssl
-            connector = aiohttp.TCPConnector(limit=0) if ssl is None else aiohttp.TCPConnector(limit=0, ssl=ssl)
+            tls: dict[str, Any] = {} if self._etcd.ssl is None else {"ssl": self._etcd.ssl}
+            connector = aiohttp.TCPConnector(limit=0, resolver=_Resolver(), **tls)
             self._session = aiohttp.ClientSession(connector=connector, read_bufsize=LINE_BYTES_MAX)
         headers = {"Authorization": self._token} if self._token else {}
         url = f"{endpoint}/v3/{path}"

@@ -26,7 +26,7 @@ from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.mail.bell import BELLS, Bell
-from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, PeerConnection
+from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, THREAD_POOL, PeerConnection
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
@@ -36,6 +36,7 @@ from zmqcluster.protocol.replication.replicated_map import ReplicatedMap
 from zmqcluster.runtime.loop_lag import LAGS_S
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.overload import REASONS, overload_counts
+from zmqcluster.runtime.thread_pool import ThreadPool
 
 __all__ = ["METRICS", "Histogram", "Metric", "Sample"]
 
@@ -124,6 +125,16 @@ def _lag(node: Node) -> Iterable[Sample]:
 
 def _blocked_s(node: Node) -> Iterable[Sample]:
     return [] if node.loop_lag is None else [Sample((), node.loop_lag.blocked_s(time.monotonic()))]
+
+
+def _of_threads(name: str, help: str, read: Callable[[ThreadPool], int]) -> Metric:
+    """Return a metric of the threads for blocking code, which a node in virtual time does not have."""
+
+    def samples(node: Node) -> Iterable[Sample]:
+        threads = node.scheduler.node_local.get(THREAD_POOL)
+        return [] if threads is None else [Sample((), read(threads))]
+
+    return Metric(name, "gauge", (), help, samples)
 
 
 def _queues(node: Node) -> tuple[int, int]:
@@ -290,6 +301,9 @@ METRICS: tuple[Metric, ...] = (
     Metric("zmqcluster_rejected_total", "counter", ("reason",), "Rejected or malformed input from peers.", _rejected),
     Metric("zmqcluster_loop_lag_seconds", "histogram", (), "Lag of the event loop at the node's ticks.", _lag),
     Metric("zmqcluster_loop_blocked_seconds", "gauge", (), "Current lag of the event loop.", _blocked_s),
+    _of_threads("zmqcluster_threads_max", "Threads for blocking code.", lambda pool: pool.threads_max),
+    _of_threads("zmqcluster_threads_busy", "Threads that run blocking code.", lambda pool: pool.busy_count),
+    _of_threads("zmqcluster_threads_queued", "Functions that wait for a thread.", lambda pool: pool.waiting_count),
     _of_node("zmqcluster_processes", "Live processes.", lambda node: node.scheduler.process_count),
     _of_node("zmqcluster_mailbox_messages", "Messages in all mailboxes.", lambda node: _queues(node)[0]),
     _of_node("zmqcluster_mailbox_longest_messages", "Messages in the longest mailbox.", lambda node: _queues(node)[1]),

@@ -5,6 +5,13 @@
 
 ``start`` or the first ``run`` starts the node, and after a fork the child starts its own. A web server may therefore
 fork its workers after importing this module.
+
+The exit of a program:
+
+    the main thread ends ──> wait for the casts ──> Python closes its thread pools, and joins other threads ──> atexit
+
+The node stops in ``atexit``; in a child that skips it, see child_exit.py. A later ``run``, as in another handler of
+``atexit``, stops the node again before it returns.
 """
 
 from __future__ import annotations
@@ -25,15 +32,21 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
+from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.daemon_threads import in_own_thread
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.program.child_exit import call_at_child_exit
 from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.run import running
 from zmqcluster.program.settings import complete
-from zmqcluster.runtime.lifecycle.daemon_threads import DaemonThreads
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S, ShutdownTime, end_tasks_and_threads
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
+from zmqcluster.runtime.thread_pool import use_daemon_threads
+from zmqcluster.runtime.thread_stack import calls_of
 
 __all__ = ["Background"]
 
@@ -54,18 +67,32 @@ class _NodeThread:
 
     def stop(self) -> None:
         """Ask the node to stop, and wait for it. If its loop is blocked, abandon it after ``shutdown_s``."""
-        self.loop.call_soon_threadsafe(self.stopping.set)
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self.loop.call_soon_threadsafe(self.stopping.set)
         until_s = time.monotonic() + self.shutdown_s
         while self.thread.is_alive():
             left_s = until_s - time.monotonic()
             if self._turns_within(min(REPORT_S, max(TURN_S, left_s))):
                 continue  # a responsive node keeps its own deadline, and logs what it waits for
-            frame = sys._current_frames().get(self.thread.ident or 0)
-            place = f"{frame.f_code.co_filename}:{frame.f_lineno}" if frame else "its end"
+            calls = calls_of(self.thread.ident or 0)
+            place = f"{calls[0][0].f_code.co_filename}:{calls[0][1]}" if calls else "its end"
             if left_s <= 0:
                 log.error("stopping: the node is abandoned, its loop is blocked at %s", place)
                 return
             log.warning("stopping: the loop is blocked at %s, waiting at most %.0f s more", place, left_s)
+
+    def wait_for_casts(self) -> None:
+        """Wait a while for the casts to workers. Those that take longer are left to ``stop``."""
+        limit_s, confirmed = min(self.shutdown_s, FINISH_S_MAX), threading.Event()
+
+        async def wait() -> None:
+            try:
+                await wait_until(lambda: not any(current_outbox().casts_counts.values()), limit_s)
+            finally:
+                confirmed.set()
+
+        asyncio.run_coroutine_threadsafe(wait(), self.loop)
+        confirmed.wait(limit_s)
 
     def _turns_within(self, limit_s: float) -> bool:
         turned = threading.Event()
@@ -78,7 +105,7 @@ class _NodeThread:
 class Background:
     """A node for code without an event loop. ``start`` or the first ``run`` starts it.
 
-    It shuts down gracefully when the program exits or, as a context manager, at the end of the block.
+    It shuts down gracefully when the program or a forked child exits or, as a context manager, at the end of the block.
 
     Args:
         tree: a Supervisor or Application class that runs on it.
@@ -96,11 +123,15 @@ class Background:
         self._shutdown_s = shutdown_s
         self._reset()
         os.register_at_fork(after_in_child=self._reset)
-        atexit.register(self.stop)
+        atexit.register(self._stop_at_exit)
+        if tree is not None and threading.main_thread().is_alive():
+            threading._register_atexit(self._before_pools_close)  # type: ignore[attr-defined]
 
     def _reset(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler may stop the node while its thread holds this
         self._node_thread: _NodeThread | None = None
+        self._is_stopping = False
+        self._has_exited = False  # nothing will stop a node that starts now
 
     @overload
     def run(self, function: Callable[P, Awaitable[T]], *arguments: P.args, **keywords: P.kwargs) -> T: ...
@@ -115,7 +146,11 @@ class Background:
         """
         call = _bound("run", function, arguments, keywords)
         loop = self._other_loop("run", "await")
-        result, end = asyncio.run_coroutine_threadsafe(_called(call), loop).result()
+        try:
+            result, end = asyncio.run_coroutine_threadsafe(_called(call), loop).result()
+        finally:
+            if self._has_exited:
+                self.stop()
         if end is not None:
             raise end
         return result
@@ -127,8 +162,12 @@ class Background:
     async def arun(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         """``run`` for async code on any event loop, such as an async view of Django."""
         call = _bound("arun", function, arguments, keywords)
-        loop = self._running_loop() or await asyncio.to_thread(self._loop)
-        result, end = await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_called(call), loop))
+        loop = await self._loop_soon()
+        try:
+            result, end = await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_called(call), loop))
+        finally:
+            if self._has_exited:
+                await in_own_thread("zmqcluster-stop", self.stop)
         if end is not None:
             raise end
         return result
@@ -154,7 +193,7 @@ class Background:
     ) -> AsyncGenerator[T, None]:
         """``iterate`` for async code on any event loop."""
         call = _bound("aiterate", function, arguments, keywords)
-        iteration = Iteration[T](self._running_loop() or await asyncio.to_thread(self._loop), call)
+        iteration = Iteration[T](await self._loop_soon(), call)
         try:
             while items := await asyncio.wrap_future(iteration.next()):
                 yield items[0]
@@ -181,20 +220,40 @@ class Background:
         A node whose event loop is blocked is abandoned after ``shutdown_s``.
         """
         with self._lock:
-            if self._node_thread is not None and self._node_thread.thread.is_alive():
-                self._node_thread.stop()
-            self._node_thread = None
+            self._is_stopping = True
+            try:
+                if self._node_thread is not None and self._node_thread.thread.is_alive():
+                    self._node_thread.stop()
+                self._node_thread = None
+            finally:
+                self._is_stopping = False
+
+    def _before_pools_close(self) -> None:
+        """Let handlers finish while they can still use a ``ThreadPoolExecutor``, as Django's ``sync_to_async`` does."""
+        if (started := self._node_thread) is not None and self._running_loop() is not None:
+            started.wait_for_casts()
+
+    def _stop_at_exit(self) -> None:
+        with self._lock:
+            self.stop()
+            self._has_exited = True
 
     def _running(self) -> contextlib.AbstractAsyncContextManager[Node]:
         return self._running_node()
 
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         """Return the loop of the node; None if it has to be started, or is being started or stopped."""
-        started = None if self._lock.locked() else self._node_thread
+        started = None if self._is_stopping else self._node_thread
         return started.loop if started is not None and started.thread.is_alive() else None
 
     def _loop(self) -> asyncio.AbstractEventLoop:
         return self._running_loop() or self._start().loop
+
+    async def _loop_soon(self) -> asyncio.AbstractEventLoop:
+        if (loop := self._running_loop()) is not None:
+            return loop
+        call_at_child_exit(self._stop_at_exit)  # here, because this may be the main thread
+        return await in_own_thread("zmqcluster-start", self._loop)
 
     def _other_loop(self, method: str, instead: str) -> asyncio.AbstractEventLoop:
         loop = self._loop()
@@ -204,6 +263,7 @@ class Background:
 
     def _start(self) -> _NodeThread:
         check_threads()
+        call_at_child_exit(self._stop_at_exit)
         with self._lock:
             if self._node_thread is None or not self._node_thread.thread.is_alive():  # a process called sys.exit()
                 started: Future[_NodeThread] = Future()
@@ -229,8 +289,7 @@ class Background:
     async def _serve(self, started: Future[_NodeThread]) -> None:
         loop, stopping = asyncio.get_running_loop(), asyncio.Event()
         shutdown_s = complete({})[1].shutdown_s if self._shutdown_s is None else self._shutdown_s
-        threads, left = DaemonThreads(), ShutdownTime(shutdown_s)
-        loop.set_default_executor(threads)
+        threads, left = use_daemon_threads(), ShutdownTime(shutdown_s)
         try:
             async with self._running():
                 started.set_result(_NodeThread(threading.current_thread(), loop, stopping, shutdown_s))

@@ -157,6 +157,12 @@ def _bytes(value: Any, source: str) -> int:
     return int(value)
 
 
+def _count(value: Any, source: str) -> int:
+    if not (str(value).isascii() and str(value).isdigit() and int(value) > 0):
+        raise ConfigError(f"{source} is a whole number of at least 1, not {value!r}")
+    return int(value)
+
+
 def _timing(value: Any, source: str) -> Timing:
     """A name of TIMINGS, or a table with fields of Timing that differ from ``preset``, by default lan."""
     table = value if isinstance(value, dict) else {"preset": value}
@@ -214,6 +220,7 @@ FORMS: dict[SettingForm, Callable[[Any, str], Any]] = {
     "texts": list_of_texts,
     "flag": flag,
     "bytes": _bytes,
+    "count": _count,
     "store": _store,
     "timing": _timing,
     "topologies": _topologies,

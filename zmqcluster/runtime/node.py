@@ -22,7 +22,7 @@ from random import Random, SystemRandom
 from typing import Any, ClassVar, Literal, Unpack, get_args
 
 from zmqcluster.constants import BUSY_POLL_NS
-from zmqcluster.core import BusyPoll, Scheduler
+from zmqcluster.core import THREAD_POOL, BusyPoll, Scheduler
 from zmqcluster.errors import AlreadyRunning, ConfigError, UsageError
 from zmqcluster.ids import NodeName, Pid
 from zmqcluster.protocol.failure_detector.detector_events import NodeState
@@ -53,6 +53,7 @@ from zmqcluster.runtime.node_options import KeywordOptions, NodeOptions, checked
 from zmqcluster.runtime.remote.callers import Callers
 from zmqcluster.runtime.remote.service import RemoteService
 from zmqcluster.runtime.scheduler_hooks import SchedulerHooks
+from zmqcluster.runtime.thread_pool import watch_threads
 from zmqcluster.runtime.topologies import StartedTopologies, Topology
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.open_store import COPIES as COPIES_STORE
@@ -97,6 +98,8 @@ class Node:
             reply or batch of calls before it sleeps. This lowers latency and costs CPU time.
         mailbox_bytes_max: the memory limit for the messages in all mailboxes. A mailbox that holds a quarter of it
             pauses its senders; at four fifths, a send to it raises ``MailboxOverloaded``.
+        threads_max: the number of threads for ``asyncio.to_thread`` and for steps that are plain functions. By default
+            it stays as the event loop has it: with asyncio's pool, four more than the cores, and at most 32.
         timing: intervals and timeouts. Use the same on all nodes.
         topologies: find other nodes and keep this node connected to them.
         services: async functions that run as processes from the start of a node with a name, to answer other nodes.
@@ -236,6 +239,8 @@ class Node:
         self._scheduler.mailbox_bytes_max = self._options["mailbox_bytes_max"]
         self._scheduler.hooks.overload.open(self._scheduler)
         self._scheduler.copy_messages = self._options["copy_messages"]
+        if (threads := watch_threads(loop, self._options["threads_max"])) is not None:
+            self._scheduler.node_local[THREAD_POOL] = threads
         if self._copies:
             self.monitor_nodes(self._copies.start(self._scheduler, self), node_type="all")
         if self._transport:

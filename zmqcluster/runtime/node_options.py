@@ -26,7 +26,7 @@ __all__ = ["OPTIONS", "KeywordOptions", "NodeOptions", "SettingForm", "checked_o
 
 MAILBOX_BYTES_MIN = 2**20
 
-SettingForm = Literal["text", "texts", "flag", "bytes", "store", "timing", "topologies"]
+SettingForm = Literal["text", "texts", "flag", "bytes", "count", "store", "timing", "topologies"]
 
 
 class Option(NamedTuple):
@@ -52,6 +52,7 @@ class KeywordOptions(TypedDict, total=False):
     direct_ipc: Annotated[bool, Option(False, "flag")]
     busy_poll: Annotated[bool, Option(True, "flag")]
     mailbox_bytes_max: Annotated[int, Option(MAILBOX_BYTES_MAX, "bytes")]
+    threads_max: Annotated[int | None, Option(None, "count")]
     timing: Annotated[Timing | None, Option(None, "timing")]
     topologies: Annotated[Sequence[Topology], Option((), "topologies")]
     services: Annotated[Sequence[Callable[[], Coroutine[Any, Any, object]]], Option(())]
@@ -110,6 +111,8 @@ def checked_options(name: str | None, given: Mapping[str, Any]) -> NodeOptions:
     check_topologies(options["topologies"])
     if type(limit := options["mailbox_bytes_max"]) is not int or limit < MAILBOX_BYTES_MIN:
         raise ConfigError(f"mailbox_bytes_max is an int of at least {MAILBOX_BYTES_MIN} (1 MiB), not {limit!r}")
+    if (count := options["threads_max"]) is not None and (type(count) is not int or count < 1):
+        raise ConfigError(f"threads_max is an int of at least 1, not {count!r}")
     if name is None and (options["topologies"] or options["transport"] or options["listen"]):
         raise ConfigError(
             'a node without a name cannot connect to others: give it a name, or no topologies. Pass name="web", '

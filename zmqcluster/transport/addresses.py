@@ -8,19 +8,18 @@ every connection (libzmq #2961). Names are resolved here first, and an endpoint 
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import hashlib
 import ipaddress
 import re
 import socket
-import threading
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
 
 from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.errors import ConfigError, ConnectionFailed
+from zmqcluster.host_lookup import look_up
 from zmqcluster.ids import NodeName
 
 __all__ = [
@@ -56,47 +55,11 @@ async def resolve(host: str) -> str:
     Raises:
         ConnectionFailed: the name is unknown, or no name server answered.
     """
-    if _is_address(host):
-        return host
     try:
-        addresses = await _look_up(host)
+        addresses = await look_up(host)
     except OSError as error:
         raise ConnectionFailed(host, f"its name cannot be resolved: {error.strerror or error}") from error
     return addresses[0]
-
-
-async def _look_up(host: str) -> list[str]:
-    """Return the IP addresses of ``host``, the best first. Raises OSError, as ``socket.getaddrinfo``.
-
-    Each lookup has a thread of its own, and nobody waits for the thread. ``loop.getaddrinfo`` would take one of the few
-    threads of ``asyncio.to_thread``: a name server that does not answer keeps it for some twenty seconds, so a few
-    names would block everything that the program runs there, and its exit too.
-    """
-    loop = asyncio.get_running_loop()
-    answer: asyncio.Future[list[str]] = loop.create_future()
-
-    def finish(addresses: list[str], problem: OSError | None) -> None:
-        if answer.done():  # cancelled
-            return
-        if problem:
-            answer.set_exception(problem)
-        else:
-            answer.set_result(addresses)
-
-    def run() -> None:
-        addresses: list[str] = []
-        problem = None
-        try:
-            addresses = [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-        except UnicodeError as error:  # a label of more than 63 characters
-            problem = OSError(str(error))
-        except OSError as error:
-            problem = error
-        with contextlib.suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(finish, addresses, problem)
-
-    threading.Thread(target=run, name=f"zmqcluster-lookup-{host}", daemon=True).start()
-    return await answer
 
 
 def _is_address(host: str) -> bool:

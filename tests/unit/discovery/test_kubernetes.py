@@ -13,6 +13,7 @@ from typing import Any
 import httpx2
 import pytest
 
+from tests.support.busy_threads import busy_threads
 from tests.support.kubernetes_api import CUT, SELECTOR, KubernetesApi, needs_openssl
 from tests.support.node_process import ROOT
 from zmqcluster.discovery.kubernetes import Kubernetes
@@ -51,6 +52,31 @@ async def expect(topology: Kubernetes, *hosts: str, within_s: float = 10.0) -> N
                 await asyncio.sleep(0.005)
     except TimeoutError:
         pytest.fail(f"found {found} and not {hosts}")
+
+
+def test_name_of_the_server_is_resolved_while_all_threads_are_busy(api: KubernetesApi) -> None:
+    api.set_pods("10.0.0.1")
+    api.url = api.url.replace("127.0.0.1", "localhost")
+
+    async def test(topology: Kubernetes) -> None:
+        async with busy_threads():
+            await expect(topology, "10.0.0.1")
+
+    run(api, test)
+
+
+def test_certificate_must_have_the_name_and_not_only_the_address(api: KubernetesApi, monkeypatch) -> None:
+    async def look_up(host: str) -> list[str]:
+        return ["127.0.0.1"]
+
+    monkeypatch.setattr("zmqcluster.discovery.kubernetes.look_up", look_up)
+    api.url = api.url.replace("127.0.0.1", "other.localhost")
+
+    async def test(topology: Kubernetes) -> None:
+        with pytest.raises(OSError, match="CERTIFICATE_VERIFY_FAILED"):
+            await topology.find()
+
+    run(api, test)
 
 
 @pytest.mark.parametrize("end", [KubernetesApi.expire, KubernetesApi.close_watches])

@@ -16,6 +16,7 @@ import pytest
 
 pytest.importorskip("aiohttp", reason="the extra zmqcluster[etcd] is not installed")
 
+from tests.support.busy_threads import busy_threads
 from zmqcluster.etcd.client import EtcdClient
 from zmqcluster.etcd.settings import Etcd
 from zmqcluster.etcd.transactions import EtcdRefusal, EtcdUnanswered, WatchEnded, read
@@ -78,6 +79,18 @@ def ask(*answers: Answer, user: str = "") -> tuple[EtcdClient, Any]:
                 await server.__aexit__(None, None, None)
 
     return asyncio.run(main())
+
+
+def test_name_of_an_endpoint_is_resolved_while_all_threads_are_busy() -> None:
+    async def main() -> int:
+        async with serving(lambda *_: granted()) as endpoint, busy_threads():
+            client = EtcdClient(Etcd([endpoint.replace("127.0.0.1", "localhost")]), answer_s=10)
+            try:
+                return await client.grant_lease(6)
+            finally:
+                await client.close()
+
+    assert asyncio.run(main())
 
 
 @pytest.mark.parametrize(

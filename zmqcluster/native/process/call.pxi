@@ -370,6 +370,9 @@ cdef Process find_callee(Call call):
     return None if dest is None or is_remote(call.scheduler, dest) else find_local(call.scheduler, dest)
 
 
+THREAD_POOL = "runtime.thread_pool"         # its key in ``node_local``
+
+
 cdef object timeout_error(Call call):
     cdef Process server = None if call.is_promise else find_callee(call)
     error = CallTimeout(call.server, call.timeout_s)
@@ -380,6 +383,9 @@ cdef object timeout_error(Call call):
         writer = call.scheduler.node_local.get(STATE_WRITER)
         if writer is not None:
             error.store_problem = writer.problem()
+    threads = call.scheduler.node_local.get(THREAD_POOL)
+    if threads is not None and call.connection is None:
+        error.thread_problem = threads.problem()
     if server is not None and type(call.server) is Pid:
         error.server_class = code_of(server)
     return error

@@ -21,12 +21,12 @@ from typing import Any, Unpack
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.lifecycle.collector import frozen_objects, paced_collections
-from zmqcluster.runtime.lifecycle.daemon_threads import DaemonThreads
 from zmqcluster.runtime.lifecycle.first_process import Main, start_first_process, stop_remaining
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, end_processes, end_tasks_and_threads
 from zmqcluster.runtime.lifecycle.stop_signals import StopSignals
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
+from zmqcluster.runtime.thread_pool import use_daemon_threads
 
 __all__ = ["LoopFactory", "fastest_loop", "run_in_new_loop", "run_node", "stop_node"]
 
@@ -102,8 +102,7 @@ async def _run_to_the_end(
     node: Node, main: Main, arguments: tuple[Any, ...], shutdown_s: float, raises_on_signal: bool
 ) -> Any:
     """``run_node`` in a loop of its own, whose tasks and threads are stopped with it."""
-    threads, time = DaemonThreads(), ShutdownTime(shutdown_s)
-    asyncio.get_running_loop().set_default_executor(threads)
+    threads, time = use_daemon_threads(), ShutdownTime(shutdown_s)
     try:
         result = await _run(node, main, arguments, time)
     finally:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 import threading
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -20,9 +19,10 @@ from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid
 from zmqcluster.node_log import log_fields
-from zmqcluster.runtime.lifecycle.daemon_threads import DaemonThreads
 from zmqcluster.runtime.lifecycle.phase import phase_of, set_phase
 from zmqcluster.runtime.process import is_duration
+from zmqcluster.runtime.thread_pool import ThreadPool
+from zmqcluster.runtime.thread_stack import calls_of
 
 __all__ = ["REPORT_S", "SHUTDOWN_S", "ShutdownTime", "begin_to_stop", "end_processes", "end_tasks_and_threads"]
 
@@ -143,7 +143,7 @@ def _processes(scheduler: Scheduler, pids: list[Pid]) -> list[str]:
     return [f"process {label} ({current})" for label, current in named if not label.startswith("_")]
 
 
-async def end_tasks_and_threads(time: ShutdownTime, threads: DaemonThreads) -> None:
+async def end_tasks_and_threads(time: ShutdownTime, threads: ThreadPool) -> None:
     """Cancel the other tasks of the loop, then wait for them, for async generators and for functions in threads."""
     limit_s = REST_S_MAX if time.was_told else time.limit_s
     await _end_tasks(time, limit_s)
@@ -193,10 +193,9 @@ def _leave_behind(names: list[str], tasks: Iterable[asyncio.Task[Any]]) -> None:
 
 def _threads_of_the_program() -> list[str]:
     """Return the names of the threads that keep the program alive: all except daemons and idle pool workers."""
-    frames = sys._current_frames()
     own = (threading.main_thread(), threading.current_thread())
     alive = [thread for thread in threading.enumerate() if not thread.daemon and thread not in own]
-    busy = [each for each in alive if (frame := frames.get(each.ident or 0)) and frame.f_code.co_name != "_worker"]
+    busy = [each for each in alive if (calls := calls_of(each.ident or 0)) and calls[0][0].f_code.co_name != "_worker"]
     return [thread.name for thread in busy]
 
 

@@ -10,11 +10,10 @@ pooler or a DNS name that has changed, and a slow server still gets the full tim
 from __future__ import annotations
 
 import asyncio
-import ipaddress
-import socket
 from contextlib import suppress
 from typing import Any
 
+from zmqcluster.host_lookup import look_up
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.url import PostgresUrl, ServerAddress
 
@@ -35,7 +34,7 @@ class PrimarySearch:
     def __init__(self, url: PostgresUrl) -> None:
         self._url = url
         self._attempts: set[asyncio.Task[Connection | None]] = set()
-        self._lookups: dict[ServerAddress, asyncio.Task[Any]] = {}
+        self._lookups: dict[ServerAddress, asyncio.Task[list[str]]] = {}
         self._problems: dict[ServerAddress, str] = {}
 
     async def connect(self) -> Connection:
@@ -79,7 +78,7 @@ class PrimarySearch:
     async def _attempt(self, host: ServerAddress, round_number: int) -> Connection | None:
         try:
             addresses = await self._addresses(host)
-        except (OSError, UnicodeError) as error:
+        except OSError as error:
             self._problems[host] = f"failed to resolve host {host.name!r}: {error}"
             return None
         first = round_number % len(addresses)  # another one each time, because one may be silent
@@ -96,12 +95,9 @@ class PrimarySearch:
         """Resolve the name in a thread; libpq would block the event loop."""
         if host.address or not host.name or host.name.startswith(("/", "@")):
             return [host.address]
-        with suppress(ValueError):
-            return [str(ipaddress.ip_address(host.name))]
         if host not in self._lookups or self._lookups[host].done():  # a silent name server takes one thread
-            lookup = asyncio.get_running_loop().getaddrinfo(host.name, None, type=socket.SOCK_STREAM)
-            self._lookups[host] = asyncio.create_task(lookup)
-        return list(dict.fromkeys(found[4][0] for found in await self._lookups[host]))
+            self._lookups[host] = asyncio.create_task(look_up(host.name))
+        return await self._lookups[host]
 
     async def _open(self, host: ServerAddress) -> Connection:
         own = dict(zip(("host", "hostaddr", "port"), host, strict=True))

@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, TypeVar
 
+from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowRange, Stage, StoredRow
@@ -51,7 +51,7 @@ class SqliteStore(SqlStore):
     def __init__(self, path: str | Path) -> None:
         check_library()
         self.path = Path(path).absolute()
-        self._thread = ThreadPoolExecutor(1, "zmqcluster-sqlite")  # a commit waits for the disk
+        self._thread = DaemonThreads(1, "zmqcluster-sqlite")  # a commit waits for the disk
         self._file: SqliteFile | None = None
         self._last_commit = LastCommit()
         self._idle_timer: asyncio.TimerHandle | None = None
@@ -95,7 +95,7 @@ class SqliteStore(SqlStore):
         if self._idle_timer is not None:
             self._idle_timer.cancel()
         await self._run(self._close)
-        self._thread.shutdown(wait=False)
+        self._thread.shutdown()
 
     # --- the schema
 

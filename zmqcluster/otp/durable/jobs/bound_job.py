@@ -7,7 +7,7 @@ import builtins
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, Generic, NoReturn, ParamSpec, TypeVar
 
-from zmqcluster.core import current_scheduler, decode
+from zmqcluster.core import THREAD_POOL, current_scheduler, decode
 from zmqcluster.errors import (
     CallTimeout,
     ConfigError,
@@ -135,7 +135,10 @@ class BoundJob(Generic[P, R_co]):
                 async with asyncio.timeout(timeout_s):
                     reply = await self._wait(job_id)
             except TimeoutError:
-                raise CallTimeout(f"the job {self._method.name} ({job_id})", timeout_s) from None
+                late = CallTimeout(f"the job {self._method.name} ({job_id})", timeout_s)
+                if (threads := current_scheduler().node_local.get(THREAD_POOL)) is not None:
+                    late.thread_problem = threads.problem()
+                raise late from None
         else:
             raise ConfigError(f"a timeout is None or a number of seconds of at least 0, not {timeout_s!r}")
         name = self._method.name

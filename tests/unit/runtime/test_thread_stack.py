@@ -1,0 +1,23 @@
+"""Reading the stack of a thread that runs must not crash the interpreter."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from tests.support.layers import sources
+from tests.support.node_process import ROOT
+
+
+def test_finalizers_do_not_free_the_frames_that_are_read() -> None:
+    """Without the pause of the collector, Python 3.11 ends with a segmentation fault."""
+    ran = subprocess.run(
+        [sys.executable, "-m", "tests.support.stack_reading"], cwd=ROOT, capture_output=True, text=True
+    )
+    assert (ran.returncode, ran.stdout, ran.stderr) == (0, "True\n", "")
+
+
+def test_no_other_module_reads_the_frames_of_threads() -> None:
+    assert [path for path, text in sources(ROOT).items() if "_current_frames" in text] == [
+        "zmqcluster/runtime/thread_stack.py"
+    ]

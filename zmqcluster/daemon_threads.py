@@ -1,0 +1,99 @@
+"""Executors whose threads do not keep the program alive, and which still work while it exits.
+
+Python joins the threads of a standard pool when the interpreter exits, so a program that was asked to stop would keep
+running while one of them is in a blocking call. It also closes these pools before it runs the handlers of ``atexit``,
+where a ``Background`` commits its last changes.
+
+Rule: nothing that a node needs runs in the pool of ``asyncio.to_thread``, which the program may fill.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import queue
+import threading
+import weakref
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from functools import partial
+from typing import Any, TypeVar
+
+__all__ = ["DaemonThreads", "in_own_thread"]
+
+T = TypeVar("T")
+
+Work = tuple[Future[Any], Callable[[], Any]]
+
+
+async def in_own_thread(name: str, function: Callable[..., T], *arguments: Any) -> T:
+    """Call ``function`` in a new thread, which is called ``name``. A caller that is cancelled leaves it running."""
+    thread = DaemonThreads(1, name)
+    try:
+        return await asyncio.get_running_loop().run_in_executor(thread, function, *arguments)
+    finally:
+        thread.shutdown()
+
+
+class DaemonThreads(Executor):
+    """Up to ``threads_max`` threads, which start when they are needed, and end with this object."""
+
+    def __init__(self, threads_max: int, name: str) -> None:
+        self._threads_max, self._name = threads_max, name
+        self._work: queue.SimpleQueue[Work | None] = queue.SimpleQueue()
+        self._idle: queue.SimpleQueue[None] = queue.SimpleQueue()  # an item for each function that has ended
+        self._lock = threading.Lock()
+        self._threads_count = 0
+        self._end = weakref.finalize(self, self._work.put, None)
+        self._end.atexit = False
+        self._is_shut_down = False
+
+    def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
+        future: Future[T] = Future()
+        work = partial(function, *arguments, **keywords)
+        with self._lock:
+            if self._is_shut_down:
+                raise RuntimeError("cannot schedule new futures after shutdown")
+            if self._has_thread():
+                self._work.put((future, work))
+                return future
+        _perform(future, work)
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Accept no more functions. This never waits for those that it has."""
+        with self._lock:
+            self._is_shut_down = True
+            self._end()
+
+    def _has_thread(self) -> bool:
+        """Start a thread if none is idle. False: there is none, as Python 3.12.0 to 3.12.2 start none at the exit."""
+        if not self._idle.empty():
+            self._idle.get()
+        elif self._threads_count < self._threads_max:
+            name = f"{self._name}_{self._threads_count + 1}"
+            try:
+                threading.Thread(target=_serve, args=(self._work, self._idle), name=name, daemon=True).start()
+                self._threads_count += 1
+            except RuntimeError as error:
+                if not self._threads_count and "shutdown" not in str(error):
+                    raise
+        return self._threads_count > 0
+
+
+def _serve(queued: queue.SimpleQueue[Work | None], idle: queue.SimpleQueue[None]) -> None:
+    while (work := queued.get()) is not None:
+        _perform(*work)
+        del work
+        idle.put(None)
+    queued.put(None)  # for the next thread
+
+
+def _perform(future: Future[T], function: Callable[[], T]) -> None:
+    if future.set_running_or_notify_cancel():
+        try:
+            result = function()
+        except BaseException as error:
+            future.set_exception(error)
+            del future, function  # the traceback refers to this frame
+        else:
+            future.set_result(result)

@@ -1,0 +1,104 @@
+"""The end of a child process, which runs no handlers of ``atexit`` even when it ends normally.
+
+    os.fork, multiprocessing, Celery's prefork pool     the child calls ``os._exit``
+    the end of ``with multiprocessing.Pool()``          the parent sends SIGTERM, as to any daemonic child
+
+Python has a hook for neither, and Celery's children skip those of multiprocessing too. So a child that starts a node in
+a thread gets a wrapper around ``os._exit``, and a daemonic one a handler for SIGTERM, unless it has one. Both stop the
+node, and then end the process as they would have. No other process is changed.
+Source: coverage.py, whose options ``patch = _exit`` and ``sigterm`` save its data in the same two cases.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, NoReturn
+
+__all__ = ["call_at_child_exit"]
+
+log = logging.getLogger("zmqcluster.node")
+
+FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC among the flags of a process on Linux
+IMPORTED_BY = os.getpid()
+NO_HANDLER = (
+    "this child of a process pool has started its node outside of its main thread, so casts are lost if the pool is "
+    "terminated: call start() in the pool's initializer, or end the pool with close() and join()"
+)
+
+_callbacks: list[Callable[[], None]] = []
+
+
+def call_at_child_exit(callback: Callable[[], None]) -> None:
+    """If this process is a child, have it call ``callback`` before it ends. The callback must be idempotent."""
+    is_daemonic = getattr(_process_object(), "daemon", False)
+    if callback in _callbacks or not (is_daemonic or _is_forked()):
+        return
+    _callbacks.append(callback)
+    if getattr(os._exit, "func", None) is not _exit:
+        os._exit = partial(_exit, os._exit)
+    if is_daemonic and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        if _is_main_thread():
+            signal.signal(signal.SIGTERM, _on_sigterm)
+        else:
+            log.warning(NO_HANDLER)
+
+
+def _process_object() -> Any:
+    """Return this process as multiprocessing knows it; None if the program does not use that."""
+    module = sys.modules.get("multiprocessing.process")
+    return module and module.current_process()
+
+
+def _is_forked() -> bool:
+    """A child may import this module after the fork. Then only Linux, or multiprocessing, knows that it is one."""
+    if os.getpid() != IMPORTED_BY:
+        return True
+    with suppress(OSError):
+        flags = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[6]
+        return bool(int(flags) & FORKED_WITHOUT_EXEC)
+    return getattr(_process_object(), "_parent_pid", None) is not None
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+def _exit(exit_now: Callable[[int], NoReturn], status: int) -> NoReturn:
+    try:
+        if _is_main_thread():  # in another thread it is an emergency exit
+            _run_callbacks()
+    finally:
+        exit_now(status)
+
+
+def _on_sigterm(*_: object) -> None:
+    try:
+        _run_callbacks()
+    finally:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGTERM)
+
+
+def _run_callbacks() -> None:
+    if _callbacks:
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)  # pools also send it to a child that is ending already
+    with ExitStack() as stack:
+        for callback in _callbacks:
+            stack.callback(callback)
+
+
+def _after_fork() -> None:
+    _callbacks.clear()
+    if signal.getsignal(signal.SIGTERM) is _on_sigterm:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+os.register_at_fork(after_in_child=_after_fork)

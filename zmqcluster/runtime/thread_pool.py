@@ -1,0 +1,166 @@
+"""Thread pool for the program's blocking code: ``asyncio.to_thread``, and the steps that are plain functions.
+
+It is the default executor of a node's event loop. It knows what runs and what waits, for metrics, the log and the text
+of a CallTimeout, and leaves the threads to another executor:
+
+    a loop of ``zc.run`` or ``Background``    daemon threads, which the shutdown waits for, but not without a limit
+    a loop of the program                     the executor that the loop has, or one like asyncio's
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import os
+import threading
+import time
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextvars import Context
+from functools import partial
+from typing import Any, TypeVar
+
+from zmqcluster.daemon_threads import DaemonThreads
+from zmqcluster.node_log import RateLimit, log_fields
+
+__all__ = ["ThreadPool", "use_daemon_threads", "watch_threads"]
+
+T = TypeVar("T")
+
+log = logging.getLogger("zmqcluster.node")
+
+THREADS_MAX = min(32, (os.cpu_count() or 1) + 4)  # as asyncio's
+WAIT_S_MAX = 1.0  # a function that waits longer for a thread is logged; a burst of short ones is no problem
+LOG_INTERVAL_MS = 10_000
+NAMES_SHOWN = 3
+FULL = (
+    "All {0} threads for blocking code are busy, with {1}. Functions that wait for a thread: {2}. "
+    "Raise the setting threads_max, or use an async client."
+)
+
+
+def use_daemon_threads() -> ThreadPool:
+    """Give the running loop, which is our own, a pool whose threads do not keep the program alive."""
+    pool = ThreadPool(DaemonThreads(THREADS_MAX, "asyncio"), THREADS_MAX)
+    asyncio.get_running_loop().set_default_executor(pool)
+    return pool
+
+
+def watch_threads(loop: asyncio.AbstractEventLoop, threads_max: int | None) -> ThreadPool | None:
+    """Return the pool of ``loop``, with ``threads_max`` threads if that is given. All nodes of a loop share it.
+
+    None: the loop runs in virtual time, or the program has given it an executor of a class of its own.
+    """
+    if getattr(loop, "is_virtual", False):
+        return None
+    pool = _default_executor(loop) or ThreadPoolExecutor(THREADS_MAX, "asyncio")
+    if not isinstance(pool, ThreadPool):
+        if type(pool) is not ThreadPoolExecutor and threads_max is None:
+            return None
+        pool = ThreadPool(pool, getattr(pool, "_max_workers", 0))
+        loop.set_default_executor(pool)
+    if threads_max is not None:
+        pool.resize(threads_max)
+    return pool
+
+
+def _default_executor(loop: asyncio.AbstractEventLoop) -> Executor | None:
+    """No event loop has a method for this, and uvloop has no attribute either."""
+    held = [getattr(loop, "_default_executor", None), *gc.get_referents(loop)]
+    return next((each for each in held if isinstance(each, Executor)), None)
+
+
+class ThreadPool(ThreadPoolExecutor):
+    """Runs functions in ``threads``, which has ``threads_max`` threads. asyncio insists on the base class."""
+
+    def __init__(self, threads: Executor, threads_max: int) -> None:
+        super().__init__(max_workers=1)  # starts no thread: ``submit`` is our own
+        self.threads_max = threads_max
+        self._executor = threads
+        self._lock = threading.RLock()  # a finalizer may cancel a function while this thread holds it
+        self._waiting: OrderedDict[object, float] = OrderedDict()  # since when, the oldest first
+        self._running: dict[object, tuple[str, str]] = {}  # the names of the thread and the function
+        self._is_watched = False
+        self._warnings = RateLimit(LOG_INTERVAL_MS)
+
+    @property
+    def busy_count(self) -> int:
+        return len(self._running)
+
+    @property
+    def waiting_count(self) -> int:
+        return len(self._waiting)
+
+    @property
+    def functions(self) -> list[str]:
+        """What runs in the threads."""
+        return [f"{thread} ({function})" for thread, function in self._running.copy().values()]
+
+    def problem(self) -> str:
+        """Return what keeps the threads busy; nothing unless functions wait for one."""
+        names = Counter(function for _, function in self._running.copy().values())
+        if not self._waiting or names.total() < self.threads_max:
+            return ""
+        shown = ", ".join(f"{name} ({count})" for name, count in names.most_common(NAMES_SHOWN))
+        others = " and others" if len(names) > NAMES_SHOWN else ""
+        return FULL.format(self.threads_max, shown + others, self.waiting_count)
+
+    def resize(self, threads_max: int) -> None:
+        """Run later functions in up to ``threads_max`` threads. The old threads end after their work."""
+        if threads_max != self.threads_max:
+            kind = DaemonThreads if isinstance(self._executor, DaemonThreads) else ThreadPoolExecutor
+            self._executor, self.threads_max = kind(threads_max, "asyncio"), threads_max
+
+    def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
+        ticket = object()
+        with self._lock:
+            self._waiting[ticket] = time.monotonic()
+        try:
+            future = self._executor.submit(self._call, ticket, partial(function, *arguments, **keywords))
+        except BaseException:
+            self._end_wait(ticket)
+            raise
+        future.add_done_callback(lambda _: self._end_wait(ticket))  # it may be cancelled before it runs
+        if not self._is_watched and self.busy_count + self.waiting_count > self.threads_max:
+            self._watch()
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        self._executor.shutdown(wait, cancel_futures=cancel_futures)
+
+    def _call(self, ticket: object, work: partial[T]) -> T:
+        self._running[ticket] = threading.current_thread().name, _name_of(work)
+        self._end_wait(ticket)
+        try:
+            return work()
+        finally:
+            del self._running[ticket]
+
+    def _end_wait(self, ticket: object) -> None:
+        with self._lock:
+            self._waiting.pop(ticket, None)
+
+    def _watch(self) -> None:
+        """Warn if a function has waited for too long, and look again as long as any waits."""
+        now_s, loop = time.monotonic(), asyncio._get_running_loop()
+        with self._lock:
+            since_s = next(iter(self._waiting.values()), None)
+        self._is_watched = since_s is not None and loop is not None
+        if since_s is None or loop is None:
+            return
+        loop.call_later(WAIT_S_MAX, self._watch, context=Context())
+        problem = self.problem() if now_s - since_s >= WAIT_S_MAX else ""
+        if problem and self._warnings.allows("", int(now_s * 1000)):
+            fields = log_fields("threads.full", threads_max=self.threads_max, waiting_count=self.waiting_count)
+            log.warning("a function has waited %.0f s for a thread. %s", now_s - since_s, problem, extra=fields)
+
+
+def _name_of(work: partial[Any]) -> str:
+    """The function behind the partial objects, and the ``Context.run`` in which asyncio wraps it."""
+    function: Any = work
+    while isinstance(function, partial):
+        is_wrapped = function.args and isinstance(getattr(function.func, "__self__", None), Context)
+        function = function.args[0] if is_wrapped else function.func
+    return str(getattr(function, "__qualname__", type(function).__qualname__))
