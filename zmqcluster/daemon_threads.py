@@ -18,7 +18,7 @@ from concurrent.futures import Executor, Future
 from functools import partial
 from typing import Any, TypeVar
 
-__all__ = ["DaemonThreads", "in_own_thread"]
+__all__ = ["DaemonThreads", "in_own_thread", "is_late_thread"]
 
 T = TypeVar("T")
 
@@ -32,6 +32,11 @@ async def in_own_thread(name: str, function: Callable[..., T], *arguments: Any) 
         return await asyncio.get_running_loop().run_in_executor(thread, function, *arguments)
     finally:
         thread.shutdown()
+
+
+def is_late_thread(error: BaseException) -> bool:
+    """Whether ``error`` says that no thread can start, because the program exits. Python 3.12.0 to 3.12.2 raise it."""
+    return isinstance(error, RuntimeError) and "new thread at interpreter shutdown" in str(error)
 
 
 class DaemonThreads(Executor):
@@ -66,7 +71,7 @@ class DaemonThreads(Executor):
             self._end()
 
     def _has_thread(self) -> bool:
-        """Start a thread if none is idle. False: there is none, as Python 3.12.0 to 3.12.2 start none at the exit."""
+        """Start a thread if none is idle. False: there is none, and it is too late for one."""
         if not self._idle.empty():
             self._idle.get()
         elif self._threads_count < self._threads_max:
@@ -75,7 +80,7 @@ class DaemonThreads(Executor):
                 threading.Thread(target=_serve, args=(self._work, self._idle), name=name, daemon=True).start()
                 self._threads_count += 1
             except RuntimeError as error:
-                if not self._threads_count and "shutdown" not in str(error):
+                if not self._threads_count and not is_late_thread(error):
                     raise
         return self._threads_count > 0
 

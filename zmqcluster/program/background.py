@@ -33,7 +33,7 @@ from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
 from zmqcluster.cluster.workers.outbox import current_outbox
-from zmqcluster.daemon_threads import in_own_thread
+from zmqcluster.daemon_threads import in_own_thread, is_late_thread
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.program.child_exit import call_at_child_exit
 from zmqcluster.program.iteration import Iteration
@@ -282,9 +282,10 @@ class Background:
             with asyncio.Runner(loop_factory=fastest_loop()) as runner:
                 runner.run(self._serve(started))
         except BaseException as error:
-            if started.done():
+            if not started.done():
+                started.set_exception(error)
+            elif not is_late_thread(error):  # asyncio wants a thread to close our pool, which has no work left
                 raise
-            started.set_exception(error)
 
     async def _serve(self, started: Future[_NodeThread]) -> None:
         loop, stopping = asyncio.get_running_loop(), asyncio.Event()

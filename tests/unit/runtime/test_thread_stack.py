@@ -11,13 +11,11 @@ from tests.support.node_process import ROOT
 
 def test_finalizers_do_not_free_the_frames_that_are_read() -> None:
     """Without the pause of the collector, Python 3.11 ends with a segmentation fault."""
-    ran = subprocess.run(
-        [sys.executable, "-m", "tests.support.stack_reading"], cwd=ROOT, capture_output=True, text=True
-    )
+    command = [sys.executable, "-m", "tests.support.stack_reading"]
+    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "True\n", "")
 
 
 def test_no_other_module_reads_the_frames_of_threads() -> None:
-    assert [path for path, text in sources(ROOT).items() if "_current_frames" in text] == [
-        "zmqcluster/runtime/thread_stack.py"
-    ]
+    readers = [path for path, text in sources(ROOT).items() if "_current_frames" in text]
+    assert readers == ["zmqcluster/runtime/thread_stack.py"]
