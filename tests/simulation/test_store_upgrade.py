@@ -10,7 +10,6 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.otp.durable.state_format import decode_entries
-from zmqcluster.protocol.session.handshake import RECEIPTS
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key, Saved
@@ -68,7 +67,7 @@ def test_a_node_that_has_refused_a_peer_of_the_first_release_changes_nothing(mon
 
     def as_first_release(node: zc.Node, endpoints):
         if node.name.startswith("b@"):
-            node.capabilities = tuple(each for each in node.capabilities if each != RECEIPTS)
+            node.capabilities = tuple(each for each in node.capabilities if each != "receipts")
         return describe(node, endpoints)
 
     async def start() -> None:

@@ -23,6 +23,7 @@ NETLAB = "tests/netlab/"  # its tests take turns on a machine, so a second part 
 # What depends on the interpreter: the compiled core and the shapes of classes, asyncio, threads, and the exit.
 IN_EACH_PART = (
     "tests/cluster/test_process_pools.py",
+    "tests/cluster/test_program_exit.py",
     "tests/cluster/test_shutdown.py",
     "tests/cluster/test_threads.py",
     "tests/conformance/test_asyncio_interoperability.py",

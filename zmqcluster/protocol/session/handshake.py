@@ -45,10 +45,9 @@ VERSION_MAX = 1
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
 OLDEST_RELEASE = "0.2.0"
-RECEIPTS = "receipts"
 REQUIRED = (  # see docs/internals/wire-format.md
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
-    *("errors", RECEIPTS, "notes", "deadlines", "pressure", "mail", "shards"),
+    *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards"),
 )
 TOO_OLD = (
     f"runs a release before {OLDEST_RELEASE}: upgrade the cluster to zmqcluster {OLDEST_RELEASE} first, "
