@@ -153,7 +153,8 @@ class Parser:
         state = _state_of(line) if is_state else None
         key = Key(_text_of(line, "kind"), _text_of(line, "name"))
         if self.key is not None and (is_state or key != self.key):
-            raise ValueError(f"the last line of {self.key.kind} {self.key.name!r} is missing before it")
+            missing = f"the last line of {self.key.kind} {self.key.name!r} is missing before it"
+            raise ValueError(missing if is_state else f"it is of {key.kind} {key.name!r}, and {missing}")
         if state is not None:
             _check_fields(line, *STATE_FIELDS)
             yield from self._begin(key, state, line)
