@@ -10,11 +10,19 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import sys
 from functools import partial
 
 from zmqcluster.commands.chosen_store import run_with_store, store_name
-from zmqcluster.commands.command import DONE, FAILED, Command, Options, add_security, security_of
+from zmqcluster.commands.command import (
+    DONE,
+    FAILED,
+    Command,
+    Options,
+    add_security,
+    print_remark,
+    print_text,
+    security_of,
+)
 from zmqcluster.errors import ClusterError, ConfigError, NoProcessError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
@@ -52,7 +60,7 @@ def _perform(options: Options) -> int:
         if run_with_store(partial(_show, stages), of_store, only_reads=options.check) != DONE:
             return FAILED
         if stages != [Stage.UPGRADED] and not options.force and (obstacles := _check_nodes(options)):
-            print("zmqcluster: the store is not upgraded:", *obstacles, sep="\n  ", file=sys.stderr)
+            print_remark("\n".join(["zmqcluster: the store is not upgraded:", *obstacles]))
             return FAILED
     return DONE if options.check else run_with_store(_migrate, of_store)
 
@@ -75,7 +83,7 @@ async def _print_stage(store: Store) -> Stage:
     stage = await store.stage()
     counts = "; {} of {} migrations".format(*await store.schema()) if isinstance(store, SqlStore) else ""
     format_text = "format 2, so no rollback to 0.1.0" if stage is Stage.UPGRADED else "format 1"
-    print(f"stage: {stage.value} ({format_text}{counts})", flush=True)
+    print_text(f"stage: {stage.value} ({format_text}{counts})")
     return stage
 
 
@@ -88,7 +96,7 @@ async def _migrate(store: Store, _: Options) -> int:
         if isinstance(store, SqlStore):
             await store.migrate()
     except NotMigrated as problem:
-        print(f"zmqcluster: {store!r} is not migrated: {problem}", file=sys.stderr)
+        print_remark(f"zmqcluster: {store!r} is not migrated: {problem}")
     if stage in (Stage.NEW, Stage.SHARED):
         await change_to_upgraded([store])
     return DONE if await _print_stage(store) is Stage.UPGRADED else FAILED
@@ -99,11 +107,11 @@ def _check_nodes(options: Options) -> list[str]:
     target = None if options.node is None else full_name_of(options.node)
     names = [target] if target else [entry.name for entry in list_entries() if entry.is_alive]
     if not names:
-        print("nodes: none runs on this host; those of other hosts are checked only with --node")
+        print_text("nodes: none runs on this host; those of other hosts are checked only with --node")
         return []
     obstacles = run_hidden_node(_obstacles, names, peer=target, purpose="upgrade", **security_of(options))
     if ready := [name for name, obstacle in obstacles.items() if not obstacle]:
-        print(f"nodes that are ready: {', '.join(ready)}", flush=True)
+        print_text(f"nodes that are ready: {', '.join(ready)}")
     return [obstacle for obstacle in obstacles.values() if obstacle]
 
 
