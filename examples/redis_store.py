@@ -41,6 +41,8 @@ return accepted
 class RedisStore:
     """A hash for each kind of server: by name, the revision, writer, version and state. Alarms are in a sorted set."""
 
+    forget_step = 1_000_000  # as in SAVE
+
     def __init__(self, url: str) -> None:
         self._redis: Any = redis.asyncio.from_url(url)  # its types do not distinguish bytes from str
         self._save: Any = self._redis.register_script(SAVE)

@@ -149,7 +149,7 @@ from zmqcluster.errors import (
     NotInProcess, NotRegistered, Overloaded, ProcessExit, Refusal, ServerExited, SeveralNodes, UnsendableReply,
     UsageError, find_process_exit,
 )
-from zmqcluster.exits import Crashed, ExitReason, Kill, Killed, NoConnection, NoProcess, Normal, Shutdown
+from zmqcluster.exits import Crashed, ExitReason, Kill, Killed, NoConnection, NoProcess, Normal, Shutdown, Superseded
 
 cdef extern from "pthread.h":
     """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
 from typing import Any
 
@@ -10,9 +11,13 @@ import pytest
 from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
 from zmqcluster.cluster.workers.mail.sends import OnCommit
 from zmqcluster.core import current_scheduler
+from zmqcluster.otp.durable.change_batch import ChangeBatch
+from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
+from zmqcluster.otp.durable.forgetting import delete_state
 from zmqcluster.otp.durable.mail.body import Body, with_body
 from zmqcluster.otp.durable.mail.delivery import Delivery
 from zmqcluster.otp.durable.mail.inbox import Inbox
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Letter, RowChange
@@ -22,10 +27,12 @@ __all__ = [
     "delay_is_ignored",
     "delete_in_own_transaction",
     "hint_taken_for_the_message",
+    "lost_answer_is_forgotten_at_a_stop",
     "lost_hint_is_not_made_up_for",
     "repeated_batch_applied_twice",
     "retry_loses_its_place",
     "rows_of_later_handlers_are_dropped",
+    "self_deletion_is_not_fenced",
 ]
 
 
@@ -94,3 +101,32 @@ def rows_of_later_handlers_are_dropped(patch: pytest.MonkeyPatch) -> None:
         extend(writes, key, later)
 
     patch.setattr(WriteSet, "extend", extend_without_rows)
+
+
+def self_deletion_is_not_fenced(patch: pytest.MonkeyPatch) -> None:
+    """A worker that forgets itself deletes whatever revision is the newest."""
+
+    async def run(deletion: FencedDeletion) -> Any:
+        return await delete_state(deletion._instance.writer.store, deletion._instance.store_key)
+
+    patch.setattr(FencedDeletion, "run", run)
+
+
+def lost_answer_is_forgotten_at_a_stop(patch: pytest.MonkeyPatch) -> None:
+    """A node that stops repeats an interrupted request as if it were the first, and its servers wait for that."""
+    save, on_exit = ChangeBatch._save, SavedState.on_exit
+
+    async def save_without_memory(batch: ChangeBatch, changes: Any) -> Any:
+        try:
+            return await save(batch, changes)
+        except asyncio.CancelledError:
+            batch._has_failed = batch.has_lost_answer = False
+            raise
+
+    def keep_replies(state: SavedState) -> None:
+        with patch.context() as inner:
+            inner.setattr(SavedState, "has_unsaved", lambda state: False)
+            on_exit(state)
+
+    patch.setattr(ChangeBatch, "_save", save_without_memory)
+    patch.setattr(SavedState, "on_exit", keep_replies)

@@ -2,6 +2,7 @@
 
 At every commit: the balances and the cheques under way add up to what the bank began with, and each audit log agrees
 with its balance. After every fault: no order is paid or settled twice, early, or out of order for its pair.
+Beside the accounts, deposit boxes forget themselves if they are empty: no deposit is ever deleted, or there twice.
 After the last heal: every acknowledged order is paid, every cheque has arrived or was refunded, and no letter is left.
 
 ``python -m tests.simulation.bank_faults 17`` runs one seed, and prints its trace; with ``200 5000`` it runs that range.
@@ -23,20 +24,21 @@ from tests.simulation.durable_campaign import JOIN_MS_MAX, TIMING, here
 from tests.simulation.durable_faults import FaultyStore
 from tests.simulation.faults_under_load import FaultsUnderLoad
 from tests.support import bank
-from tests.support.bank import ACCOUNTS, KIND, Book, Order
+from tests.support.bank import ACCOUNTS, BOX_KIND, BOXES, KIND, Book, Order
 from zmqcluster.core import decode
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.state_format import decode_state
 from zmqcluster.stores.row_store import RowChange, Stage
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation
+from zmqcluster.testing.simulated_network import short_name
 
 __all__ = ["BankStore", "run_seed"]
 
 KEYS = [f"account {number}" for number in range(4)]
 FAULTS = ["cut", "cut_one_way", "blip", "reset", "crash", "crash", "restart", "bounce", "leave", "stall", "heal"]
 FAULTS += ["lose_store", "find_store", "freeze_minority", "block_minority", "cut_minority", "cut_minority", "idle"]
-FAULTS += ["blackout", "rolling_restart"]
+FAULTS += ["blackout", "rolling_restart", "stop_after_lost_answer", "stop_after_lost_answer"]
 FAULTS_COUNT = (1, 4)  # per run, from and to
 ORDERS_COUNT = (1, 4)  # at a time
 PAUSES_MS = (5, 20, 50, 100, 400, 1_500)  # from the orders to the fault, which mostly meets them under way
@@ -44,6 +46,8 @@ FATES = {"accepted": 0.75, "refused": 0.2, "void": 0.05}
 POISON_SHARE = 0.1  # of the seeds, because the retries of a poison cheque take long
 LOSS_SHARES = (0.0, 0.03, 0.1)  # of the requests of a run that lose their answer; as many arrive late
 LATE_S = (0.0, 1.5)
+RECONNECT_S = (0.0, 2.0)  # of a node whose request has hung
+HUNG_S = 30.0  # until a request without an answer times out
 SETTLE_MS_MAX = 120_000  # after the last heal; a poison cheque holds up its pair for 30 s
 
 T = TypeVar("T")
@@ -60,12 +64,25 @@ class BankStore(FaultyStore):
         self.problems: list[str] = []  # of the first commit that had any
         self.counts: Counter[str] = Counter()  # of what has happened
         self.note: Callable[[str, str], None] = lambda who, event: None
+        self.hangs_for: str | None = None  # the next commit with rows of this node gets no answer
+        self._reconnecting: set[str] = set()
         self._changed: set[str] = set()
         self._requests = count()
         self._last_requests: dict[tuple[Key, str], int] = {}  # by key and writer
 
     async def save(self, changes: list[Change]) -> list[bool]:
-        return await self._request(self.commit, changes, next(self._requests))
+        node = short_name(zc.node().name)
+        if node in self._reconnecting:
+            self._reconnecting.remove(node)
+            await asyncio.sleep(self._chance.uniform(*RECONNECT_S))
+        accepted = await self._request(self.commit, changes, next(self._requests))
+        if node == self.hangs_for and any(isinstance(each, RowChange) and each.rows.written for each in changes):
+            self.hangs_for = None
+            self._reconnecting.add(node)
+            self._count("commit hangs")
+            await asyncio.sleep(HUNG_S)
+            raise TimeoutError("the answer has not arrived in time")
+        return accepted
 
     async def commit(self, changes: list[Change], request: int) -> list[bool]:
         """As in PostgreSQL, a late request overwrites no later state of its writer. A RowChange has its own number."""
@@ -101,11 +118,20 @@ class BankStore(FaultyStore):
         return answer
 
     def _save(self, change: Change) -> bool:
+        deposits = self.deposits(change.key.name) if change.key.kind == BOX_KIND else None
         is_accepted = super()._save(change)
+        if deposits is not None and change.state is None:
+            self._count("box is forgotten" if is_accepted else "deletion is refused", f": {change.key.name}")
+            if is_accepted and deposits:
+                self.problems.append(f"{change.key.name} is forgotten with the deposits {deposits}")
         if change.key.kind == KIND:
             self._changed.add(change.key.name)
             self._count("accepted" if is_accepted else "refused", f": {change.key.name} of {change.writer}")
         return is_accepted
+
+    def deposits(self, box: str) -> list[int]:
+        saved = self._row(Key(BOX_KIND, box))[1].state
+        return [] if saved is None else decode_state(saved)["deposits"]
 
     def audit(self) -> None:
         """Read the books that a commit may have changed, and check the sums."""
@@ -144,6 +170,10 @@ class BankCampaign(FaultsUnderLoad):
         self.acknowledged: set[int] = set()
         self.repeated: list[tuple[str, str, Order]] = []  # style, payer, order: those with an idempotency key
         self.enqueued: list[tuple[str, int, int]] = []  # payer, and two orders that were enqueued one after the other
+        self.boxes: list[str] = []  # each is opened empty, and gets deposits and requests to close while it is new
+        self.deposited: dict[int, str] = {}  # the box of each acknowledged deposit
+        self._deposits = count(1)
+        self._is_stopping = False
         self.problems: list[str] = []
 
     def run(self) -> None:
@@ -200,6 +230,30 @@ class BankCampaign(FaultsUnderLoad):
             self.simulation.stop(name)
             self.simulation.restart(name)
 
+    def stop_after_lost_answer(self) -> None:
+        """A commit is applied, its answer never comes, and its node stops while the workers are called."""
+        if (name := self._victim()) is None:
+            return
+        others = [node for node in self.awake if node != name]
+        self.store.hangs_for, self._is_stopping = name, True
+        if others:
+            self.call_through_stop(self.chance.choice(others))
+        self.simulation.run_ms(250)
+        self.simulation.stop(name)
+        self.store.hangs_for, self._is_stopping = None, False
+
+    def call_through_stop(self, node: str) -> None:
+        """Place orders whose callers outlast a stop, and keep changing the accounts, so that successors commit."""
+        for payer in KEYS:
+            self.simulation.spawn(node, self._order, "patient call", payer, self._new_order("patient call"))
+        self.simulation.spawn(node, self._keep_calling, [ACCOUNTS[key].visit for key in KEYS])
+
+    async def _keep_calling(self, methods: list[Any], *arguments: Any) -> None:
+        while self._is_stopping:
+            await asyncio.sleep(0.2)
+            calls = (self._try("visit", method.within(0.8), *arguments) for method in methods)
+            await asyncio.gather(asyncio.sleep(0.8), *calls)
+
     def end_faults(self) -> None:
         self.find_store()
         self.store.loss_share = 0.0
@@ -208,6 +262,8 @@ class BankCampaign(FaultsUnderLoad):
     # --- callers
 
     def call_some(self) -> None:
+        if self.awake:
+            self._use_boxes()
         for _ in range(self.chance.randint(*ORDERS_COUNT) if self.awake else 0):
             node, payer = self.chance.choice(self.awake), self.chance.choice(KEYS)
             style = self.chance.choice(["call", "call", "once", "enqueue", "enqueue once", "enqueue later", "visit"])
@@ -221,6 +277,24 @@ class BankCampaign(FaultsUnderLoad):
             else:
                 for order in orders:
                     self.simulation.spawn(node, self._order, style, payer, order)
+
+    def _use_boxes(self) -> None:
+        """Deposit into the last box, and ask it to close from any node, which may have a stale instance; open one."""
+        choice, spawn = self.chance.choice, self.simulation.spawn
+        for box in self.boxes[-1:]:
+            spawn(choice(self.awake), self._deposit, box, next(self._deposits), self.chance.uniform(0.0, 0.2))
+            spawn(choice(self.awake), self._close, box, self.chance.uniform(0.0, 0.2))
+        self.boxes.append(f"box {len(self.boxes)}")
+        spawn(choice(self.awake), self._try, f"open {self.boxes[-1]}", BOXES[self.boxes[-1]].open)
+
+    async def _deposit(self, box: str, number: int, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
+        if await self._try(f"deposit {number} into {box}", BOXES[box].deposit, number):
+            self.deposited[number] = box
+
+    async def _close(self, box: str, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
+        await self._try(f"close {box}", BOXES[box].close_if_empty)
 
     def read_on(self, node: str) -> None:
         self.simulation.spawn(node, self._try, "read", self._read, self.chance.choice(KEYS))
@@ -247,6 +321,8 @@ class BankCampaign(FaultsUnderLoad):
             method = method.once(f"order {order.number}")
         elif style.endswith("later"):
             method = method.after(0.5)
+        elif style.startswith("patient"):
+            method = method.within(HUNG_S)
         if is_done := await self._try(f"{style} of {payer}, {order}", method, order):
             self.acknowledged.add(order.number)
         return is_done
@@ -279,6 +355,11 @@ class BankCampaign(FaultsUnderLoad):
     def check(self) -> None:
         problems = [*self.store.problems, *self.problems, *bank.wrong(self.store.books, self.orders)]
         problems += self._overtaken()
+        for box in self.boxes:
+            saved = self.store.deposits(box)
+            problems += [f"{box} has a deposit twice: {saved}"] * (len(saved) > len(set(saved)))
+        lost = [number for number, box in self.deposited.items() if number not in self.store.deposits(box)]
+        problems += [f"the deposit {number} was acknowledged, and is gone" for number in lost]
         assert not problems, "\n".join(problems)
 
     def _overtaken(self) -> Iterable[str]:

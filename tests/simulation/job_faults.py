@@ -63,6 +63,10 @@ class JobCampaign(BankCampaign):
             else:
                 self.read_on(node)
 
+    def call_through_stop(self, node: str) -> None:
+        self.call_some()
+        self.simulation.spawn(node, self._keep_calling, [BUILDERS[key].job_id for key in KEYS], 0)
+
     def read_on(self, node: str) -> None:
         """A call starts a second instance of a worker whose node is unreachable."""
         self.simulation.spawn(node, self._try, "visit", BUILDERS[self.chance.choice(KEYS)].job_id, 0)

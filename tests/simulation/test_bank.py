@@ -28,6 +28,7 @@ def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
 
 def test_seeds_have_refunds_stale_instances_and_lost_answers() -> None:
     wanted = {"refunded", "refused", "commit arrives late", "commit loses its answer", "read_mail loses its answer"}
+    wanted |= {"commit hangs", "box is forgotten", "deletion is refused"}
     counts: Counter[str] = Counter()
     for seed in range(SEEDS_PER_BUG):
         counts += run_seed(seed).counts
@@ -53,6 +54,8 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
         (bank_bugs.retry_loses_its_place, "was overtaken"),
         (bank_bugs.delay_is_ignored, "is early"),
         (bank_bugs.rows_of_later_handlers_are_dropped, "the audit log says"),
+        (bank_bugs.self_deletion_is_not_fenced, "is forgotten with the deposits"),
+        (bank_bugs.lost_answer_is_forgotten_at_a_stop, r"is paid \d times|has a deposit twice"),
     ],
 )
 def test_planted_bug_is_found_by_one_of_a_few_seeds(

@@ -346,7 +346,7 @@ def test_an_instance_without_peers_and_store_does_not_answer(cluster: Simulation
     cluster.store.away = {home}
     cluster.run_ms(3_000)
     cluster.run_on(others[0], lambda: ledgers["x"].add(1))
-    cluster.run_ms(staleness.CUT_S_MAX * 1000 + 10_000)
+    cluster.run_ms(staleness.MISSING_S_MAX * 1000 + 10_000)
     with pytest.raises(zc.CallTimeout, match="the store cannot be reached"):
         cluster.run_on(home, lambda: ledgers["x"].read())
 

@@ -19,9 +19,22 @@ from typing import ClassVar, NamedTuple
 
 import zmqcluster as zc
 
-__all__ = ["ACCOUNTS", "KIND", "Book", "Entry", "Order", "main", "random_order", "unbalanced", "unfinished", "wrong"]
+__all__ = [
+    "ACCOUNTS",
+    "BOXES",
+    "BOX_KIND",
+    "KIND",
+    "Book",
+    "Entry",
+    "Order",
+    "main",
+    "random_order",
+    "unbalanced",
+    "unfinished",
+    "wrong",
+]
 
-KIND = "test bank"
+KIND, BOX_KIND = "test bank", "test bank boxes"
 OPENING_BALANCE = 1_000_000
 CHEQUE = re.compile(rb"cheque (\d+) over (\d+);")
 CLOCK_ERROR_S = 0.002  # due times are whole milliseconds
@@ -102,12 +115,33 @@ class Account(zc.GenServer, durable=KIND):
         self.audit.append(Entry(what, number, change, now_s()))
 
 
+class Box(zc.GenServer, durable=BOX_KIND):
+    """A deposit box, which forgets itself if it is empty."""
+
+    sleep_after_s: ClassVar = 10.0
+    is_open: bool = False
+    deposits: list[int] = []
+
+    @zc.call
+    def open(self) -> None:
+        self.is_open = True
+
+    @zc.call
+    def deposit(self, number: int) -> None:
+        self.deposits.append(number)
+
+    @zc.call
+    async def close_if_empty(self) -> bool:
+        return not self.deposits and await zc.forget(BOX_KIND, zc.own_key())
+
+
 ACCOUNTS = zc.Workers(Account, supervisor=zc.ClusterSupervisor(KIND, redistribute=True))
+BOXES = zc.Workers(Box)
 
 
 async def main() -> None:
     """Run the accounts; the main function of a node."""
-    await zc.Supervisor.start_link([ACCOUNTS])
+    await zc.Supervisor.start_link([ACCOUNTS, BOXES])
     await zc.forever()
 
 

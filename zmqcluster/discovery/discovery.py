@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence, Set
 from difflib import get_close_matches
 from inspect import signature
 from random import Random
@@ -90,6 +90,7 @@ class Discovery(ABC):
     any_port = False  # whether a node without a port in its name may use any free one, because others find out which
     expects_peers = True  # whether a node that never finds one says so in its log and metrics
     interval_s = 5.0
+    _may_miss_nodes = True  # whether a partition can hide nodes from ``find``
 
     def __init__(self, **options: Unpack[DiscoveryOptions]) -> None:
         self._check(options)
@@ -197,6 +198,15 @@ class Discovery(ABC):
     def knows(self, node: str) -> bool:
         """Return whether the last answer had ``node``."""
         return node in self._known
+
+    def unreached(self, connected: Set[str]) -> set[str]:
+        """Return the other nodes of the last answer that are not connected.
+
+        Behind a partition a topology may find nobody. Its label then stands for the nodes that it cannot name.
+        """
+        if not connected and self._may_miss_nodes and self.nobody():
+            return {self.label}
+        return self._known.keys() - connected - {self._node.name}
 
     # --- finding
 

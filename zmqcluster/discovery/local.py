@@ -34,6 +34,7 @@ class Local(Discovery):
 
     any_port = True
     interval_s = 0.5
+    _may_miss_nodes = False
 
     def __init__(self, run_dir: str | Path | None = None, **options: Unpack[DiscoveryOptions]) -> None:
         super().__init__(**options)

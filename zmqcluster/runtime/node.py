@@ -506,6 +506,12 @@ class Node:
         nobody = [ask() for ask in asked if ask is not None]
         return [*(f"{peer}: {problem}" for peer, problem in problems), *filter(None, nobody)]
 
+    def unreached_nodes(self) -> set[str]:
+        """Return the nodes that a topology lists and that are not connected; see ``Discovery.unreached``."""
+        up = self.links.up if self.links else {}
+        asked = [getattr(topology, "unreached", None) for topology in self.topologies]
+        return {name for ask in asked if ask is not None for name in ask(up.keys())}
+
     def watch(self, callback: Callable[[NodeEvent], None]) -> Callable[[], None]:
         """Call ``callback`` with each NodeUp and NodeDown of a visible node, for code outside of processes.
 

@@ -3,6 +3,9 @@
 A restored row may still name a running server as its writer, so the store would accept that server's next change, which
 undoes the restore. One row is enough to notice it: every backup from before a node's last commit has a lower revision
 of the rows in that commit, or lacks them.
+
+A row is also gone when its tombstone has expired. So that it sees the tombstone before that, the state writer checks an
+empty list of changes every few seconds while it has nothing else to check.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ class LastCommit:
 
     def key_for(self, changes: list[Change]) -> Key | None:
         """Return the row to verify before these changes; none for deletions, whose callers cannot handle the error."""
-        if any(change.state is not None for change in changes):
+        if not changes or any(change.state is not None for change in changes):
             return self.key
         if any(change.key == self.key for change in changes):
             self.key = None

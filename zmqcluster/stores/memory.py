@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 
 from zmqcluster.stores.memory_tables import MailTable, RowTable
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
+from zmqcluster.stores.sql_rows import FORGET_STEP
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["MemoryStore"]
@@ -14,6 +15,8 @@ __all__ = ["MemoryStore"]
 
 class MemoryStore:
     """Keeps what is saved as long as the object lives. Each request takes ``delay_s``."""
+
+    forget_step = FORGET_STEP
 
     def __init__(self, delay_s: float = 0.0) -> None:
         self.rows: dict[Key, tuple[str, Saved]] = {}  # with its last writer
@@ -137,14 +140,15 @@ class MemoryStore:
         return saved.revision in (0, change.loaded) or change.writer == writer
 
     def _save(self, change: Change) -> bool:
-        if change.state is not None and not self._accepts(change):
+        revision = self._row(change.key)[1].revision
+        if not (self._accepts(change) or (change.state is None and revision < change.loaded + FORGET_STEP)):
             return False
         if isinstance(change, RowChange):
             if self._is_repeated(change):
                 return True
             if not self._save_rows(change):
                 return False
-        revision = (self._row(change.key)[1].revision or change.loaded) + 1
+        revision = revision + (FORGET_STEP if change.state is None else 1) if revision else change.loaded + 1
         self.rows[change.key] = (change.writer, Saved(revision, change.version, change.state))
         self.alarms.pop(change.key, None)
         if change.wake_ms is not None:

@@ -70,7 +70,7 @@ class LoadingChild:
     both cases the child's own process loads it again.
     """
 
-    __slots__ = ("_children", "_key", "_run", "_version", "_writer")
+    __slots__ = ("_asked_s", "_children", "_key", "_run", "_version", "_writer")
 
     def __init__(self, children: LoadingChildren, run: int, writer: StateWriter, key: Key, version: int) -> None:
         self._children = children
@@ -78,6 +78,7 @@ class LoadingChild:
         self._writer = writer
         self._key = key
         self._version = version
+        self._asked_s = writer.now_s()
 
     def done(self) -> bool:
         return self._run not in self._children.starts
@@ -87,7 +88,7 @@ class LoadingChild:
         if saved is None or (saved.version != self._version and saved.state is not None):
             loaded.append((self._run, None))
         else:
-            loaded.append((self._run, (self._writer, self._key, saved)))
+            loaded.append((self._run, (self._writer, self._key, saved, self._asked_s)))
         if len(loaded) == 1:
             send(self._children.supervisor, StatesLoaded())
 

@@ -43,6 +43,7 @@ cdef class ChangeQueue:
         self.replied_bytes = 0
         for state in self.queue[:count_max]:
             state.sent_number = state.change_number
+            state.is_change_sent = not state.only_checks
             if state.only_checks:
                 unchanged.append(state)
                 checks.append(CommitTracker.last_change(state, change_type))

@@ -2,6 +2,7 @@
 #
 #    saved_number <= sent_number <= change_number        committed, in the open request, the latest
 #
+# A revision check is numbered like a change, so ``stored_number`` has the last one that may have changed the store.
 # After the store has refused a change, ``sent_number`` is NEVER_SENT. See durable_server.pxi for the path of a commit.
 
 cdef Py_ssize_t LARGE_STATE_BYTES = constants.LARGE_STATE_BYTES
@@ -28,8 +29,9 @@ cdef class CommitTracker(UseEntry):
     cdef readonly uint64_t change_number
     cdef uint64_t sent_number
     cdef uint64_t saved_number
+    cdef uint64_t stored_number
     cdef readonly double used_s         # time of the last message
-    cdef double confirmed_s             # start of the last request that found this instance up to date
+    cdef public double confirmed_s      # start of the last request that found this instance up to date
     cdef UseOrder order                 # None until its ``init`` has returned
     cdef readonly Flag is_awake         # it is in that order
     cdef Flag is_sealed                 # see select_unsealed
@@ -38,7 +40,9 @@ cdef class CommitTracker(UseEntry):
     cdef public Flag is_in_once         # a ``once`` call is running: nothing is settled until it has its reply
     cdef readonly Flag only_checks      # it is queued for a revision check, not for a change
     cdef Flag may_skip_check            # it waits for nothing but the check of ``check_if_due``
-    cdef Flag is_refused                # the store has refused a change: nothing is saved any more
+    cdef Flag is_change_sent            # ``sent_number`` is a change, not a revision check
+    cdef public Flag is_stored          # it has loaded or committed a state
+    cdef readonly Flag is_refused       # the store has refused a change: nothing is saved any more
     cdef readonly Flag has_served       # it has taken a call or a cast
     cdef public Flag ends_by_itself     # by an exception or a Stop, other than in an alarm
     cdef Flag is_hurried                # see draining.pxi, also for the next two
@@ -178,6 +182,10 @@ cdef class CommitTracker(UseEntry):
         self.may_skip_check = 0
         return 0
 
+    def check_now(self):
+        """Hold the next replies until the store has confirmed this instance."""
+        self.check_revision()
+
     def confirm(self, Call promise not None):
         """Reply to ``promise`` when the store has confirmed this instance; it fails if that is stale."""
         self.check_revision()
@@ -251,6 +259,9 @@ cdef class CommitTracker(UseEntry):
     cpdef on_saved(self):
         """Send the replies that waited for the change ``sent_number``."""
         self.saved_number = self.sent_number
+        if self.is_change_sent:
+            self.stored_number = max(self.stored_number, self.sent_number)
+            self.is_stored = 1
         self.confirmed_s = max(self.confirmed_s, self.writer.asked_s)
         self.set_grown(0)
         if self.rows is not None:
@@ -287,6 +298,18 @@ cdef class CommitTracker(UseEntry):
         self.waiter = None
         return 0
 
+    def on_answer_lost(self):
+        """The change ``sent_number`` may be committed, whatever the store has answered to its retry."""
+        if not self.is_refused:
+            self.stored_number = max(self.stored_number, self.sent_number)
+
+    def on_deleting(self):
+        """The running handler may have deleted the state, so its call must not fail as one that had no effect."""
+        cdef Call call = running_call(require_scheduler("forget()").find_pid(self.pid), self)
+        if call is not None:
+            call.changes_before = 0
+            self.stored_number = max(self.stored_number, 1)
+
     def on_refused(self, error, partly_saved_error):
         """The store has refused a change. Fail the held calls as ``fail_held`` does, and hold all later replies."""
         self.is_refused = 1
@@ -316,7 +339,7 @@ cdef class CommitTracker(UseEntry):
             end_store_pause(self)
         for _, call, _, _ in held or ():
             call.is_held = 0
-            call.fail_with(error if self.saved_number <= call.changes_before else partly_saved_error)
+            call.fail_with(error if self.stored_number <= call.changes_before else partly_saved_error)
 
 
 def on_saved_all(states):
@@ -324,3 +347,16 @@ def on_saved_all(states):
     cdef CommitTracker state
     for state in states:
         CommitTracker.on_saved(state)
+
+
+def on_confirmed_all(states, double asked_s):
+    """Record that a request which began at ``asked_s`` has found these servers up to date."""
+    cdef CommitTracker state
+    for state in states:
+        state.confirmed_s = max(state.confirmed_s, asked_s)
+
+
+def find_unconfirmed(list states not None, double since_s):
+    """Return the positions of the servers that have a stored state, and that the store has not confirmed since."""
+    cdef CommitTracker state
+    return [position for position, state in enumerate(states) if state.is_stored and state.confirmed_s < since_s]

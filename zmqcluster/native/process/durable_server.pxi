@@ -109,9 +109,24 @@ cdef int end_state(Process process) except -1:
     cdef CommitTracker state = getattr(process.server, "_saved", None)
     if state is not None and state.order is not None:
         try:
+            if state.is_refused and type(process.outcome) is Superseded:
+                fail_interrupted_call(process, state)
             state.on_exit()
         except Exception as error:
             process.scheduler.report_error(f"zmqcluster: the state of {process!r} failed at its exit", error)
+    return 0
+
+
+cdef Call running_call(Process process, CommitTracker state):
+    """The call whose handler is running, or the receipt of such a cast."""
+    return process.current_message if process is not None and type(process.current_message) is Call else state.receipt
+
+
+cdef int fail_interrupted_call(Process process, CommitTracker state) except -1:
+    """A stale instance has stopped in a handler. Its call can be retried as a held one is, if none of it is saved."""
+    cdef Call call = running_call(process, state)
+    if call is not None and call.state == OPEN and not call.is_held and state.stored_number <= call.changes_before:
+        call.fail_with(errors.NotSaved(*state.store_key))
     return 0
 
 

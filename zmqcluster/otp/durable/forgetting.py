@@ -4,20 +4,26 @@ removes the rows. Mail belongs to the key, and stays.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable
 from typing import Protocol
 from uuid import uuid4
 
-from zmqcluster.core import current_scheduler
-from zmqcluster.errors import CallTimeout, ClusterError, UsageError
+from zmqcluster.core import current_scheduler, dictionary
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import CallTimeout, ClusterError, NotInProcess, ProcessExit, UsageError
+from zmqcluster.exits import Superseded
 from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
+from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.mail.inbox import find_inbox
 from zmqcluster.otp.durable.row_sweep import names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, current_writer
+from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
@@ -45,34 +51,62 @@ async def forget(kind: str, name: str) -> bool:
     defaults. A server that forgets itself stops after the current handler, whose changes are not saved; its rows
     are removed in the background. Messages of ``on_commit`` and ``enqueue`` that wait for it are still delivered.
 
+    If a server forgets itself, or its job does, the deletion is like any of its changes: it waits for the store during
+    an outage, and a stale instance deletes nothing, and stops here.
+
     Raises:
         ConfigError: this node has no store. OSError: the store is unreachable; the state may have been deleted.
         UsageError: a server forgets itself in the handler of a letter.
     """
     writer, key = current_writer(), Key(kind, name)
-    outbox = current_scheduler().node_local.get(OUTBOX)
-    here = writer.instance_of(key)
-    own = here if isinstance(here, SavedState) and here.is_running_now() else None
-    if own is not None:
-        if (inbox := find_inbox(own)) is not None and inbox.running is not None:
-            raise UsageError(IN_LETTER)
-        await own.wait()
-    elif outbox is not None:
+    own, is_beside = _identify_caller(key)
+    if own is not None and (inbox := find_inbox(own)) is not None and inbox.running is not None:
+        raise UsageError(IN_LETTER)
+    if own is None and (outbox := current_scheduler().node_local.get(OUTBOX)) is not None:
         await outbox.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
-    found = await delete_state(writer.store, key)
-    if (steps := STEPS.get()) is not None and steps.attempt.key == key:
-        spawn(remove_rows, writer.store, key, found, writer.unix_ms())  # this job ends with its server
+    found = await _delete(writer, key, own, is_beside)
+    if is_beside or (own is not None and _may_have_rows(found)):  # it ends with its server, or a caller waits for it
+        spawn(remove_rows, writer.store, key, found, writer.unix_ms())
     if found.state is not None:
         if own is not None:
             own.end_after_handler()
-        else:
-            await writer.end_if_stale(key)
         await _end_on_other_nodes(key)
+        if own is None:
+            await writer.end_if_stale(key)  # last, because the caller may end with the instance
     if own is None:
         await remove_rows(writer.store, key, found, writer.unix_ms())
-    elif _may_have_rows(found):
-        spawn(remove_rows, writer.store, key, found, writer.unix_ms())  # a caller waits for the handler
     return found.state is not None
+
+
+def _identify_caller(key: Key) -> tuple[SavedState | None, bool]:
+    """Return the caller's state if it is the server ``key``, also in ``init``; and whether it is its job or stream."""
+    if (steps := STEPS.get()) is not None and steps.attempt.key == key:
+        return None, True
+    try:
+        state: SavedState | None = getattr(current_scheduler().server_of(current_pid()), "_saved", None)
+        return state if state is not None and state.store_key == key else None, dictionary().get(OWN_KEY) == key
+    except NotInProcess:
+        return None, False
+
+
+async def _delete(writer: StateWriter, key: Key, own: SavedState | None, is_beside: bool) -> Saved:
+    """Write the tombstone, fenced by the instance that may be asking for it.
+
+    Any caller may be a task that a running handler awaits. If the instance is stale, such a task is cancelled with the
+    handler. A caller that outlives the instance is outside of it, and its deletion is unconditional.
+    """
+    scheduler = current_scheduler()
+    if is_beside:
+        await wait_until(lambda: writer.instance_of(key) is not None, END_S_MAX)  # it may be restarting
+    instance = own or writer.instance_of(key)
+    if isinstance(instance, SavedState) and (own or is_beside or scheduler.coroutine_at(instance.pid) is not None):
+        if (found := await FencedDeletion(instance).run()) is not None:
+            return found
+        if own is None:
+            await wait_until(lambda: not scheduler.is_alive(instance.pid), END_S_MAX)
+    if own is not None or is_beside:
+        raise ProcessExit(Superseded(*key))
+    return await delete_state(writer.store, key)
 
 
 async def delete_state(store: Store, key: Key) -> Saved:
@@ -95,18 +129,13 @@ def _may_have_rows(deleted: Saved) -> bool:
 
 
 async def _end_on_other_nodes(key: Key) -> None:
-    """Nodes that do not answer find the tombstone at their next change or periodic check."""
-    here, scheduler = node(), current_scheduler()
+    """A node that does not answer finds the tombstone at its next change or revision check."""
     calls = []
-    for peer in here.nodes():
+    for peer in node().nodes():
         try:
-            calls.append(scheduler.call((LISTENER, peer), tuple(key), END_S_MAX))
+            calls.append(current_scheduler().call((LISTENER, peer), tuple(key), END_S_MAX))
         except ClusterError as error:
             log.warning("%s %r is forgotten, and %s could not be notified: %s", *key, peer, error)
-    for call in calls:
-        try:
-            await call
-        except CallTimeout as error:
-            log.warning("%s %r is forgotten, and may still run: %s", *key, error)
-        except ClusterError:
-            continue  # that node has no durable servers, or is lost
+    for answer in await asyncio.gather(*calls, return_exceptions=True):
+        if isinstance(answer, CallTimeout):  # any other error: that node has no durable servers, or is lost
+            log.warning("%s %r is forgotten, and may still run: %s", *key, answer)

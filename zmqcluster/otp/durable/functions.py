@@ -27,14 +27,14 @@ def own_key() -> str:
     name with which the server was started.
     """
     is_server = current_scheduler().server_of(current_pid()) is not None
-    key: str | None = None if is_server else dictionary().get(OWN_KEY)
-    return key or own_state("own_key()").key
+    key: Key | None = None if is_server else dictionary().get(OWN_KEY)
+    return own_state("own_key()").key if key is None else key.name
 
 
 async def saved() -> None:
-    """Wait until this server's changes are committed. Await it before a message that must not precede the commit.
+    """Wait until the store has this server's state: its changes are committed, and no other instance has a later one.
 
-    If the store refuses the change, the server exits here.
+    Await it before a side effect, or a read that must not be stale. A stale instance exits here.
 
     Raises:
         UsageError: the method was called with ``once``, whose change is committed together with its reply.

@@ -11,6 +11,7 @@ raises leaves the last settled state.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -37,6 +38,7 @@ from zmqcluster.otp.durable.reply_rows import ReplyRows
 from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.stores.store import Key, Saved
@@ -46,7 +48,7 @@ __all__ = ["DUPLICATE", "Forgotten", "LoadedState", "SavedState", "load_state", 
 # Exit reasons with which a cluster supervisor stops an instance that has, or may have, a duplicate. It must not drain.
 DUPLICATE, NO_QUORUM = Shutdown("duplicate"), Shutdown("no quorum")
 
-LoadedState = tuple[StateWriter, Key, Saved]  # before its server has a process
+LoadedState = tuple[StateWriter, Key, Saved, float]  # before its server has a process; and when the load began
 
 
 class Forgotten(UndroppableMessage):
@@ -90,8 +92,9 @@ def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], No
     """Register a durable child, and give it its state. Called as the new process, before its ``init``."""
     if register is not None:
         register(pid)
-    writer, key, saved = loaded
+    writer, key, saved, asked_s = loaded
     state = server._saved = SavedState(server._durable, key, writer)
+    state.confirmed_s = asked_s
     state.restore(server, saved)
 
 
@@ -115,6 +118,11 @@ class SavedState(CommitTracker):
         """The name under which the state is saved, unique within its kind."""
         name: str = self.store_key.name
         return name
+
+    @property
+    def has_forgotten_itself(self) -> bool:
+        """Whether its running handler has deleted the state: see ``end_after_handler``."""
+        return self.confirmed_s == math.inf
 
     def pending_rows(self) -> PendingRows:
         """Return the rows and mail that wait for a commit. Only a server that calls this pays for them."""
@@ -143,6 +151,7 @@ class SavedState(CommitTracker):
             if fields.collections:
                 open_collections(self, fields)
             return
+        self.is_stored = True
         if version > fields.version:
             raise StateTooNew(self.store_key.kind, self.store_key.name, version, fields.version)
         self.extra_fields = fields.load(server, state, self.store_key.name)
@@ -172,6 +181,8 @@ class SavedState(CommitTracker):
             jobs_of(self).begin()
         self.settle(server, None, None)
         self.has_begun = True
+        if self.is_stored and self.confirmed_s <= self.writer.forgotten_s:  # it may be the one that was forgotten
+            self.check_now()
         self.writer.orphaned_casts.give(self.store_key)
 
     def check_init(self, server: Any) -> None:
@@ -186,6 +197,9 @@ class SavedState(CommitTracker):
         self.writer.remove(self)
         if self._end_error is not None:
             self.fail_held(self._end_error, self._end_error)
+        elif self.has_unsaved() and node().links is not None:  # another node may load the state before this commit
+            error = ServerExited(self.pid, Shutdown("before the store has answered"))
+            self.fail_held(error, error)
         if self.is_in_once:
             self.fail_withheld(ServerExited(self.pid, Shutdown("in the middle of a once() call")))
         if self.alarms is not None:
@@ -253,7 +267,7 @@ class SavedState(CommitTracker):
     # --- waiting for the store
 
     async def save_now(self, server: Any) -> None:
-        """Wait until the current state is committed. If it is refused, the server exits, even if it traps exits."""
+        """Commit the current state, or check its revision. If it is stale the server exits, even if it traps exits."""
         if self.rows is not None and self.rows.created is not None:
             raise UsageError("saved() would commit half of a code_change: its change is committed when it has returned")
         if self.is_in_once:
@@ -263,7 +277,8 @@ class SavedState(CommitTracker):
                 'call zc.set_alarm("receipt", 0) instead, and do the rest in handle_info'
             )
         self.settle(server, None, None)
-        await self.wait()
+        if not self.has_forgotten_itself:
+            await self.is_current()
         if self._end_error is not None:
             raise ProcessExit(self._end_error.reason)
 
@@ -295,16 +310,17 @@ class SavedState(CommitTracker):
 
         Args:
             answer: None if the store refuses the change now, but may have committed it on an earlier attempt.
-            is_unsure: the request was retried, so the same holds for a plain refusal.
+            is_unsure: the answer to an earlier attempt was lost, so the same holds for an error.
         """
         if isinstance(answer, Exception):
-            self._end(answer, reason_of(answer))
+            reason = reason_of(answer)
+            self._end(ServerExited(self.pid, reason) if is_unsure else answer, reason)
         elif answer:
             self.on_saved()
         else:
-            reason = Superseded(*self.store_key)
-            may_be_saved = is_unsure or answer is None
-            self._end(ServerExited(self.pid, reason) if may_be_saved else NotSaved(*self.store_key), reason)
+            if answer is None:
+                self.on_answer_lost()
+            self._end(NotSaved(*self.store_key), Superseded(*self.store_key))
 
     def _end(self, problem: Exception, reason: ExitReason) -> None:
         """End the server: another instance has saved a later state, or the store refuses this one."""

@@ -1,29 +1,27 @@
 """Staleness detection: the periods in which a durable server of this node may have a second instance elsewhere.
 
-    a peer is cut off ─────────────────────────────────────> until it is back, at most CUT_S_MAX ─┐
-    a peer joins, is suspected or is lost; this node was paused; a duplicate has ended ───────────┴─> SETTLE_S more
+A node trusts its instances only after it has been in touch with all nodes that it knows of for SETTLE_S. It knows of
+those that its topologies list, and of former peers that have not said goodbye. Why one is missing does not matter: a
+closed connection may be a killed process or a firewall. After MISSING_S_MAX it counts as gone.
 
-In such a period each reply waits for the store: for the commit of its change, or else for a check of the revision. The
-first reply of each server after the period waits too. See ``hold`` in native/process/durable_server.pxi.
+Until then each reply waits for the store: for the commit of its change, or else for a check of the revision. The first
+reply of each server after the period waits too. See ``hold`` in native/process/commit_tracker.pxi.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 
 from zmqcluster.core import ChangeQueue
 from zmqcluster.protocol.aligned_timers import until_multiple
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.runtime.node import Node
 
-__all__ = ["CUT_S_MAX", "SETTLE_S", "Staleness"]
+__all__ = ["MISSING_S_MAX", "SETTLE_S", "Staleness"]
 
 SETTLE_S = 10.0  # enough for reconnected nodes to stop their duplicates, and for a paused node to rejoin
-CUT_S_MAX = 600.0  # a machine that is silent for longer is probably gone; the periodic check remains
-GRACEFUL = (nodedown_reasons.LEFT, nodedown_reasons.STOPPED)
+MISSING_S_MAX = 600.0  # a machine that is missing for longer is probably gone; the periodic check remains
 
 
 class Staleness:
@@ -34,9 +32,11 @@ class Staleness:
         self._node = node
         self._loop = node.scheduler.loop
         self._pause_s = node.timing.suspect_ms / 1000  # half the time after which peers declare this node down
-        self._settled_s = -math.inf
-        self._cut_until_s: dict[str, float] = {}  # by peer
+        self._peers: list[str] = []  # clients run no workers, and do not count
+        self._lost: list[str] = []
+        self._missing_since_s: dict[str, float] = {}
         self._unwatch = node.watch(self._on_node)
+        self._on_node(None)
         self._timer = self._tick_later()
 
     def close(self) -> None:
@@ -46,19 +46,24 @@ class Staleness:
     def doubt(self) -> None:
         """Start or extend a period in which any server may be stale."""
         now_s = self._loop.time()
-        self._settled_s = now_s + SETTLE_S
-        self._cut_until_s = {peer: until_s for peer, until_s in self._cut_until_s.items() if until_s > now_s}
-        self._queue.trusted_from_s = max([self._settled_s, *self._cut_until_s.values()])
+        gone_s = (since_s + MISSING_S_MAX for since_s in self._missing_since_s.values())
+        self._queue.trusted_from_s = max([now_s + SETTLE_S, *gone_s])
         self._queue.awake_until_s = now_s + self._pause_s
 
-    def _on_node(self, event: NodeUp | NodeDown) -> None:
-        if isinstance(event, NodeUp):
-            self._cut_until_s.pop(event.node, None)
-        elif event.reason in GRACEFUL:
-            return
-        elif event.reason != nodedown_reasons.CONNECTION_CLOSED:  # as when its process is killed
-            self._cut_until_s[event.node] = self._loop.time() + CUT_S_MAX
-        self.doubt()
+    def _on_node(self, _: NodeUp | NodeDown | None) -> None:
+        assert self._node.links is not None
+        before, self._peers = self._peers, self._node.nodes_without_clients()
+        self._lost = self._node.links.lost_nodes()
+        if self._update_missing() or self._peers != before:
+            self.doubt()
+
+    def _update_missing(self) -> bool:
+        """Return whether other nodes are missing than before."""
+        before, missing = self._missing_since_s, {*self._lost, *self._node.unreached_nodes()}
+        if missing == before.keys():
+            return False
+        self._missing_since_s = {name: before.get(name, self._loop.time()) for name in missing}
+        return True
 
     def _tick_later(self) -> asyncio.TimerHandle:
         self._queue.awake_until_s = self._loop.time() + self._pause_s
@@ -67,6 +72,6 @@ class Staleness:
         return self._loop.call_later(delay_s, self._tick, context=scheduler.context)
 
     def _tick(self) -> None:
-        if self._loop.time() > self._queue.awake_until_s or self._node.has_suspects():
+        if self._update_missing() or self._loop.time() > self._queue.awake_until_s or self._node.has_suspects():
             self.doubt()
         self._timer = self._tick_later()

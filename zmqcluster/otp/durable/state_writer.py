@@ -18,7 +18,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable, Container, Hashable, Iterator, Sequence
+from collections.abc import Callable, Container, Hashable, Iterator
 from contextlib import suppress
 from typing import Protocol
 
@@ -28,6 +28,7 @@ from zmqcluster.core import (
     ChangeQueue,
     LocalMessage,
     current_scheduler,
+    on_confirmed_all,
     on_saved_all,
     on_store_late,
 )
@@ -36,6 +37,7 @@ from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.awake_servers import AWAKE, AwakeServers, awake_servers
+from zmqcluster.otp.durable.change_batch import ChangeBatch
 from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
@@ -138,7 +140,8 @@ class StateWriter(ChangeQueue):
         self.queries = StoreQueries(self._requests, self.wake, ROWS_MAX)
         self.stages = StoreStage(store, self.queries, self.now_s)
         self._upgrade = StoreUpgrade(store, self.stages, self._requests, self)
-        self._unanswered: tuple[list[TrackedState], list[Change]] = ([], [])  # see ``_save_last_changes``
+        self._unanswered = self._no_changes = self._batch([], [])  # see ``_save_last_changes``
+        self.forgotten_s = -math.inf  # when this node was last told of a ``forget``
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
         self._other_stores = OtherStores(store)
         self.followed: dict[Key, Callable[[TrackedState, WriteSet], None]] = {}  # told of their committed rows
@@ -182,7 +185,7 @@ class StateWriter(ChangeQueue):
     @property
     def backlog_count(self) -> int:
         """How many servers wait for a commit or a revision check."""
-        return len({*self.queued(), *self._unanswered[0]})
+        return len({*self.queued(), *self._unanswered.states})
 
     def problem(self) -> str:
         """Return what is wrong with the store, for the error of a call without a reply; "" if nothing is known."""
@@ -206,7 +209,11 @@ class StateWriter(ChangeQueue):
         return None if servers is None else servers.find(key.name)
 
     async def end_if_stale(self, key: Key) -> None:
-        """Check the revision of a server of this node now. If it is stale, wait until it has stopped."""
+        """Check the revision of a server of this node now. If it is stale, wait until it has stopped.
+
+        Servers that are starting are checked when their ``init`` has returned.
+        """
+        self.forgotten_s = self.now_s()
         state, scheduler = self.instance_of(key), current_scheduler()
         if state is not None and not await state.is_current():
             await wait_until(lambda: not scheduler.is_alive(state.pid), END_S_MAX)
@@ -256,7 +263,7 @@ class StateWriter(ChangeQueue):
         """While the store does not answer, drop the replies and loads that nobody waits for any more."""
         self.is_late = is_late
         if is_late:
-            on_store_late([*self._unanswered[0], *self._checking, *self.queued()])
+            on_store_late([*self._unanswered.states, *self._checking, *self.queued()])
             self._loads = [(key, loaded) for key, loaded in self._loads if not loaded.done()]
 
     def wake(self) -> None:
@@ -301,18 +308,18 @@ class StateWriter(ChangeQueue):
         """Repeat an interrupted request unchanged, because the store may have committed it; then save the rest."""
         self.discard({state for state in self.queued() if state.only_checks and not state.is_awake})
         try:
-            if self._unanswered[0]:
-                await self._save_and_check(*self._unanswered, [], [])
+            if self._unanswered.states:
+                await self._save_and_check(self._unanswered, self._no_changes)
             while any(servers.count for servers in self._kinds.values()) or self.queued_count or self.backlogs:
                 self.queries.take()
                 await self._save_changes()
-                await self.queries.answer()
+                await self._answer_queries()
                 await asyncio.sleep(END_PAUSE_S)
         finally:
             if self._staleness is not None:
                 self._staleness.close()
             self.orphaned_casts.close()
-            unsaved = {*self._unanswered[0], *(state for state in self.queued() if not state.only_checks)}
+            unsaved = {*self._unanswered.states, *(state for state in self.queued() if not state.only_checks)}
             if unsaved_count := len(unsaved):
                 text = "%r: the node ends before it has saved the last changes of %d servers"
                 log.error(text, self.store, unsaved_count)
@@ -332,9 +339,15 @@ class StateWriter(ChangeQueue):
             self._is_loading = bool(loads)
         await self._load(loads)
         self._is_loading = False
-        await self.queries.answer()
+        await self._answer_queries()
         if self.queued_count or self._loads or self.queries.has_waiting:
             self.wake()
+
+    async def _answer_queries(self) -> None:
+        try:
+            await self.queries.answer()
+        except RevisionsWentBack as error:  # from the check of a ``FencedDeletion``
+            self._end_all(error, [])
 
     def _take_independent_loads(self) -> list[tuple[Key, StateReceiver]]:
         """Take the loads that came during a commit, except those that must follow a change that is still queued."""
@@ -400,68 +413,51 @@ class StateWriter(ChangeQueue):
                 count_max = math.ceil(self.queued_count / math.ceil(self.queued_count / count_max))
             states, changes, unchanged, checks = self.take_changes(count_max, SAVED_BYTES_MAX, Change)
             left_count -= len(states) + len(unchanged)
-            if not await self._save_and_check(states, changes, unchanged, checks):
+            if not await self._save_and_check(self._batch(states, changes), self._batch(unchanged, checks)):
                 return
 
-    async def _save_and_check(
-        self, states: list[TrackedState], changes: list[Change], unchanged: list[TrackedState], checks: list[Change]
-    ) -> bool:
+    def _batch(self, states: list[TrackedState], changes: list[Change]) -> ChangeBatch:
+        return ChangeBatch(self.store, self.now_s, states, changes)
+
+    async def _save_and_check(self, saving: ChangeBatch, checking: ChangeBatch) -> bool:
         """Return False if the store has gone back in time, so that all servers stop."""
-        self.asked_s, self._unanswered, self._checking = self.now_s(), (states, changes), unchanged
+        self.asked_s, self._unanswered, self._checking = self.now_s(), saving, checking.states
         try:
-            if states:
-                await self._save(states, changes)
-                self.commits.add(self.asked_s, self.now_s(), len(states))
-            self._unanswered = ([], [])
-            if unchanged:
-                self._on_answers(unchanged, await self._ask_for_check(checks))
+            if saving.states:
+                self._on_answers(saving, await self._requests.ask(saving.save, saving.changes))
+                self.commits.add(self.asked_s, self.now_s(), len(saving.states))
+            self._unanswered = self._no_changes
+            if checking.states:
+                self._on_answers(checking, await self._requests.ask(checking.check, checking.changes))
         except RevisionsWentBack as error:
-            self._unanswered = ([], [])
-            self._end_all(error, [*states, *unchanged])
+            self._end_all(error, checking.states)
             return False
         except BaseException:  # the node stops
-            self.put_back(unchanged)
+            self.put_back(checking.states)
             raise
         finally:
             self._checking = []
         return True
 
-    async def _ask_for_check(self, checks: list[Change]) -> list[bool | Exception | None]:
-        answers = await self._requests.ask(self.store.check, checks)
-        return [answer or False for answer in answers]  # a check saves nothing, so it is never unsure
-
-    async def _save(self, states: list[TrackedState], changes: list[Change]) -> None:
-        is_unsure = False
-
-        async def save(rows: list[Change]) -> Sequence[bool | None]:
-            nonlocal is_unsure
-            try:
-                return await self.store.save(rows)
-            except (OSError, TimeoutError):
-                is_unsure = True  # only the answer may be lost
-                raise
-
-        answers = await self._requests.ask(save, changes)
-        self._on_answers(states, answers, is_unsure=is_unsure)
-
-    def _end_all(self, error: RevisionsWentBack, asked: list[TrackedState]) -> None:
+    def _end_all(self, error: RevisionsWentBack, checked: list[TrackedState]) -> None:
         """Stop every server, because its next change would overwrite the restored backup."""
-        awake = self.awake()
+        awake, saving, self._unanswered = self.awake(), self._unanswered, self._no_changes
         log.error(WENT_BACK, self.store, error, len(awake))
-        states = dict.fromkeys([*asked, *self.queued(), *awake])
-        self.discard(states)
-        for state in states:
-            state.on_answer(False)
+        states = [*saving.states, *checked, *self.queued(), *awake]
+        answers: dict[TrackedState, bool | None] = dict.fromkeys(states, False)
+        if saving.has_lost_answer:  # the backup may have it
+            answers.update(dict.fromkeys(saving.states))
+        self.discard(answers)
+        for state, answer in answers.items():
+            state.on_answer(answer)
 
-    def _on_answers(
-        self, states: list[TrackedState], answers: list[bool | Exception | None], *, is_unsure: bool = False
-    ) -> None:
-        if answers.count(True) == len(states):
-            on_saved_all(states)
+    def _on_answers(self, batch: ChangeBatch, answers: list[bool | Exception | None]) -> None:
+        if answers.count(True) == len(batch.states):
+            on_saved_all(batch.states)
             return
         refused = set()
-        for state, answer in zip(states, answers, strict=True):
-            state.on_answer(answer, is_unsure=is_unsure)
+        for state, answer in zip(batch.states, answers, strict=True):
+            state.on_answer(answer, is_unsure=batch.has_lost_answer)
             if isinstance(answer, Exception) or not answer:
                 refused.add(state)
         self.discard(refused)  # their later changes build on the refused one
@@ -516,19 +512,27 @@ class StateWriter(ChangeQueue):
                 await (asyncio.sleep(0) if step % STEPS_PER_COMMIT else self._let_callers_pass())
         kinds = [each for each in self._kinds.values() if each.is_checked_periodically or self._checks_all]
         checked, self._checks_all = [state for each in kinds for state in each.states()], False
-        for states in _batches(checked):
-            await asyncio.sleep(0)  # the next await may not wait: copies in memory answer at once
-            changes = [state.last_change(Change) for state in states]
-            try:
-                answers = await self._requests.ask(self.store.check, changes)
-            except RevisionsWentBack as error:
-                self._end_all(error, [])
-                return
+        try:
+            if not checked and getattr(self.store, "has_last_commit", False):
+                await self._requests.ask(self.store.check, [])  # see stores/last_commit.py
+            for states in _batches(checked):
+                await asyncio.sleep(0)  # the next await may not wait: copies in memory answer at once
+                await self._check_revisions(states)
+                await self._save_and_load()  # callers do not wait for the check of all servers
+        except RevisionsWentBack as error:
+            self._end_all(error, [])
+
+    async def _check_revisions(self, states: list[TrackedState]) -> None:
+        asked_s, batch = self.now_s(), self._batch(states, [state.last_change(Change) for state in states])
+        answers = await self._requests.ask(batch.check, batch.changes)
+        if answers.count(True) < len(states):
             refused = [state for state, answer in zip(states, answers, strict=True) if not answer and state.is_awake]
+            refused = [state for state in refused if not state.has_forgotten_itself]  # its handler may still reply
             for state in refused:
                 state.on_answer(False)
             self.discard(set(refused))
-            await self._save_and_load()  # callers do not wait for the check of all servers
+            states = [state for state, answer in zip(states, answers, strict=True) if answer is True]
+        on_confirmed_all(states, asked_s)
 
     async def _restart_timers(self, servers: AwakeServers) -> None:
         for states in _batches(servers.states()):

@@ -96,7 +96,7 @@ class Source:
     async def _generate(self, items: AsyncGenerator[Any, None]) -> None:
         set_label(self._name)
         if self._state is not None:
-            dictionary()[OWN_KEY] = self._state.key
+            dictionary()[OWN_KEY] = self._state.store_key
         error = None
         try:
             async with aclosing(items):

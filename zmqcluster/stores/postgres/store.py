@@ -86,6 +86,8 @@ WHERE kind = $1 AND name > $2 AND state IS NOT NULL ORDER BY name LIMIT $3
 class PostgresStore(SqlStore):
     """The database at ``url``. Its tables are created at the first use. Raises ConfigError for an invalid URL."""
 
+    forget_step = FORGET_STEP
+
     def __init__(self, url: str) -> None:
         self._url = PostgresUrl(url)
         self._client = PostgresClient(self._url, lambda: self.only_reads)
@@ -96,6 +98,11 @@ class PostgresStore(SqlStore):
 
     def __repr__(self) -> str:
         return f"PostgresStore({str(self._url)!r})"
+
+    @property
+    def has_last_commit(self) -> bool:
+        """Whether ``check`` has a row by which to detect a restored backup."""
+        return self._last_commit.key is not None
 
     @property
     def batch_count(self) -> int:

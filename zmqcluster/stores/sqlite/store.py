@@ -16,7 +16,7 @@ from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowRange, Stage, StoredRow
-from zmqcluster.stores.sql_rows import expired_tombstones
+from zmqcluster.stores.sql_rows import FORGET_STEP, expired_tombstones
 from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.sqlite import batches as sqlite_batches
 from zmqcluster.stores.sqlite import row_reads, row_writes
@@ -48,6 +48,8 @@ T = TypeVar("T")
 class SqliteStore(SqlStore):
     """The file ``path``; it is created at the first use, with a lock file beside it."""
 
+    forget_step = FORGET_STEP
+
     def __init__(self, path: str | Path) -> None:
         check_library()
         self.path = Path(path).absolute()
@@ -59,6 +61,11 @@ class SqliteStore(SqlStore):
 
     def __repr__(self) -> str:
         return f"SqliteStore({str(self.path)!r})"
+
+    @property
+    def has_last_commit(self) -> bool:
+        """Whether ``check`` has a row by which to detect a restored backup."""
+        return self._last_commit.key is not None
 
     # --- requests
 

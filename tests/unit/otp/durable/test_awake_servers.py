@@ -12,6 +12,7 @@ import pytest
 import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
 from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.change_batch import UNCONFIRMED_S
 from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.state_writer import CHECK_S, current_writer
 from zmqcluster.otp.durable.store_requests import LATE_S
@@ -91,12 +92,29 @@ async def test_idle_servers_are_checked_together_when_they_are_called(checks: Ch
     assert checks.batches == []
     for _ in range(3):
         assert await asyncio.gather(*(meter.read() for meter in meters)) == [1, 1, 1]
-    assert checks.batches == [3]
+    assert checks.batches == [2 * 3]  # of each: the revision, and whether its row exists
 
 
-async def test_a_change_needs_no_check(checks: Checks) -> None:
+async def test_only_the_first_change_after_an_idle_time_needs_a_check(checks: Checks) -> None:
     (meter,) = await idle_meters("a")
-    assert (await meter.add(1), await meter.read(), checks.batches) == (2, 2, [])
+    assert (await meter.add(1), await meter.read(), checks.batches) == (2, 2, [1])
+    await asyncio.sleep(UNCONFIRMED_S - 1)
+    assert (await meter.add(1), await meter.read(), checks.batches) == (3, 3, [1])
+
+
+@pytest.mark.parametrize("changes", [False, True])
+async def test_an_idle_server_does_not_outlive_its_tombstone(checks: Checks, store: SlowStore, changes: bool) -> None:
+    forgotten, other = await idle_meters("ab")
+    del store.rows[Key(KIND, "a")]
+    calls = [meter.add(1) if changes else meter.read() for meter in (forgotten, other)]
+    refused, answered = await asyncio.gather(*calls, return_exceptions=True)
+    assert isinstance(refused, zc.NotSaved) and answered == 1 + changes and Key(KIND, "a") not in store.rows
+
+
+async def test_an_idle_server_that_was_never_saved_is_not_taken_for_forgotten(checks: Checks) -> None:
+    meter = await Meter.start(name="a")
+    await asyncio.sleep(2 * UNCONFIRMED_S)
+    assert (await meter.read(), await meter.add(1)) == (0, 1)
 
 
 async def test_an_idle_stale_server_does_not_reply(checks: Checks, store: SlowStore) -> None:

@@ -906,7 +906,7 @@ async def test_a_handler_does_not_continue_after_saved_if_its_change_is_refused(
 
     old = await Cashier.start(name="x")
     await store.save([Change(Key("test cashiers", "x"), "another node", 0, 1, zc.encode({"total": 7}))])
-    with pytest.raises(zc.ServerExited):
+    with pytest.raises(zc.NotSaved):
         await old.give()
     assert happened == [zc.Superseded("test cashiers", "x")]
 

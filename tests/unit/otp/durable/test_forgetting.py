@@ -13,7 +13,7 @@ from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.row_sweep import FIRST_SWEEP_S, REMOVED_MAX, SWEEP_S, VISITED_MAX
 from zmqcluster.otp.durable.state_entries import IMPORTING
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.durable.state_writer import QUIET_S, current_writer
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites
 from zmqcluster.stores.store import Change, Key, Saved
 
@@ -84,7 +84,7 @@ async def test_the_sweep_removes_ended_lives_only(store: SlowStore) -> None:
     await deleted.write(2)
     await zc.stop(living)
     del store.rows[Key(KIND, "deleted with SQL")]
-    for number in range(VISITED_MAX + 1):  # as a node of 0.1.0 forgets
+    for number in range(VISITED_MAX + 1):  # each ``forget`` was killed after its tombstone
         await save(store, f"forgotten {number}", 7, {LIFE: 7})
         await store.save([Change(Key(KIND, f"forgotten {number}"), "forget", 1, 1, None)])
     await save(store, "reborn", 7, {LIFE: 7})
@@ -92,12 +92,14 @@ async def test_the_sweep_removes_ended_lives_only(store: SlowStore) -> None:
     await save(store, "importing", 7, {IMPORTING: [7, current_writer().unix_ms()]})
     await save(store, "damaged", 7, {LIFE: 7})
     store.rows[Key(KIND, "damaged")] = "test", Saved(1, 1, zc.encode({LIFE: 7})[:-1])
-    await asyncio.sleep(3 * FIRST_SWEEP_S)
+    for _ in range(int(3 * FIRST_SWEEP_S / QUIET_S) * 2):  # a test's node checks quiet servers rarely
+        await deleted.write(0)
+        await asyncio.sleep(QUIET_S / 2)
     kept = [("damaged", 1), ("deleted with SQL", 2), ("importing", 1), ("living", 3), ("reborn", 1)]
     assert counts(store) == kept and (Key(KIND, "reborn"), 8) in store.row_table.lives()
-    await asyncio.sleep(4 * SWEEP_S)
-    assert counts(store) == [each for each in kept if each[0] != "importing"]
     await zc.stop(deleted)
+    await asyncio.sleep(4 * SWEEP_S)
+    assert counts(store) == [each for each in kept if each[0] not in ("importing", "deleted with SQL")]
 
 
 async def test_workers_are_swept_without_reading_those_that_have_no_rows(

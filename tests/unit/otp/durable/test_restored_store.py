@@ -9,8 +9,9 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.otp.durable.state_writer import CHECK_S
+from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.stores.store import Change, RevisionsWentBack
+from zmqcluster.stores.store import Change, Key, RevisionsWentBack
 
 pytestmark = both_layouts
 
@@ -58,3 +59,38 @@ async def test_all_workers_continue_from_the_backup(
     assert await purses["a"].add(0 if idle_s else 10) == (1 if idle_s else 11)
     assert [await purses["b"].add(0), await purses["c"].add(10)] == [2, 10]
     assert caplog.text.count("has gone back in time: a row is gone") == 1
+
+
+class WatchfulStore(MemoryStore):
+    """Detects a restore as the SQL stores do."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.last = LastCommit()
+
+    @property
+    def has_last_commit(self) -> bool:
+        return self.last.key is not None
+
+    async def save(self, changes: list[Change]) -> list[bool]:
+        await self.check(changes)
+        accepted = await super().save(changes)
+        self.last.note(changes[-1].key, self._row(changes[-1].key)[1].revision)
+        return accepted
+
+    async def check(self, changes: list[Change]) -> list[bool]:
+        if (key := self.last.key_for(changes)) is not None:
+            self.last.verify(self._row(key)[1].revision)
+        return await super().check(changes)
+
+
+async def test_an_expired_tombstone_is_not_taken_for_a_restore(node: zc.Node, caplog: pytest.LogCaptureFixture) -> None:
+    store = node.store = WatchfulStore()
+    await (purse := await Purse.start(name="a")).add(1)
+    await zc.stop(purse)
+    key = Key("test restored purses", "a")
+    store._save(Change(key, "the command", 1, 1, None))
+    await asyncio.sleep(2 * CHECK_S)
+    del store.rows[key]
+    assert await (await Purse.start_link(name="b")).add(2) == 2
+    assert "gone back in time" not in caplog.text

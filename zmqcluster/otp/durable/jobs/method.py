@@ -92,7 +92,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
 
     async def run(self, attempt: Attempt) -> None:
         set_label(f"the job {attempt.cls.__qualname__}.{self.name}")
-        dictionary()[OWN_KEY] = attempt.key.name
+        dictionary()[OWN_KEY] = attempt.key
         origin, attempt.origin = attempt.origin, b""
         try:
             encoded, saved = (origin, {}) if isinstance(origin, bytes) else await _load(attempt, origin)

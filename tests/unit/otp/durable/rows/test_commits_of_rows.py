@@ -207,7 +207,7 @@ async def test_stale_instance_stops_before_it_sees_newer_rows(store: SlowStore, 
         await run(chat, write)
         ((key, (_, saved)),) = store.rows.items()
         assert await store.save([Change(key, "another instance", saved.revision, 1, saved.state)]) == [True]
-        with pytest.raises(zc.ServerExited, match="Superseded"):
+        with pytest.raises(zc.NotSaved):
             await run(chat, script)
     assert seen == []
 

@@ -1,0 +1,83 @@
+"""ChangeBatch: the changes of one request to the store, through all of its retries. It adds two rules to the store's.
+
+- A refusal proves that a change is not saved only if it answers the first attempt. After any other, an earlier attempt
+  may have been committed, and another instance may have built on it.
+- A store accepts everybody for a key without a row, and it removes old tombstones. An instance that the store has not
+  confirmed for UNCONFIRMED_S may have missed its tombstone, so it is refused if its row is gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from zmqcluster.core import find_unconfirmed
+from zmqcluster.otp.durable.tracked_state import TrackedState
+from zmqcluster.stores.copies.protocol.copy_table import TOMBSTONE_MS
+from zmqcluster.stores.copies.store import CopiesStore
+from zmqcluster.stores.store import Change, RevisionsWentBack, Store
+
+__all__ = ["UNCONFIRMED_S", "ChangeBatch"]
+
+UNCONFIRMED_S = 10.0  # two periodic checks. Tombstones last an hour, but by the clocks of other processes
+COPIES_UNCONFIRMED_S = TOMBSTONE_MS / 2000  # copies are also lost with their nodes, and an instance then restores them
+NOBODY, NO_REVISION = "nobody", -1
+
+
+class ChangeBatch:
+    """``save`` and ``check`` are requests for ``StoreRequests``, which may pass them any part of ``changes``."""
+
+    __slots__ = ("_has_failed", "_now_s", "_store", "changes", "has_lost_answer", "states")
+
+    def __init__(
+        self, store: Store, now_s: Callable[[], float], states: list[TrackedState], changes: list[Change]
+    ) -> None:
+        self._store = store
+        self._now_s = now_s
+        self.states = states
+        self.changes = changes
+        self._has_failed = False  # an attempt to save has raised
+        self.has_lost_answer = False  # one has timed out, lost its connection, or was interrupted
+
+    async def save(self, changes: list[Change]) -> list[bool | None]:
+        """As ``Store.save``. None is the answer to a refused change that an earlier attempt may have saved."""
+        suspects = self._unconfirmed(changes)
+        forgotten = _missing(suspects, await self._store.check(_probes(suspects)) if suspects else ())
+        others = [change for change in changes if change.writer not in forgotten] if forgotten else changes
+        answers = [*await self._save(others)] if others else []
+        if forgotten:
+            left = iter(answers)
+            answers = [change.writer not in forgotten and next(left) for change in changes]
+        return [answer or None for answer in answers] if self._has_failed else answers
+
+    async def check(self, changes: list[Change]) -> list[bool | None]:
+        """As ``Store.check``. A check saves nothing, so no answer is None."""
+        suspects = self._unconfirmed(changes)
+        answers = await self._store.check(changes + _probes(suspects))
+        forgotten = _missing(suspects, answers[len(changes) :])
+        asked = zip(changes, answers, strict=False)
+        return [bool(answer) and change.writer not in forgotten for change, answer in asked]
+
+    async def _save(self, changes: list[Change]) -> Sequence[bool | None]:
+        try:
+            return await self._store.save(changes)
+        except RevisionsWentBack:
+            raise
+        except BaseException as error:
+            self._has_failed = True
+            self.has_lost_answer |= isinstance(error, OSError | TimeoutError) or not isinstance(error, Exception)
+            raise
+
+    def _unconfirmed(self, changes: list[Change]) -> list[Change]:
+        """Return the changes of the instances that may have missed their tombstone."""
+        age_s = COPIES_UNCONFIRMED_S if isinstance(self._store, CopiesStore) else UNCONFIRMED_S
+        writers = {self.changes[position].writer for position in find_unconfirmed(self.states, self._now_s() - age_s)}
+        return [change for change in changes if change.writer in writers] if writers else []
+
+
+def _probes(changes: list[Change]) -> list[Change]:
+    """Return changes that a store would accept only if their row is missing."""
+    return [Change(key, NOBODY, NO_REVISION, version, state) for key, _, _, version, state, _ in changes]
+
+
+def _missing(changes: list[Change], answers_to_probes: Sequence[bool | None]) -> set[str]:
+    return {change.writer for change, is_accepted in zip(changes, answers_to_probes, strict=True) if is_accepted}
