@@ -485,6 +485,7 @@ def test_one_instance_is_left_after_a_partition(move: Move, sides: tuple[str, st
     move.cluster.heal()
     move.run_s(8)
     move.may_have_duplicates = False
+    move.run_s(1)  # no change has made one of them stale yet
     for name in "abc":
         move.call(partial(move.workers[key].think, name, 0.0), name)
     move.run_s(1)

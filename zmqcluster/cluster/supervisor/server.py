@@ -319,13 +319,12 @@ class SupervisorServer(Replica):
         if not self._is_flush_due:
             self.flush_soon()  # publishes the child's name, even if its init is still running
 
-    def _running(self, number: int) -> ChildRun | None:
+    def _is_running(self, number: int) -> bool:
         run = self._supervisor.reconciler.runs.by_number.get(number)
-        return run if run is not None and run.phase is RunPhase.RUNNING else None
+        return run is not None and run.phase is RunPhase.RUNNING
 
     def _is_to_move(self, number: int) -> bool:
-        run = self._running(number)
-        return run is not None and self._belongs_elsewhere(run)
+        return self._is_running(number) and self._belongs_elsewhere(self._supervisor.reconciler.runs.by_number[number])
 
     def _belongs_elsewhere(self, run: ChildRun) -> bool:
         return self._supervisor.moves.belongs_elsewhere(run)
@@ -356,9 +355,8 @@ class SupervisorServer(Replica):
                 self._on_ended(run, reason)
             case ShutdownTimeout(run):
                 self._processes.on_timeout(run)
-            case Departing(number):
-                if (moving := self._running(number)) is not None:
-                    self.perform(self._move(moving))
+            case Departing(run) if self._is_running(run):
+                self.perform(self._move(self._supervisor.reconciler.runs.by_number[run]))
             case Leave():
                 self.perform(self._supervisor.leave(self.now_ms()))
             case SendStep():
