@@ -59,7 +59,7 @@ class Shop:
         url = self.environment["DATABASE_URL"] = new_database()
         server = postgres_program("initdb")
         assert server is not None
-        self.environment["PATH"] += f":{server.parent}"
+        self.environment["PATH"] = f"{Path(sys.executable).parent}:{server.parent}:{os.environ['PATH']}"
         return url
 
     def start(self, store: str) -> None:

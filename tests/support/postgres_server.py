@@ -61,12 +61,12 @@ def sql(url: str, text: str) -> list[Any]:
 
 
 def postgres_program(name: str) -> Path | None:
-    """Return the path of a program of PostgreSQL: in the folder PG_BIN, on the PATH, or where Debian has it."""
+    """Return the path of a program beside initdb: in the folder PG_BIN, on the PATH, or where Debian has it."""
     if chosen := os.environ.get("PG_BIN"):
         assert Path(chosen, name).exists(), f"PG_BIN is {chosen}, which has no {name}"
-        return Path(chosen, name).resolve()
-    found = shutil.which(name) or max(map(str, Path("/usr/lib/postgresql").glob(f"*/bin/{name}")), default=None)
-    return None if found is None else Path(found).resolve()
+        return Path(chosen, name).absolute()
+    found = shutil.which("initdb") or max(map(str, Path("/usr/lib/postgresql").glob("*/bin/initdb")), default=None)
+    return None if found is None else Path(found).resolve().with_name(name)
 
 
 def new_folder() -> Path:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -14,13 +15,14 @@ from psycopg.conninfo import conninfo_to_dict
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from tests.support.postgres_server import WITHIN_S, as_superuser, new_hosted_database, new_role, sql
+from tests.support.postgres_server import WITHIN_S, as_superuser, new_hosted_database, new_role, postgres_program, sql
+from tests.support.released_schema import STATES_DDL
 from tests.support.running import run_real, until
 from zmqcluster.__main__ import main as command
 from zmqcluster.otp.durable import store_requests
 from zmqcluster.stores.postgres import PostgresStore, backup, batch, client, connection
-from zmqcluster.stores.row_store import Letter, RowChange, RowWrites
-from zmqcluster.stores.store import Change, Key
+from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowWrites
+from zmqcluster.stores.store import Change, Key, RevisionsWentBack
 
 KEY = Key("donors", "aisha")
 TABLES = [f"zmqcluster_{name}" for name in ("state", "store", "rows", "mail", "stage")]
@@ -274,3 +276,53 @@ def test_no_table_is_rewritten_under_a_backup(url: str) -> None:
         with pytest.raises(psycopg.errors.LockNotAvailable):
             sql(url, "SET lock_timeout = 10; ALTER TABLE zmqcluster_mail ADD noted float DEFAULT random()")
         assert len(list(items)) == 3
+
+
+def run_program(name: str, *arguments: str) -> None:
+    subprocess.run([str(postgres_program(name)), *arguments], check=True)
+
+
+def pg_restore(url: str) -> None:
+    run_program("pg_restore", "--clean", "--if-exists", "--single-transaction", f"--dbname={url}", "monday.dump")
+
+
+@pytest.mark.parametrize("has_mail", [True, False])
+def test_mail_that_an_old_dump_leaves_behind_is_not_delivered(has_mail, tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    url, inbox = new_hosted_database(), [InboxRange(KEY, 0, 5)]
+    sql(url, STATES_DDL.replace("shop", "CURRENT_USER") + "INSERT INTO zmqcluster_store VALUES ('id', 1)")
+    run_program("pg_dump", "--format=custom", "--file=monday.dump", url)
+    plain = Change(KEY, "w", 0, 1, b"1")
+    sending = RowChange.of(plain, RowWrites(1, 1, sent=[Letter(KEY, b"1", KEY, 0, b"credit")]))
+
+    async def main() -> None:
+        busy, idle, starting = stores = [PostgresStore(url) for _ in range(3)]
+        await busy.migrate()
+        assert await busy.stage() == await idle.stage()
+        assert await busy.save([sending if has_mail else plain]) == [True]
+        pg_restore(url)
+        with pytest.raises(RevisionsWentBack):
+            await busy.check([plain])
+        if has_mail:
+            for request in (busy.load([KEY]), idle.read_mail(inbox), starting.migrate()):
+                with pytest.raises(zc.ConfigError, match="messages that were sent later") as caught:
+                    await request
+            with pytest.raises(zc.ConfigError, match="messages that were sent later"):
+                list(backup.read_rows(url))
+            sql(url, str(caught.value).rpartition("with: ")[2])
+        assert await busy.read_mail(inbox) == [([], False)]
+        assert await busy.save([sending]) == [True]
+        assert len((await idle.read_mail(inbox))[0].items) == 1
+        for store in stores:
+            await store.close()
+
+    asyncio.run(main())
+
+
+def test_a_dump_with_mail_is_restored_whatever_its_format(url: str) -> None:
+    sql(url, "UPDATE zmqcluster_store SET format = 1; DELETE FROM zmqcluster_stage")
+    run_program("pg_dump", "--format=custom", "--file=monday.dump", url)
+    ask(url, "migrate")
+    ask(url, "stage")
+    pg_restore(url)
+    assert ask(url, "stage") and len(list(backup.read_rows(url))) == 4

@@ -66,6 +66,7 @@ async def pages_read(store: CountingStore) -> dict[str, int]:
         "load": store.load([KEY, plain.key]),
         "check": store.check([plain]),
         "forget": store.save([plain._replace(state=None)]),
+        "due": first_ten(store.due("k", 9)),
         "states": first_ten(store.states("k")),
         "append": store.write(written=[("log", b"x", b"v"), ("log", b"y", None)], sent=[own, other]),
         "trim": store.write(deleted=[("log", b"x", b"y")], consumed=[own.id]),

@@ -13,7 +13,7 @@ import psycopg
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
 from zmqcluster.stores.migrations import MIGRATIONS
-from zmqcluster.stores.postgres import migration_sql, row_security
+from zmqcluster.stores.postgres import leftover_mail, migration_sql, row_security
 from zmqcluster.stores.postgres.schema import ADVICE, LOCK, STAGE
 from zmqcluster.stores.postgres.statement_parts import (
     FULL_NAME,
@@ -84,6 +84,7 @@ def read_rows(conninfo: str) -> Generator[BackupItem, None, None]:
         stage = _stage(connection)
         if stage is Stage.NO_ROWS and (max(formats, default=1) > 1 or "zmqcluster_mail" in tables):
             raise ConfigError(f"{url} lacks the table zmqcluster_rows, so a backup would be incomplete. {ADVICE}")
+        connection.execute(leftover_mail.CHECK.encode())
         yield stage
         yield from _all(connection, ROWS)
         if stage is not Stage.NO_ROWS:

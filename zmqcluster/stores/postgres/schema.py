@@ -6,7 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from zmqcluster.stores.migrations import BASE, FORMAT, POSTGRES_FIRST_ROW, postgres_has_rows
-from zmqcluster.stores.postgres import migration_sql
+from zmqcluster.stores.postgres import leftover_mail, migration_sql
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import Row
@@ -67,3 +67,4 @@ async def prepare_tables(connection: Connection, *, only_reads: bool) -> None:
     if found == FORMAT and not has_rows:  # the replies of ``once`` are in them
         advice = "Grant it the rights of docs/guides/postgresql.md"
         raise Rejected(f"its tables for rows and mail are missing, or this role has no rights on them. {advice}", "")
+    await connection.transact(Statement(leftover_mail.CHECK if only_reads else leftover_mail.CHECK_AND_MARK))

@@ -20,7 +20,7 @@ from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.migrations import MIGRATIONS
-from zmqcluster.stores.postgres import migration_sql, row_queries
+from zmqcluster.stores.postgres import leftover_mail, migration_sql, row_queries
 from zmqcluster.stores.postgres.batch import LETTER_IS_GONE, is_committed, statements_for, writer_in
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
@@ -33,7 +33,7 @@ from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, V
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, expired_tombstones, parts_of_large
 from zmqcluster.stores.sql_store import Schema, SqlStore
-from zmqcluster.stores.store import Change, Key, Saved
+from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved
 
 __all__ = ["PostgresStore"]
 
@@ -163,11 +163,18 @@ class PostgresStore(SqlStore):
         revisions = {(kind, name): revision for position, kind, name, revision in answer if position is None}
         last_revision = revisions.pop((None, None))
         if last_key is not None:
-            self._last_commit.verify(last_revision)
+            self._verify(last_revision)
         for key, revision in revisions.items():
             self._last_commit.note(Key(*key), revision)
         unwritten = [changes[position] for position, *_ in answer if position is not None]
         return {change.key for change in unwritten} - await self._committed_before(unwritten)
+
+    def _verify(self, last_revision: int) -> None:
+        try:
+            self._last_commit.verify(last_revision)
+        except RevisionsWentBack:
+            self._client.close()  # the next connection examines the tables that were restored
+            raise
 
     async def _committed_before(self, changes: list[Change]) -> set[Key]:
         """Return the keys of the changes with rows that an earlier request has committed."""
@@ -184,7 +191,7 @@ class PostgresStore(SqlStore):
         rows = await self._query(CHECK, *columns_of([*keys, last_key] if last_key else keys, KEY_TYPES))
         found = {(kind, name): (revision, writer_in(writer)) for kind, name, revision, writer in rows}
         if last_key is not None:
-            self._last_commit.verify(found[last_key][0] if last_key in found else 0)
+            self._verify(found[last_key][0] if last_key in found else 0)
         return [
             change.key not in found or change.loaded == found[change.key][0] or change.writer == found[change.key][1]
             for change in changes
@@ -192,7 +199,7 @@ class PostgresStore(SqlStore):
 
     async def due(self, kind: str, until_ms: int) -> AsyncIterator[str]:
         last = (0, "")
-        while page := await self._fetch(Statement(DUE, (kind, until_ms, *last, PAGE_ROWS))):
+        while page := await self._fetch(BY_INDEX, Statement(DUE, (kind, until_ms, *last, PAGE_ROWS))):
             for _, name in page:
                 yield name
             last = page[-1]
@@ -230,7 +237,8 @@ class PostgresStore(SqlStore):
             await self.identity()  # which decides whether empty tables are a new store
         if await self._fetch(HAS_ROWS) != [(True,)]:
             return Stage.NO_ROWS
-        return Stage((await self._read(STAGE))[0][0])
+        mark = [] if self.only_reads else [Statement(leftover_mail.CHECK_AND_MARK)]
+        return Stage((await self._read(*mark, STAGE))[0][0])
 
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
         rows = await self._read(Statement(migration_sql.change_stage(old, new)), STAGE)
@@ -270,7 +278,7 @@ class PostgresStore(SqlStore):
         return await self._delete(row_queries.REMOVE_LIFE, *key, life, count_max, restored)
 
     async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
-        pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values)
+        pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values, Statement(leftover_mail.CHECK))
         return [
             Page([letter_of(wanted.key, row[1:]) for row in rows], _is_full(rows, wanted.count_max))
             for wanted, rows in zip(ranges, pages, strict=True)
@@ -304,12 +312,12 @@ class PostgresStore(SqlStore):
         return await self._delete(row_queries.REPLACE_LETTER, *old_values, *new_values) == 1
 
     async def _read_pages(
-        self, query: str, ranges: list[R], values_of: Callable[[list[R]], list[Array]]
+        self, query: str, ranges: list[R], values_of: Callable[[list[R]], list[Array]], *before: Statement
     ) -> list[list[Row]]:
         """Return the rows of each range. An answer that is cut off is continued with the range that it ends in."""
         pages: list[list[Row]] = []
         while left := ranges[len(pages) :]:
-            rows = await self._query(query, *values_of(left))
+            rows = await self._read(*before, BY_INDEX, Statement(query, values_of(left)))
             found: list[list[Row]] = [[] for _ in left]
             for row in rows:
                 found[row[0] - 1].append(row)
