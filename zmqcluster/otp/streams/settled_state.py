@@ -109,5 +109,5 @@ class SettledState:
     async def query(self, request: Any, query: Any) -> Any:
         return await self._state.pending_rows().query(request, query)
 
-    def writes(self) -> NoReturn:
+    def reserve(self, size_bytes: int, what: str, name: str) -> NoReturn:
         raise self.refusal(ROWS)
