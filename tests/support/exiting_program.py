@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import logging
 import multiprocessing
 import os
 import sys
@@ -20,7 +21,9 @@ import zmqcluster as zc
 CASTS_COUNT = 6
 KEYS = ("aisha", "omar")
 FORK = multiprocessing.get_context("fork")
+SLOWNESS = ("the event loop has", "stopping: waiting for")  # logged on a busy machine; all else fails the tests
 
+logging.getLogger("zmqcluster.node").addFilter(lambda record: not any(text in record.msg for text in SLOWNESS))
 own_pool = ThreadPoolExecutor(1)
 late_hooks = []
 atexit.register(lambda: [hook() for hook in late_hooks])  # runs after the handler of ``cluster``
