@@ -49,7 +49,9 @@ async def commit_during(store: PostgresStore | SqliteStore, what: str, work: Awa
 async def measure(writer: PostgresStore | SqliteStore, migrator: PostgresStore | SqliteStore) -> None:
     await writer.identity()
     await commit_during(writer, "before", asyncio.sleep(BEFORE_S))
+    cpu_s = time.process_time()
     await commit_during(writer, "migration", migrator.migrate())
+    print(f"  CPU time of this process during the migration: {time.process_time() - cpu_s:.1f} s")
     await writer.close()
     await migrator.close()
 

@@ -17,6 +17,7 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -30,6 +31,7 @@ from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.discovery.local import AnnounceOnly
 from zmqcluster.otp.durable.state_format import decode_entries
+from zmqcluster.otp.durable.store_upgrade import StoreUpgrade
 from zmqcluster.stores.migrations import MIGRATIONS
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.row_store import Stage
@@ -58,14 +60,14 @@ class Site:
         self.replies: dict[tuple[str, str], int] = {}
 
     def run(self, main) -> None:
-        """The client has no store, so only the nodes migrate it."""
-        run_real(main, name=self.web, cookie=COOKIE, topologies=[zc.Static(self.names)])
+        with patch.object(StoreUpgrade, "begin"):  # only the nodes migrate the store, as beside a ``zc.client``
+            run_real(main, name=self.web, cookie=COOKIE, topologies=[zc.Static(self.names)], store=self.store)
 
     def open_with(self, python: str) -> subprocess.CompletedProcess[str]:
         """Run a command of that release, which creates the store if it is an earlier one."""
         if self.store.endswith(".db") and not Path(self.store).exists():
             Path(self.store).touch()
-        command = [python, "-B", "-m", "zmqcluster", "states", KIND, "--store", self.store]
+        command = [python, "-m", "zmqcluster", "states", KIND, "--store", self.store]
         return subprocess.run(command, cwd=self.folder, check=False, capture_output=True, text=True)
 
     @asynccontextmanager
@@ -87,7 +89,7 @@ class Site:
                 await asyncio.sleep(0.1)
 
     def spawn(self, name: str, python: str, peers: list[str], shards: int = 0, **options: Any) -> subprocess.Popen[Any]:
-        command = [python, "-Bc", SERVE, self.store, COOKIE, name, *peers]
+        command = [python, "-c", SERVE, self.store, COOKIE, name, *peers]
         environment = {**os.environ, "ACCOUNT_SHARDS": str(shards), **options.pop("env", {})}
         self.processes[name] = subprocess.Popen(command, cwd=self.folder, env=environment, **options)
         return self.processes[name]
@@ -211,6 +213,8 @@ def test_a_node_refuses_to_start_beside_the_first_release(site: Site, found_by: 
 @needs_release
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
 def test_the_command_migrates_the_store_of_running_nodes(site: Site) -> None:
+    site.open_with(OLD)
+
     async def main() -> None:
         await zc.Supervisor.start_link([site.client])
         await site.restart(site.names[0], OLD)
@@ -330,21 +334,21 @@ def test_a_rolling_deploy_of_shards_fails_no_call_and_keeps_the_order(site: Site
 @needs_release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
-def test_shards_come_with_the_upgrade_and_go_with_a_rollback(site: Site) -> None:
+def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
     client = site.client = sharded_client(16)
 
     async def main() -> None:
         await zc.Supervisor.start_link([client])
-        await asyncio.gather(*(site.restart(name, OLD) for name in site.names))
+        await asyncio.gather(*(site.restart(name, OLD, 16) for name in site.names))
         is_over = asyncio.Event()
         load = asyncio.gather(*(site.load(key, is_over) for key in KEYS))
-        for python, shards in ((NEW, 16), (OLD, 0)):
+        for python in (NEW, OLD):
             for name in site.names:
-                await site.restart_under_load(name, python, shards)
-            await site.wait_for_layout(shards)
+                await site.restart_under_load(name, python, 16)
+            await site.wait_for_layout(16)
         is_over.set()
         await load
-        assert [child for child, _, _ in client.supervisor.which_children() if child not in (*KEYS, "fund")] == []
+        assert all(child.startswith("zmqcluster.shard:") for child, _, _ in client.supervisor.which_children())
         for key in KEYS:
             total = await client[key].read()
             assert sorted(reply for (each, _), reply in site.replies.items() if each == key) == [*range(1, total + 1)]

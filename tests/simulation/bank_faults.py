@@ -59,7 +59,7 @@ class BankStore(FaultyStore):
     def __init__(self, chance: random.Random) -> None:
         super().__init__(chance)
         self.loss_share = chance.choice(LOSS_SHARES)
-        self.present_stage = chance.choice([Stage.NEW, Stage.SHARED, Stage.UPGRADED])  # where ``once`` keeps replies
+        self.present_stage = chance.choice([Stage.NEW, Stage.SHARED, Stage.UPGRADED])  # the first node upgrades it
         self.books = {key: Book() for key in KEYS}
         self.problems: list[str] = []  # of the first commit that had any
         self.counts: Counter[str] = Counter()  # of what has happened

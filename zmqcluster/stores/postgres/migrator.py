@@ -23,7 +23,6 @@ __all__ = ["Migrator"]
 
 CLAIM_S = 3
 BUILDS_MAX = 3  # each reads the whole table
-RETRIED = ("40", "55P03", "57014")  # a deadlock, a lock timeout, a statement timeout
 MAY_MIGRATE = Statement(f"""
 SELECT (pg_has_role(relowner, 'USAGE') OR {migration_sql.MAY_SET_ROLE})
     AND current_setting('transaction_read_only') = 'off'
@@ -64,8 +63,6 @@ class Migrator:
             try:
                 await self._apply_next(connection)
             except Rejected as error:
-                if error.sqlstate.startswith(RETRIED):
-                    raise OSError(str(error)) from None
                 raise NotMigrated(f"{error}. {ADVICE}") from None
 
     async def script(self) -> str:

@@ -110,7 +110,7 @@ class SqliteStore(SqlStore):
         return await self._run(self._read, read_schema)
 
     async def _apply_next(self) -> None:
-        await self._run(self._write, apply_next)
+        await self._run(self._migrate)
 
     # --- rows and mail
 
@@ -200,6 +200,13 @@ class SqliteStore(SqlStore):
     def _write(self, change: Callable[..., T], *arguments: Any) -> T:
         with self._open().transaction() as database:
             return change(database, *arguments)
+
+    def _migrate(self) -> None:
+        self._reader().execute("PRAGMA temp_store=FILE")  # its sorts and undo journals may be as large as a table
+        try:
+            self._write(apply_next)
+        finally:
+            self._reader().execute("PRAGMA temp_store=MEMORY")
 
     def _close(self) -> None:
         file, self._file = self._file, None
