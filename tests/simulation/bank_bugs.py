@@ -120,7 +120,7 @@ def lost_answer_is_forgotten_at_a_stop(patch: pytest.MonkeyPatch) -> None:
         try:
             return await save(batch, changes)
         except asyncio.CancelledError:
-            batch._has_failed = batch.has_lost_answer = False
+            batch.has_failed = batch.has_lost_answer = False
             raise
 
     def keep_replies(state: SavedState) -> None:

@@ -26,7 +26,7 @@ NOBODY, NO_REVISION = "nobody", -1
 class ChangeBatch:
     """``save`` and ``check`` are requests for ``StoreRequests``, which may pass them any part of ``changes``."""
 
-    __slots__ = ("_has_failed", "_now_s", "_store", "changes", "has_lost_answer", "states")
+    __slots__ = ("_now_s", "_store", "changes", "has_failed", "has_lost_answer", "states")
 
     def __init__(
         self, store: Store, now_s: Callable[[], float], states: list[TrackedState], changes: list[Change]
@@ -35,7 +35,7 @@ class ChangeBatch:
         self._now_s = now_s
         self.states = states
         self.changes = changes
-        self._has_failed = False  # an attempt to save has raised
+        self.has_failed = False  # an attempt to save has raised
         self.has_lost_answer = False  # one has timed out, lost its connection, or was interrupted
 
     async def save(self, changes: list[Change]) -> list[bool | None]:
@@ -47,7 +47,7 @@ class ChangeBatch:
         if forgotten:
             left = iter(answers)
             answers = [change.writer not in forgotten and next(left) for change in changes]
-        return [answer or None for answer in answers] if self._has_failed else answers
+        return [answer or None for answer in answers] if self.has_failed else answers
 
     async def check(self, changes: list[Change]) -> list[bool | None]:
         """As ``Store.check``. A check saves nothing, so no answer is None."""
@@ -63,7 +63,7 @@ class ChangeBatch:
         except RevisionsWentBack:
             raise
         except BaseException as error:
-            self._has_failed = True
+            self.has_failed = True
             self.has_lost_answer |= isinstance(error, OSError | TimeoutError) or not isinstance(error, Exception)
             raise
 

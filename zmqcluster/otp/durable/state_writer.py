@@ -445,7 +445,7 @@ class StateWriter(ChangeQueue):
         log.error(WENT_BACK, self.store, error, len(awake))
         states = [*saving.states, *checked, *self.queued(), *awake]
         answers: dict[TrackedState, bool | None] = dict.fromkeys(states, False)
-        if saving.has_lost_answer:  # the backup may have it
+        if saving.has_failed:  # an earlier attempt, or a part of it, may be in the backup
             answers.update(dict.fromkeys(saving.states))
         self.discard(answers)
         for state, answer in answers.items():
