@@ -1,8 +1,8 @@
 """Logging filter against log injection: the arguments of our records are escaped, whichever handlers a program has.
 
 Rule: only the format string may begin a line. An argument that it places at the start of a line, such as a traceback,
-keeps its line breaks, but further lines of an error's text are indented. A record without anything to escape is left as
-it is, and so are the fields of each record.
+keeps its line breaks, but further lines of an error's text are indented. A record keeps its format string, by which
+error trackers group it, its fields, and each argument that has nothing to escape.
 """
 
 from __future__ import annotations
@@ -20,11 +20,18 @@ LOGGERS = (
     *("application", "cluster", "dashboard", "discovery", "durable", "gen_server", "messages", "node", "overload"),
     *("process", "supervisor", "sys", "telemetry", "trace", "transport"),
 )
-PLACEHOLDER = re.compile(r"(\n?)(%(?:\(\w+\))?[-#+ \d.]*[a-zA-Z%])")
+PLACEHOLDER = re.compile(r"(\n?)(%(?:\((\w+)\))?[-#+ \d.]*[a-zA-Z%])")
 # The lines of a traceback that are not indented: its headings, and the first line of an error, which follows a frame.
 HEADING = re.compile(r"Traceback \(most recent call last\):|(During handling of t|T)he above exception[a-z, ]+:|")
 ERROR = re.compile(r"[\w.<>]+(: .*)?")
 FORMATTER = logging.Formatter()
+
+
+class Escaped(str):
+    """The text that replaces an argument, for ``%s`` and for ``%r``."""
+
+    __slots__ = ()
+    __repr__ = str.__str__
 
 
 def escape_logs() -> None:
@@ -35,9 +42,8 @@ def escape_logs() -> None:
 
 def _escape(record: logging.LogRecord) -> bool:
     try:
-        text = record.getMessage()
-        if not text.isprintable() and (escaped := _escaped_message(record)) != text:
-            record.msg, record.args = escaped, ()
+        if not record.getMessage().isprintable():
+            _escape_message(record)
     except Exception:  # the ``__str__`` of an argument raises: the handler meets that too, and reports it
         return True
     if record.exc_info:
@@ -57,14 +63,21 @@ def _escaped_block(text: str) -> str:
     return "\n".join(lines)
 
 
-def _escaped_message(record: logging.LogRecord) -> str:
+def _escape_message(record: logging.LogRecord) -> None:
+    record.msg = printable_lines(str(record.msg))
     if not record.args:
-        return printable_lines(str(record.msg))
-    positional = iter([record.args] if isinstance(record.args, Mapping) else record.args)
+        return
+    places = [found for found in PLACEHOLDER.findall(record.msg) if found[1] != "%%"]
+    given = record.args
+    if isinstance(given, Mapping) and any(name for _, _, name in places):
+        escaped = {name: _escaped(given[name], before, each % given) for before, each, name in places}
+        record.args = {**given, **escaped}
+    else:
+        pairs = zip([given] if isinstance(given, Mapping) else given, places, strict=True)
+        record.args = tuple(_escaped(value, before, each % (value,)) for value, (before, each, _) in pairs)
 
-    def filled(found: re.Match[str]) -> str:
-        line_break, placeholder = found.groups()
-        text = placeholder % (() if placeholder == "%%" else record.args if "(" in placeholder else (next(positional),))
-        return line_break + _escaped_block(text) if line_break else printable(text)
 
-    return printable_lines(PLACEHOLDER.sub(filled, str(record.msg)))
+def _escaped(argument: object, line_break: str, text: str) -> object:
+    """Return the replacement of an argument that is formatted as ``text``; the argument itself if it needs none."""
+    escaped = _escaped_block(text) if line_break else printable(text)
+    return argument if escaped == text else Escaped(escaped)

@@ -25,6 +25,11 @@ class Failing(zc.GenServer):
             raise ValueError(TEXT) from error
 
 
+class Unprintable:
+    def __repr__(self) -> str:
+        return TEXT
+
+
 async def fail() -> None:
     raise ValueError(TEXT)
 
@@ -54,6 +59,18 @@ def test_record_without_anything_to_escape_keeps_its_template(caplog):
     escape_logs()
     log.warning("%s failed\n%s", "Zoë", 'Traceback (most recent call last):\n  File "a"\nKeyError: 1\n')
     assert caplog.records[0].msg == "%s failed\n%s" and caplog.records[0].args[0] == "Zoë"
+
+
+def test_escaped_record_keeps_its_template_and_its_other_arguments(caplog):
+    """Error trackers group records by their template, and filters read their arguments."""
+    escape_logs()
+    fields = {"key": TEXT, "error": Unprintable(), "count": [7]}
+    log.warning("%(key)s: %(error)r %(count)s", fields)
+    log.warning("%s: %r %s", *fields.values())
+    named, positional = caplog.records
+    assert (named.msg, positional.msg) == ("%(key)s: %(error)r %(count)s", "%s: %r %s")
+    assert named.args["count"] is positional.args[2] is fields["count"] and fields["key"] == TEXT
+    assert caplog.messages == [f"{ESCAPED}: {ESCAPED} [7]"] * 2
 
 
 @pytest.mark.parametrize("of_server", [True, False])
