@@ -46,11 +46,19 @@ def _escape(record: logging.LogRecord) -> bool:
             _escape_message(record)
     except Exception:  # the ``__str__`` of an argument raises: the handler meets that too, and reports it
         return True
-    if record.exc_info:
+    if record.exc_info and not _formats_tracebacks(logging.getLogger(record.name)):
         trace = FORMATTER.formatException(record.exc_info)
         if (escaped := _escaped_block(trace)) != trace:
             record.exc_text = escaped  # which a formatter uses instead
     return True
+
+
+def _formats_tracebacks(logger: logging.Logger) -> bool:
+    """Whether a handler has its own ``formatException``, which may hide secrets: ``exc_text`` would bypass it."""
+    formatters = [type(handler.formatter or FORMATTER) for handler in logger.handlers]
+    if any(getattr(each, "formatException", None) is not logging.Formatter.formatException for each in formatters):
+        return True
+    return logger.propagate and logger.parent is not None and _formats_tracebacks(logger.parent)
 
 
 def _escaped_block(text: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import logging
 import re
 from pathlib import Path
@@ -85,3 +86,16 @@ async def test_crash_report_keeps_its_traceback_and_its_fields(node, caplog, of_
         await zc.receive()
     assert caplog.text.replace("\n", "").isprintable() and "\nERROR forged" not in caplog.text
     assert "\nTraceback (most recent call last):\n" in caplog.text and "\nValueError: a\\u001b" in caplog.text
+
+
+async def test_formatter_that_hides_tracebacks_is_used(node, monkeypatch):
+    class Hiding(logging.Formatter):
+        def formatException(self, ei):
+            return "hidden"
+
+    handler = logging.StreamHandler(io.StringIO())
+    handler.setFormatter(Hiding("%(levelname)s"))
+    monkeypatch.setattr(logging.getLogger("zmqcluster"), "handlers", [handler])
+    zc.spawn_monitor(fail)
+    await zc.receive()
+    assert handler.stream.getvalue() == "ERROR\nhidden\n"
