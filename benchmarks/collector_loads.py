@@ -94,6 +94,16 @@ async def after_a_pause() -> None:
     await downloads()
 
 
+async def kept_strings() -> None:
+    """One string of each parsed body is kept, so the memory of the others stays resident when they are freed."""
+    kept, body = [], " ".join(f"{number:036}" for number in range(5_000))
+    for _ in range(8_000):
+        words = body.split()
+        words.append(words)
+        kept.append(words[2_500])
+        await asyncio.sleep(0)
+
+
 async def jobs(garbage_bytes: int = 0) -> None:
     async def call(feed: Feed) -> None:
         for _ in range(scaled(10_000) // CALLERS_COUNT or 1):
@@ -106,7 +116,7 @@ async def jobs_with_cycles() -> None:
     await jobs(5_000)
 
 
-WITH_CYCLES = (downloads, huge_objects, one_long_handler, sleepers, after_a_pause, jobs_with_cycles)
+WITH_CYCLES = (downloads, huge_objects, one_long_handler, sleepers, after_a_pause, kept_strings, jobs_with_cycles)
 LOADS = {load.__name__: load for load in (*WITH_CYCLES, jobs)}
 
 

@@ -6,6 +6,7 @@ nothing. A higher threshold alone multiplies the memory, because it counts objec
     idle ──> Python's threshold                             a thread reads the resident memory now and then
     busy ──> a high threshold                               it does so every few milliseconds
     the memory has grown ──> Python's threshold, until the loop has collected: young objects, and all if it stays high
+    garbage was freed, and its memory stays resident ──> Python's threshold, until the memory grows again
 
 The thread collects nothing itself, so that finalizers run on the event loop.
 Source: Go's GOGC, which also starts a collection when the heap has grown by a share.
@@ -19,6 +20,7 @@ import ctypes
 import gc
 import mmap
 import os
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -74,6 +76,7 @@ class Pacer:
         self._trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc keeps freed memory until it is called
         self._used_bytes: float = self._resident_bytes()  # after the last full collection, or less since
         self._is_due = False  # the loop has been asked to collect
+        self._hides_garbage = False  # freed memory is still resident, so new garbage would show no growth
         self._running = threading.Lock()  # held until ``close``
         self._running.acquire()
         self._set_threshold(YOUNG_OBJECTS_MAX)
@@ -103,8 +106,12 @@ class Pacer:
 
     def _collect(self) -> None:
         """Collect on the event loop. What a full collection leaves is in use."""
-        if self._is_due and gc.isenabled() and self._after_collection(1) > GROWTH_LEFT_MAX * self._used_bytes:
-            self._used_bytes = self._after_collection(2)
+        if self._is_due and gc.isenabled():
+            blocks_count, left_max = sys.getallocatedblocks(), GROWTH_LEFT_MAX * self._used_bytes
+            if self._after_collection(1) > left_max:
+                self._used_bytes = self._after_collection(2)
+            has_freed = blocks_count > GROWTH_MAX * sys.getallocatedblocks()
+            self._hides_garbage = has_freed and self._used_bytes > left_max
         self._is_due = False
 
     def _after_collection(self, generation: int) -> int:
@@ -125,7 +132,7 @@ class Pacer:
                 if resident_bytes < DECAY * self._used_bytes:
                     self._used_bytes *= DECAY
             has_grown = not self._is_due and resident_bytes > GROWTH_MAX * self._used_bytes
-            may_wait = is_busy and not has_grown and not self._is_due
+            may_wait = is_busy and not has_grown and not self._is_due and not self._hides_garbage
             if not self._set_threshold(YOUNG_OBJECTS_MAX if may_wait else self._default):
                 return
             if has_grown:

@@ -155,7 +155,7 @@ def test_forked_child_has_the_threshold_of_python(memory: Memory) -> None:
     assert zc.run(main) == 7
 
 
-@pytest.mark.parametrize("load", ["downloads", "sleepers"])
+@pytest.mark.parametrize("load", ["downloads", "sleepers", "kept_strings"])
 def test_cycles_take_at_most_half_as_much_again_as_with_python(load: str) -> None:
     def peak_mb(kind: str) -> float:
         command = [sys.executable, "-m", "benchmarks.collector_loads", load, kind]
