@@ -132,9 +132,9 @@ class StoreRequests:
             part_count = 1 if len(rows) <= SINGLES_MAX else math.isqrt(len(rows))
         elif (refusal := await self._refusal_of_all()) is not None:
             return [ConfigError(refusal) for _ in rows]  # each raise adds to the traceback of an error
-        elif len(rows) == 1:
+        elif len(rows) <= 1:
             self._log_refusal(repr(outcome))
-            return [outcome]
+            return [outcome for _ in rows]
         else:
             part_count = math.ceil(len(rows) / 2)
         answers: list[T | Exception] = []

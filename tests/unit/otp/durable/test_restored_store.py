@@ -94,3 +94,19 @@ async def test_an_expired_tombstone_is_not_taken_for_a_restore(node: zc.Node, ca
     del store.rows[key]
     assert await (await Purse.start_link(name="b")).add(2) == 2
     assert "gone back in time" not in caplog.text
+
+
+async def test_an_idle_node_outlives_an_error_of_its_look_for_a_restore(
+    node: zc.Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check(_: list[Change]) -> list[bool]:
+        raise zc.ConfigError("the table is missing")
+
+    store = node.store = WatchfulStore()
+    await (purse := await Purse.start(name="a")).add(1)
+    await zc.stop(purse)
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "check", check)
+        await asyncio.sleep(2 * CHECK_S)
+    async with asyncio.timeout(CHECK_S):
+        assert await (await Purse.start_link(name="a")).add(2) == 3
