@@ -64,9 +64,11 @@ class Store(MemoryStore):
 
 class Wallet(zc.GenServer, durable=KIND):
     init_s = 0.0
+    traps_exits = False
     coins: list[str] = []
 
     async def init(self) -> None:
+        zc.trap_exits(self.traps_exits)
         await asyncio.sleep(self.init_s)
 
     @zc.call
@@ -100,6 +102,18 @@ class Wallet(zc.GenServer, durable=KIND):
             return True
         forgetting = zc.forget(KIND, zc.own_key())
         return (await asyncio.gather(forgetting))[0] if how == "task" else await forgetting
+
+    @zc.call
+    async def close_in_task(self, after_s: float) -> None:
+        if len(self.coins) == 1:
+            await asyncio.sleep(after_s)
+            await asyncio.wait_for(asyncio.ensure_future(zc.forget(KIND, zc.own_key())), 60)
+
+    @zc.call
+    async def close_twice(self) -> list[bool]:
+        first = await zc.forget(KIND, zc.own_key())
+        await asyncio.sleep(1)
+        return [first, await zc.forget(KIND, zc.own_key())]
 
     @zc.job
     async def close_later(wallet: Wallet) -> None:
@@ -168,6 +182,38 @@ def test_a_stale_worker_that_forgets_itself_deletes_nothing(cluster: Simulation,
     cluster.run_on(others[0], lambda: wallets["ada"].put("second"))
     assert cluster.run_on(home, lambda: wallets["ada"].close(how)) is False
     assert cluster.store.coins() == ["first", "second"]
+
+
+@pytest.mark.parametrize("after_s", [0, 7], ids=["at once", "after the periodic check"])
+def test_the_task_of_a_stale_worker_that_traps_exits_deletes_nothing(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch, after_s: float
+) -> None:
+    monkeypatch.setattr(Wallet, "traps_exits", True)
+    cluster.run_on("a", lambda: zc.forget(KIND, "ada"))
+    cluster.run_on("a", lambda: wallets["ada"].put("first"))
+    cluster.store.write_from_outside(["first", "second"])
+    outcome = begin(cluster, "a", wallets["ada"].close_in_task, after_s)
+    cluster.run_ms(20_000)
+    assert outcome and cluster.store.coins() == ["first", "second"]
+
+
+def test_a_worker_that_has_forgotten_itself_replies_despite_further_deletions(cluster: Simulation) -> None:
+    home = home_first(cluster)[0]
+    closed = begin(cluster, "a", wallets["ada"].close_twice)
+    cluster.run_ms(500)
+    assert cluster.run_on(home, lambda: zc.forget(KIND, "ada")) is False
+    cluster.run_ms(1_000)
+    assert closed == [[True, False]]
+
+
+@pytest.mark.parametrize("position", [0, 1], ids=["on its node", "on another"])
+def test_a_handler_that_forget_interrupts_does_not_run_again(cluster: Simulation, position: int) -> None:
+    node = home_first(cluster)[position]
+    outcome = begin(cluster, "a", wallets["ada"].confirmed, "slow")
+    cluster.run_ms(500)
+    assert cluster.run_on(node, lambda: zc.forget(KIND, "ada"))
+    cluster.run_ms(3_000)
+    assert isinstance(outcome[0], zc.ServerExited) and cluster.store.coins() is None
 
 
 def test_the_job_of_a_stale_worker_deletes_nothing(cluster: Simulation) -> None:

@@ -13,7 +13,8 @@ from uuid import uuid4
 from zmqcluster.core import current_scheduler, dictionary
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ClusterError, NotInProcess, ProcessExit, UsageError
-from zmqcluster.exits import Superseded
+from zmqcluster.exits import Kill, Superseded
+from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.functions import OWN_KEY
@@ -24,7 +25,7 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
-from zmqcluster.runtime.process import spawn
+from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
 __all__ = ["OUTBOX", "delete_state", "forget", "remove_rows"]
@@ -98,15 +99,27 @@ async def _delete(writer: StateWriter, key: Key, own: SavedState | None, is_besi
     scheduler = current_scheduler()
     if is_beside:
         await wait_until(lambda: writer.instance_of(key) is not None, END_S_MAX)  # it may be restarting
-    instance = own or writer.instance_of(key)
-    if isinstance(instance, SavedState) and (own or is_beside or scheduler.coroutine_at(instance.pid) is not None):
+    instance = own or writer.instance_of(key) or writer.refused.get(key)
+    if instance is not None and instance.has_forgotten_itself:
+        if own is not None:
+            return Saved(0, 0, None)
+    elif isinstance(instance, SavedState) and (own or is_beside or scheduler.coroutine_at(instance.pid) is not None):
         if (found := await FencedDeletion(instance).run()) is not None:
             return found
         if own is None:
-            await wait_until(lambda: not scheduler.is_alive(instance.pid), END_S_MAX)
+            await _end_stale(instance.pid)
     if own is not None or is_beside:
         raise ProcessExit(Superseded(*key))
     return await delete_state(writer.store, key)
+
+
+async def _end_stale(pid: Pid) -> None:
+    """Wait until a stale instance has exited. One that traps exits may be waiting for the caller, and is killed."""
+    scheduler = current_scheduler()
+    await wait_until(lambda: not scheduler.is_alive(pid), END_S_MAX)
+    if scheduler.is_alive(pid):
+        exit(pid, Kill())
+        await wait_until(lambda: not scheduler.is_alive(pid), END_S_MAX)
 
 
 async def delete_state(store: Store, key: Key) -> Saved:

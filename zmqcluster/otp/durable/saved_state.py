@@ -196,6 +196,8 @@ class SavedState(CommitTracker):
         self.show()
         self.writer.remove(self)
         if self._end_error is not None:
+            if self.writer.refused.get(self.store_key) is self:
+                del self.writer.refused[self.store_key]
             self.fail_held(self._end_error, self._end_error)
         elif self.has_unsaved() and node().links is not None:  # another node may load the state before this commit
             error = ServerExited(self.pid, Shutdown("before the store has answered"))
@@ -326,5 +328,7 @@ class SavedState(CommitTracker):
         """End the server: another instance has saved a later state, or the store refuses this one."""
         self._end_error = ServerExited(self.pid, reason)
         self.on_refused(problem, self._end_error if isinstance(problem, NotSaved) else problem)
+        if self.is_awake:
+            self.writer.refused[self.store_key] = self
         self.writer.remove(self)
         exit_first(self.writer.pid, self.pid, reason)

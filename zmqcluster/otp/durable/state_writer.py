@@ -142,6 +142,7 @@ class StateWriter(ChangeQueue):
         self._upgrade = StoreUpgrade(store, self.stages, self._requests, self)
         self._unanswered = self._no_changes = self._batch([], [])  # see ``_save_last_changes``
         self.forgotten_s = -math.inf  # when this node was last told of a ``forget``
+        self.refused: dict[Key, TrackedState] = {}  # stale servers until they exit, which is later if they trap exits
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
         self._other_stores = OtherStores(store)
         self.followed: dict[Key, Callable[[TrackedState, WriteSet], None]] = {}  # told of their committed rows
@@ -215,7 +216,10 @@ class StateWriter(ChangeQueue):
         """
         self.forgotten_s = self.now_s()
         state, scheduler = self.instance_of(key), current_scheduler()
-        if state is not None and not await state.is_current():
+        if state is None:
+            return
+        state.on_deleting()  # its running handler may have asked for the deletion, so the call is not retried
+        if not await state.is_current():
             await wait_until(lambda: not scheduler.is_alive(state.pid), END_S_MAX)
 
     # --- called by the servers of the node
