@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from zmqcluster.errors import ConfigError
 
-__all__ = ["NO_TABLES", "NotMigrated", "Schema", "SqlStore"]
+__all__ = ["NO_TABLES", "NotMigrated", "RowLocked", "Schema", "SqlStore"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -20,6 +20,10 @@ WAITING = "%r: its migration waits, and is retried; commits continue: %s"
 
 class NotMigrated(ConfigError):
     """A migration cannot be applied until somebody acts. The store works as it did before."""
+
+
+class RowLocked(TimeoutError):
+    """A commit was rolled back, because another transaction has locked one of its rows. The store works."""
 
 
 class Schema(NamedTuple):

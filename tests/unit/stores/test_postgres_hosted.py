@@ -41,6 +41,10 @@ class Purse(zc.GenServer, durable="test hosted purses"):
         self.total += amount
         return self.total
 
+    @zc.cast
+    def tip(self, amount: int) -> None:
+        self.total += amount
+
 
 @pytest.fixture
 def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
@@ -68,35 +72,51 @@ def ask(url: str, method: str, *arguments: object):
 
 @both_layouts
 @pytest.mark.parametrize(
-    ("setup", "held", "cause"),
+    ("setup", "cause"),
     [
-        ("", "SELECT FROM zmqcluster_state WHERE name = 'bad' FOR UPDATE", "another transaction has locked a row"),
-        (TRIGGER.format(SLEEP), "", "statement timeout"),
-        (TRIGGER.format(SLEEP) + "; ALTER ROLE CURRENT_USER SET statement_timeout = 400", "", "statement timeout"),
-        (TRIGGER.format("PERFORM pg_terminate_backend(pg_backend_pid())"), "", "terminating connection"),
-        (TRIGGER.format("RAISE 'no replica identity' USING ERRCODE = '55000'"), "", "no replica identity"),
+        (TRIGGER.format(SLEEP), "statement timeout"),
+        (TRIGGER.format(SLEEP) + "; ALTER ROLE CURRENT_USER SET statement_timeout = 400", "statement timeout"),
+        (TRIGGER.format("PERFORM pg_terminate_backend(pg_backend_pid())"), "terminating connection"),
+        (TRIGGER.format("RAISE 'no replica identity' USING ERRCODE = '55000'"), "no replica identity"),
     ],
-    ids=["locked row", "slow trigger", "statement_timeout", "connection ends", "class 55"],
+    ids=["slow trigger", "statement_timeout", "connection ends", "class 55"],
 )
-def test_a_commit_that_cannot_succeed_fails_alone(url, setup, held, cause, monkeypatch) -> None:
+def test_a_commit_that_cannot_succeed_fails_alone(url, setup, cause, monkeypatch) -> None:
     monkeypatch.setattr(batch, "WORK_S", 600.0 if "ALTER ROLE" in setup else 0.4)
-    monkeypatch.setattr("zmqcluster.stores.postgres.store.LOCK_MS", 100)
     monkeypatch.setattr(store_requests, "LATE_S", 0.1)
     monkeypatch.setattr(store_requests, "PATIENCE_S", 0.2)
-    sql(url, setup or "SELECT")
+    sql(url, setup)
 
     async def main() -> None:
         purses, names = zc.Workers(Purse), ["a", "bad", "c"]
         await zc.Supervisor.start_link([purses])
         assert await asyncio.gather(*(purses[name].add.within(WITHIN_S)(1) for name in names)) == [1, 1, 1]
-        with psycopg.connect(url) as user:
-            user.execute((held or "SELECT").encode())
-            calls = [purses[name].add.within(WITHIN_S)(1) for name in names]
-            a, bad, c = await asyncio.gather(*calls, return_exceptions=True)
-            assert (a, c) == (2, 2) and cause in str(bad)
-            assert isinstance(bad, zc.ClusterError) and not isinstance(bad, zc.CallTimeout | zc.NotSaved)
+        calls = [purses[name].add.within(WITHIN_S)(1) for name in names]
+        a, bad, c = await asyncio.gather(*calls, return_exceptions=True)
+        assert (a, c) == (2, 2) and cause in str(bad)
+        assert isinstance(bad, zc.ClusterError) and not isinstance(bad, zc.CallTimeout | zc.NotSaved)
         sql(url, "DROP TRIGGER IF EXISTS audit ON zmqcluster_state")
         assert await purses["bad"].add.within(WITHIN_S)(10) == 11
+
+    run_real(main, store=url)
+
+
+@both_layouts
+def test_a_locked_row_delays_only_its_worker_and_loses_no_cast(url, monkeypatch) -> None:
+    monkeypatch.setattr("zmqcluster.stores.postgres.store.LOCK_MS", 100)
+    monkeypatch.setattr(store_requests, "LATE_S", 0.1)
+    monkeypatch.setattr(store_requests, "PATIENCE_S", 0.2)
+
+    async def main() -> None:
+        purses = zc.Workers(Purse)
+        await zc.Supervisor.start_link([purses])
+        await purses["bad"].add.within(WITHIN_S)(1)
+        with psycopg.connect(url) as user:
+            user.execute("SELECT FROM zmqcluster_state WHERE name = 'bad' FOR UPDATE")
+            for number in range(1, 11):
+                purses["bad"].tip(1)
+                assert await purses["other"].add.within(WITHIN_S)(1) == number
+        assert await purses["bad"].add.within(WITHIN_S)(0) == 11
 
     run_real(main, store=url)
 

@@ -14,6 +14,7 @@ from zmqcluster.core import find_unconfirmed
 from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.stores.copies.protocol.copy_table import TOMBSTONE_MS
 from zmqcluster.stores.copies.store import CopiesStore
+from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, RevisionsWentBack, Store
 
 __all__ = ["UNCONFIRMED_S", "ChangeBatch"]
@@ -38,8 +39,20 @@ class ChangeBatch:
         self.has_failed = False  # an attempt to save has raised
         self.has_lost_answer = False  # one has timed out, lost its connection, or was interrupted
 
-    async def save(self, changes: list[Change]) -> list[bool | None]:
-        """As ``Store.save``. None is the answer to a refused change that an earlier attempt may have saved."""
+    def part(self, position: int, after: ChangeBatch | None) -> ChangeBatch:
+        """Return a batch for further attempts to save one change: ``after`` with that change added, or a new one."""
+        part = after or ChangeBatch(self._store, self._now_s, [], [])
+        part.states.append(self.states[position])
+        part.changes.append(self.changes[position])
+        part.has_failed |= self.has_failed
+        part.has_lost_answer |= self.has_lost_answer
+        return part
+
+    async def save(self, changes: list[Change]) -> list[bool | RowLocked | None]:
+        """As ``Store.save``. None is the answer to a refused change that an earlier attempt may have saved.
+
+        RowLocked is the answer to a single change, and is raised for several.
+        """
         suspects = self._unconfirmed(changes)
         forgotten = _missing(suspects, await self._store.check(_probes(suspects)) if suspects else ())
         others = [change for change in changes if change.writer not in forgotten] if forgotten else changes
@@ -57,12 +70,14 @@ class ChangeBatch:
         asked = zip(changes, answers, strict=False)
         return [bool(answer) and change.writer not in forgotten for change, answer in asked]
 
-    async def _save(self, changes: list[Change]) -> Sequence[bool | None]:
+    async def _save(self, changes: list[Change]) -> Sequence[bool | RowLocked | None]:
         try:
             return await self._store.save(changes)
         except RevisionsWentBack:
             raise
         except BaseException as error:
+            if isinstance(error, RowLocked) and len(changes) == 1:
+                return [error]
             self.has_failed = True
             self.has_lost_answer |= isinstance(error, OSError | TimeoutError) or not isinstance(error, Exception)
             raise

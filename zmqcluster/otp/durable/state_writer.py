@@ -20,6 +20,7 @@ import math
 import time
 from collections.abc import Callable, Container, Hashable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Protocol
 
 from zmqcluster.core import (
@@ -39,6 +40,7 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.awake_servers import AWAKE, AwakeServers, awake_servers
 from zmqcluster.otp.durable.change_batch import ChangeBatch
 from zmqcluster.otp.durable.idle_round import IdleRound
+from zmqcluster.otp.durable.locked_changes import LockedChanges
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
 from zmqcluster.otp.durable.recent_commits import RecentCommits
@@ -57,6 +59,7 @@ from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.process import cancel_timer, receive, register, send, send_after, spawn
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.row_store import Stage
+from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
 
 __all__ = ["END_S_MAX", "LISTENER", "StateWriter", "current_writer"]
@@ -77,6 +80,7 @@ SAVED_BYTES_MAX = 16 * 1024 * 1024  # per transaction, plus one state, so that i
 STARTED_BYTES_MAX = 1024 * 1024  # loaded states handed to their servers per turn of the loop: a few milliseconds
 START_BYTES = 8 * 1024  # fixed cost of starting a server, as a size of state
 END_PAUSE_S = 0.002
+LOCKED = "%r: %s %r waits until another transaction unlocks its row, see pg_stat_activity. Other servers continue"
 WENT_BACK = (
     "%r has gone back in time: %s. A backup was restored, rows were deleted, or a failover has lost commits. The %d "
     "durable servers of this node end, and restart from the current contents of the store"
@@ -137,7 +141,8 @@ class StateWriter(ChangeQueue):
         self._kinds = scheduler.node_local.setdefault(AWAKE, {})
         self._checking: list[TrackedState] = []  # those of the open request that have no change
         self._loads: list[tuple[Key, StateReceiver]] = []
-        self.queries = StoreQueries(self._requests, self.wake, ROWS_MAX)
+        self._locked = LockedChanges(self.wake)
+        self.queries = StoreQueries(self._requests, self._locked, self.wake, ROWS_MAX)
         self.stages = StoreStage(store, self.queries, self.now_s)
         self._upgrade = StoreUpgrade(store, self.stages, self._requests, self)
         self._unanswered = self._no_changes = self._batch([], [])  # see ``_save_last_changes``
@@ -186,7 +191,7 @@ class StateWriter(ChangeQueue):
     @property
     def backlog_count(self) -> int:
         """How many servers wait for a commit or a revision check."""
-        return len({*self.queued(), *self._unanswered.states})
+        return len({*self.queued(), *self._unanswered.states, *self._locked.states()})
 
     def problem(self) -> str:
         """Return what is wrong with the store, for the error of a call without a reply; "" if nothing is known."""
@@ -314,7 +319,8 @@ class StateWriter(ChangeQueue):
         try:
             if self._unanswered.states:
                 await self._save_and_check(self._unanswered, self._no_changes)
-            while any(servers.count for servers in self._kinds.values()) or self.queued_count or self.backlogs:
+            kinds = self._kinds.values()
+            while any(servers.count for servers in kinds) or self.queued_count or self._locked or self.backlogs:
                 self.queries.take()
                 await self._save_changes()
                 await self._answer_queries()
@@ -323,14 +329,16 @@ class StateWriter(ChangeQueue):
             if self._staleness is not None:
                 self._staleness.close()
             self.orphaned_casts.close()
-            unsaved = {*self._unanswered.states, *(state for state in self.queued() if not state.only_checks)}
+            self._locked.close()
+            changed = (state for state in self.queued() if not state.only_checks)
+            unsaved = {*self._unanswered.states, *self._locked.states(), *changed}
             if unsaved_count := len(unsaved):
                 text = "%r: the node ends before it has saved the last changes of %d servers"
                 log.error(text, self.store, unsaved_count)
 
     async def _save_and_load(self) -> None:
         """Process the current queue only. Under load it never empties, so later work waits behind other messages."""
-        if not (self.queued_count or self._loads or self.queries.has_waiting):
+        if not (self.queued_count or self._loads or self.queries.has_waiting or self._locked.is_due):
             return
         if not self._other_stores.own_identity:
             await self._identify()  # the problem may have been fixed
@@ -410,8 +418,11 @@ class StateWriter(ChangeQueue):
 
         A store with a ``batch_count`` gets smaller ones, so that it commits one while the servers of the last continue.
         """
+        for batch in self._locked.take_due():
+            if not await self._save_and_check(batch, self._no_changes):
+                return
         left_count = self.queued_count
-        while left_count > 0 and self.queued_count:
+        while left_count > 0 and self._count_unlocked():
             count_max = min(ROWS_MAX, getattr(self.store, "batch_count", ROWS_MAX))
             if count_max < ROWS_MAX:  # equal parts overlap best
                 count_max = math.ceil(self.queued_count / math.ceil(self.queued_count / count_max))
@@ -419,6 +430,12 @@ class StateWriter(ChangeQueue):
             left_count -= len(states) + len(unchanged)
             if not await self._save_and_check(self._batch(states, changes), self._batch(unchanged, checks)):
                 return
+
+    def _count_unlocked(self) -> int:
+        """Take the servers out of the queue that wait for a locked row, and return how many are left."""
+        if locked := self._locked:
+            self.discard({s for s in self.queued() if locked.defers(s.store_key, partial(self.put_back, [s]))})
+        return self.queued_count
 
     def _batch(self, states: list[TrackedState], changes: list[Change]) -> ChangeBatch:
         return ChangeBatch(self.store, self.now_s, states, changes)
@@ -447,10 +464,12 @@ class StateWriter(ChangeQueue):
         """Stop every server, because its next change would overwrite the restored backup."""
         awake, saving, self._unanswered = self.awake(), self._unanswered, self._no_changes
         log.error(WENT_BACK, self.store, error, len(awake))
+        locked = self._locked.take_all()
         states = [*saving.states, *checked, *self.queued(), *awake]
         answers: dict[TrackedState, bool | None] = dict.fromkeys(states, False)
         if saving.has_failed:  # an earlier attempt, or a part of it, may be in the backup
             answers.update(dict.fromkeys(saving.states))
+        answers.update(dict.fromkeys(locked))
         self.discard(answers)
         for state, answer in answers.items():
             state.on_answer(answer)
@@ -460,7 +479,12 @@ class StateWriter(ChangeQueue):
             on_saved_all(batch.states)
             return
         refused = set()
-        for state, answer in zip(batch.states, answers, strict=True):
+        for position, (state, answer) in enumerate(zip(batch.states, answers, strict=True)):
+            if isinstance(answer, RowLocked):
+                self._locked.keep(batch, position)
+                if self.may_log(LOCKED):
+                    log.warning(LOCKED, self.store, *state.store_key)
+                continue
             state.on_answer(answer, is_unsure=batch.has_lost_answer)
             if isinstance(answer, Exception) or not answer:
                 refused.add(state)
@@ -468,6 +492,9 @@ class StateWriter(ChangeQueue):
 
     async def _load(self, loads: list[tuple[Key, StateReceiver]]) -> None:
         load = self.store.load_each if isinstance(self.store, CopiesStore) else self.store.load
+        if locked := self._locked:
+            wanted = (each for each in loads if not each[1].done())
+            loads = [each for each in wanted if not locked.defers(each[0], partial(self.load, *each))]
         for first in range(0, len(loads), ROWS_MAX):
             part = loads[first : first + ROWS_MAX]
             found = await self._requests.ask(load, [key for key, _ in part])
@@ -527,6 +554,8 @@ class StateWriter(ChangeQueue):
             self._end_all(error, [])
 
     async def _check_revisions(self, states: list[TrackedState]) -> None:
+        if self._locked:  # the next attempt checks them
+            states = [state for state in states if state.store_key not in self._locked]
         asked_s, batch = self.now_s(), self._batch(states, [state.last_change(Change) for state in states])
         answers = await self._requests.ask(batch.check, batch.changes)
         if answers.count(True) < len(states):

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
-from zmqcluster.otp.durable.store_requests import Request, StoreRequests
+from zmqcluster.otp.durable.locked_changes import LockedChanges
+from zmqcluster.otp.durable.store_requests import Request, StoreRequests, key_of
 
 __all__ = ["StoreQueries"]
 
@@ -22,8 +24,11 @@ Waiting = dict[Request[Any, Any], list[tuple[Any, asyncio.Future[Any]]]]
 class StoreQueries:
     """The waiting queries of a node. ``wake`` tells the state writer of them; a request has ``count_max`` at most."""
 
-    def __init__(self, requests: StoreRequests, wake: Callable[[], None], count_max: int) -> None:
+    def __init__(
+        self, requests: StoreRequests, locked: LockedChanges, wake: Callable[[], None], count_max: int
+    ) -> None:
         self._requests = requests
+        self._locked = locked
         self._wake = wake
         self._count_max = count_max
         self._waiting: Waiting = {}
@@ -36,9 +41,13 @@ class StoreQueries:
     def ask(self, request: Request[R, T], query: R) -> asyncio.Future[T]:
         """Return a future of what ``request``, a method of the store, answers to ``query``. It waits out an outage."""
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(request, []).append((query, answer))
-        self._wake()
+        self._add(request, query, answer)
         return answer
+
+    def _add(self, request: Request[R, T], query: R, answer: asyncio.Future[T]) -> None:
+        if not answer.done():
+            self._waiting.setdefault(request, []).append((query, answer))
+            self._wake()
 
     def take(self) -> None:
         """Select the queries that ``answer`` sends. Those that are asked later wait for the commit after that."""
@@ -49,6 +58,8 @@ class StoreQueries:
     async def answer(self) -> None:
         """Send the selected queries. If this is interrupted, the next call sends those that have no answer."""
         for request, queries in self._taken.items():
+            if locked := self._locked:
+                queries[:] = [q for q in queries if not locked.defers(key_of(q[0]), partial(self._add, request, *q))]
             for first in range(0, len(queries), self._count_max):
                 if part := [each for each in queries[first : first + self._count_max] if not each[1].done()]:
                     await self._send(request, part)

@@ -3,6 +3,7 @@
     OSError ──────────────────────────────────> an outage: retry until the store answers
     TimeoutError ──> probe ──it fails too─────> an outage
                        └─────it is committed──> the request is at fault: split it
+    RowLocked ────────────────────────────────> split it; for a change that is left see locked_changes.py
     another error ────────────────────────────> the store refuses the request: split it
 
 A row that is refused gets that error. One that times out by itself, twice with a probe after each, gets StoreTimeout.
@@ -21,9 +22,10 @@ from typing import TypeVar
 from zmqcluster.errors import ConfigError, StoreTimeout
 from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.request_breaker import RequestBreaker
+from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Store
 
-__all__ = ["Request", "StoreRequests"]
+__all__ = ["Request", "StoreRequests", "key_of"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -149,6 +151,9 @@ class StoreRequests:
             try:
                 answers = await self._ask_once(request, rows)
             except OSError as problem:
+                if isinstance(problem, RowLocked) and len(rows) > 1:
+                    self._on_success()
+                    return problem
                 self._on_failure(problem, began_ms)
                 faults_count = faults_count + 1 if await self._is_at_fault(problem) else 0
                 if (faults_count and len(rows) > 1) or (faults_count > 1 and self._has_waited(PATIENCE_S)):
@@ -247,9 +252,14 @@ class StoreRequests:
             self._on_problem(self.problem())
 
 
+def key_of(row: object) -> Hashable:
+    """Return the key of the server that a row of a request is about, if any."""
+    return row if isinstance(row, Key) else getattr(row, "key", None)
+
+
 def _subject(request: Request[R, T], row: R) -> tuple[str, Hashable]:
-    """Return the sort of a request, and the key of the server that one of its rows is about, if any."""
-    return getattr(request, "__name__", "request"), row if isinstance(row, Key) else getattr(row, "key", None)
+    """Return the sort of a request, and the key of one of its rows."""
+    return getattr(request, "__name__", "request"), key_of(row)
 
 
 def _text_of(problem: Exception) -> str:

@@ -32,7 +32,7 @@ from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, Value, columns_of
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, expired_tombstones, parts_of_large
-from zmqcluster.stores.sql_store import Schema, SqlStore
+from zmqcluster.stores.sql_store import RowLocked, Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved
 
 __all__ = ["PostgresStore"]
@@ -158,7 +158,7 @@ class PostgresStore(SqlStore):
             if error.sqlstate != LOCK_TIMEOUT:
                 raise
             self._short_locks_until_s = time.monotonic() + SHORT_LOCK_S
-            raise Unfinished(f"another transaction has locked a row of this commit: {error}", LOCK_TIMEOUT) from None
+            raise RowLocked(f"another transaction has locked a row of this commit: {error}") from None
         self._client.quickest_commit_s = min(self._client.quickest_commit_s, time.monotonic() - began_s)
         revisions = {(kind, name): revision for position, kind, name, revision in answer if position is None}
         last_revision = revisions.pop((None, None))
