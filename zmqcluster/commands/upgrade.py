@@ -30,7 +30,7 @@ from zmqcluster.otp.durable.store_upgrade import change_to_upgraded
 from zmqcluster.protocol.session.handshake import is_too_old
 from zmqcluster.stores.open_store import COPIES
 from zmqcluster.stores.row_store import RowStore, Stage
-from zmqcluster.stores.sql_store import NotMigrated, SqlStore
+from zmqcluster.stores.sql_store import MayNotMigrate, NotMigrated, SqlStore
 from zmqcluster.stores.store import Store
 from zmqcluster.transport.node_entry import list_entries
 
@@ -88,18 +88,20 @@ async def _print_stage(store: Store) -> Stage:
 
 
 async def _migrate(store: Store, _: Options) -> int:
-    """A role that may not migrate may still have the right to set the format."""
+    """A role that may not migrate may still have the right to set the format, which is all that 0.2.0 did here."""
     if not isinstance(store, RowStore):
         raise ConfigError(NO_SCHEMA)
     stage = await store.stage()  # which fails at once if the store is unreachable
+    has_failed = False
     try:
         if isinstance(store, SqlStore):
             await store.migrate()
     except NotMigrated as problem:
         print_remark(f"zmqcluster: {store!r} is not migrated: {problem}")
+        has_failed = not isinstance(problem, MayNotMigrate)
     if stage in (Stage.NEW, Stage.SHARED):
         await change_to_upgraded([store])
-    return DONE if await _print_stage(store) is Stage.UPGRADED else FAILED
+    return DONE if await _print_stage(store) is Stage.UPGRADED and not has_failed else FAILED
 
 
 def _check_nodes(options: Options) -> list[str]:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from zmqcluster.errors import ConfigError
 
-__all__ = ["NO_TABLES", "NotMigrated", "RowLocked", "Schema", "SqlStore"]
+__all__ = ["NO_TABLES", "MayNotMigrate", "NotMigrated", "RowLocked", "Schema", "SqlStore"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -20,6 +20,10 @@ WAITING = "%r: its migration waits, and is retried; commits continue: %s"
 
 class NotMigrated(ConfigError):
     """A migration cannot be applied until somebody acts. The store works as it did before."""
+
+
+class MayNotMigrate(NotMigrated):
+    """The role has no right to change the tables."""
 
 
 class RowLocked(TimeoutError):

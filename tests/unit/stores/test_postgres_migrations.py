@@ -192,6 +192,12 @@ def test_a_role_that_may_not_migrate_serves_and_names_the_command(url, new_shape
     assert run_real(add_once, store=as_shop(url)) == 1 and not caplog.text
 
 
+def test_a_role_that_may_not_migrate_is_only_warned_by_the_command(url: str, capsys) -> None:
+    sql(url, f"{OF_0_2}; UPDATE zmqcluster_store SET format = 2")
+    assert command(["upgrade", "--force", "--store", as_shop(url)]) == 0
+    assert "upgrade --sql" in capsys.readouterr().err
+
+
 def test_a_member_of_the_owner_that_may_not_set_its_role_migrates(url: str, new_shape: list[Any]) -> None:
     member = f"member_of_{sql(url, 'SELECT current_database()')[0][0]}"
     option = "WITH SET FALSE" if int(sql(url, "SHOW server_version_num")[0][0]) >= 160_000 else ""

@@ -16,6 +16,7 @@ import zmqcluster as zc
 from tests.support.running import run_real
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from tests.unit.stores.test_sqlite_rows import using
+from zmqcluster.__main__ import main as command
 from zmqcluster.stores.migrations import MIGRATIONS
 from zmqcluster.stores.sqlite import SqliteStore, backup, schema
 
@@ -91,6 +92,12 @@ def test_without_room_for_the_rebuild_a_node_warns_and_serves(old: Path, monkeyp
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1_000))
     assert add_once(old) == 1
     assert sql(old, STORE) == [(2, 4)] and "is not migrated" in caplog.text and "free bytes" in caplog.text
+
+
+def test_the_command_fails_if_a_migration_does(old: Path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1_000))
+    assert command(["upgrade", "--force", "--store", str(old)]) == 1
+    assert "free bytes" in capsys.readouterr().err
 
 
 def test_a_file_of_a_later_release_is_used_but_not_backed_up(tmp_path: Path, caplog) -> None:

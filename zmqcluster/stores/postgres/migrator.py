@@ -17,7 +17,7 @@ from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.primary import PrimarySearch
 from zmqcluster.stores.postgres.schema import applied_count
 from zmqcluster.stores.postgres.url import PostgresUrl
-from zmqcluster.stores.sql_store import NotMigrated
+from zmqcluster.stores.sql_store import MayNotMigrate, NotMigrated
 
 __all__ = ["Migrator"]
 
@@ -79,7 +79,7 @@ class Migrator:
         if count >= len(MIGRATIONS):
             return
         if await connection.fetch(MAY_MIGRATE) != [(True,)]:
-            raise NotMigrated(f"this role may not change its tables. {ADVICE}")
+            raise MayNotMigrate(f"this role may not change its tables. {ADVICE}")
         if count < BASE:
             await connection.transact(Statement(migration_sql.create_base(count)))
             return
