@@ -191,7 +191,7 @@ class Move:
 
 @contextmanager
 def moving(name: str, **options: Any) -> Iterator[Move]:
-    with Simulation(1, list("abcd")) as cluster:
+    with Simulation(1, list("abcde")) as cluster:
         yield Move(cluster, *MOVES[name], **options)
 
 
@@ -268,6 +268,36 @@ def test_joining_node_that_meets_a_node_without_workers_first_takes_nothing_over
     move.cluster.heal()
     move.run_s(WORK_S)
     assert outcome == [None]
+
+
+@pytest.mark.parametrize("move", ["add shards", "change shards", "remove shards"], indirect=True)
+def test_joining_node_that_learns_the_layout_from_a_node_without_workers_starts_nothing(move: Move) -> None:
+    move.call(move.workers[move.key("alarm")].remind)
+    move.call(lambda: move.workers[move.key("letter")].ponder.enqueue("letter"))
+    move.run_s(0.5)
+    move.cluster.cut(["a"], ["d"])
+    join(move.cluster, "d", move.workers)
+    move.run_s(0.25)
+    assert move.cluster.peers()[move.cluster.full_name("d")] == [move.cluster.full_name(name) for name in "bc"]
+    move.cluster.heal()
+    move.run_s(WORK_S)
+    assert move.begun == {"alarm": 1, "letter": 1}
+
+
+@joins
+def test_joining_node_that_meets_another_joining_node_first_takes_nothing_over(move: Move) -> None:
+    move.add("b")
+    outcomes = [move.start(partial(move.workers[f"busy {number}"].think.within(60), number)) for number in range(30)]
+    move.run_s(0.5)
+    move.cluster.cut(["a"], ["d", "e"])
+    move.cluster.cut(["b", "c"], ["e"])
+    for name in "de":
+        join(move.cluster, name, move.workers)
+        move.run_s(0.25)
+    assert move.cluster.peers()[move.cluster.full_name("e")] == [move.cluster.full_name("d")]
+    move.cluster.heal()
+    move.run_s(WORK_S)
+    assert outcomes == [[None]] * 30
 
 
 def test_other_keys_move_at_once_however_many_are_busy(move: Move) -> None:

@@ -67,10 +67,12 @@ class Directory(WorkerLookup):
     ) -> None:
         """Put the layout with this number of shards in force. For the other arguments see ``SwitchingLayout``."""
         if self.in_use != (shards, former):
-            self.in_use = shards, former
+            shards_before, self.in_use = self.in_use[0], (shards, former)
             layouts = [self.layout_for(each) for each in (*former, shards)]
             self.layout = SwitchingLayout(self.starter, layouts, holder_of) if former else layouts[-1]
-            self.on_new_keys()
+            has_begun, has_ended = former and shards != shards_before, not former and shards == shards_before
+            if has_begun or has_ended:  # else a joining node learns the layout, and may not have met the hosts yet
+                self.on_new_keys()
 
     def follow(self, in_use: tuple[int, tuple[int, ...]], key: str) -> int:
         """Use on a client what a host uses. Return the number of shards of the layout in which ``key`` is now found."""

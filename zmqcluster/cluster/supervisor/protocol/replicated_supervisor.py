@@ -347,12 +347,12 @@ class ReplicatedSupervisor:
     def _records_for(self, hello: SupervisorHello) -> Iterable[ChildRecord]:
         """Return what a new member lacks, and the latest end: lives that it begins are later, whatever its clock.
 
-        A replica that takes no children does not report whom it reaches, so the new member would take over the children
-        of all that it has not met yet. These send their records themselves.
+        The new member would take over the children of an owner that it has not met yet, and that this replica does not
+        report: it takes no children, or has not met the owner either. Such an owner sends its records itself.
         """
         records = self.table.differing_records(hello.buckets)
-        if not self.members.report():
-            unmet = set(self.members.pids()) - {self.me, hello.replica, *hello.members}
+        met = {self.me, hello.replica, *hello.members, *self.members.report()}
+        if unmet := {owner for owner in self.table.by_owner if owner not in met and self.members.is_alive(owner)}:
             records = (record for record in records if record.has_ended or record.owner not in unmet)
         return records if self.table.last_ended is None else chain(records, [self.table.last_ended])
 
