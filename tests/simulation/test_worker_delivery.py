@@ -106,10 +106,11 @@ async def member() -> None:
 
 
 @contextmanager
-def running(seed: int = 1, nodes: int = 3) -> Iterator[Simulation]:
+def running(seed: int = 1, nodes: int = 3, stage: Stage = Stage.UPGRADED) -> Iterator[Simulation]:
     begun.clear()
     rings.clear()
     with Simulation(seed, nodes, store=FaultyStore(random.Random(seed))) as cluster:
+        cluster.store.present_stage = stage
         for name in cluster.names:
             cluster.start(name, member)
         cluster.run_ms(1_000)
@@ -288,10 +289,10 @@ def test_a_retry_gets_the_reply_of_the_first_try(cluster: Simulation) -> None:
     assert lose_the_reply(cluster, lambda: ledgers["x"].add.once("card")("paid"), REPLIES_MAX + 1) == 1
 
 
-def test_a_retry_does_not_run_if_the_reply_may_have_been_dropped(cluster: Simulation) -> None:
-    cluster.store.present_stage = Stage.NO_ROWS
-    cluster.run_ms(60_000)
-    error = lose_the_reply(cluster, lambda: ledgers["x"].add.once("card")("paid"), REPLIES_MAX)
+def test_a_retry_does_not_run_if_the_reply_may_have_been_dropped() -> None:
+    with running(stage=Stage.NO_ROWS) as cluster:  # only such a store drops replies by their number
+        cluster.run_ms(60_000)
+        error = lose_the_reply(cluster, lambda: ledgers["x"].add.once("card")("paid"), REPLIES_MAX)
     assert isinstance(error, zc.NoConnectionError) and "could count twice" in error.__notes__[0]
 
 
