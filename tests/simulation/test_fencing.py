@@ -65,11 +65,14 @@ class Store(MemoryStore):
 class Wallet(zc.GenServer, durable=KIND):
     init_s = 0.0
     traps_exits = False
+    closes_in_init = False
     coins: list[str] = []
 
     async def init(self) -> None:
         zc.trap_exits(self.traps_exits)
         await asyncio.sleep(self.init_s)
+        if self.closes_in_init and len(self.coins) == 1:
+            await zc.forget(KIND, zc.own_key())
 
     @zc.call
     def put(self, coin: str) -> list[str]:
@@ -214,6 +217,19 @@ def test_a_handler_that_forget_interrupts_does_not_run_again(cluster: Simulation
     assert cluster.run_on(node, lambda: zc.forget(KIND, "ada"))
     cluster.run_ms(3_000)
     assert isinstance(outcome[0], zc.ServerExited) and cluster.store.coins() is None
+
+
+def test_a_call_is_retried_if_a_stale_worker_forgets_itself_in_init(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Wallet, "init_s", 1.0)
+    monkeypatch.setattr(Wallet, "closes_in_init", True)
+    cluster.store.write_from_outside(["first"])  # the next change restarts it
+    outcome = begin(cluster, "a", wallets["ada"].put, "third")
+    cluster.run_ms(500)
+    cluster.store.write_from_outside(["first", "second"])
+    cluster.run_ms(5_000)
+    assert outcome == [["first", "second", "third"]]
 
 
 def test_the_job_of_a_stale_worker_deletes_nothing(cluster: Simulation) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, NoReturn, Protocol
 
 from zmqcluster.errors import StartFailed, StateUnreachable
+from zmqcluster.exits import Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.protocol.restart_policy import IGNORED
@@ -45,6 +46,6 @@ class WorkerStart(ServerStart):
 
     def on_end(self, pid: Pid, reason: object) -> StartFailed | None:
         """The process has ended before its ``init`` returned. Return the error for its callers; None: they retry."""
-        if not self._owner.on_not_started(self._key, pid, self._is_unreachable):
+        if not self._owner.on_not_started(self._key, pid, self._is_unreachable) or isinstance(reason, Superseded):
             return None
         return StartFailed(type(self.server).__name__, IGNORED if self.is_ignored else portable_reason(reason))
