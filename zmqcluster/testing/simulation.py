@@ -39,7 +39,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.timing import Timing
-from zmqcluster.runtime.lifecycle.first_process import run_tree, stop_remaining
+from zmqcluster.runtime.lifecycle.first_process import run_tree, stop_remaining, wait_for_children
 from zmqcluster.runtime.lifecycle.run_node import stop_node
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, begin_to_stop
 from zmqcluster.runtime.node import Node
@@ -467,7 +467,7 @@ async def _stop(node: Node, programs: Sequence[Pid]) -> None:
         _tell_to_end(node, pid)
         while node.scheduler.is_alive(pid) and time.left_s:
             await asyncio.sleep(STOP_STEP_S)
-        await stop_remaining(node, pid, time)
+        await (stop_remaining if pid == programs[0] else wait_for_children)(node, pid, time)
     await stop_node(node, time)
 
 

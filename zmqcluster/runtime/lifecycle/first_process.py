@@ -44,6 +44,7 @@ __all__ = [
     "run_tree",
     "start_first_process",
     "stop_remaining",
+    "wait_for_children",
 ]
 
 Main = Callable[..., Any]  # an async function, or a Supervisor or Application class
@@ -161,7 +162,7 @@ async def _watch(first: Pid, ended: asyncio.Future[Any]) -> None:
 async def stop_remaining(node: Node, first: Pid, time: ShutdownTime) -> None:
     """Gracefully stop what the first process has left behind, within ``time``."""
     begin_to_stop(node.scheduler, time)
-    await _wait_for_children(node, first, time)
+    await wait_for_children(node, first, time)
     for pid in reversed(node.scheduler.node_local.pop(LAST, [])):
         await _wait(node, time, _shut_down, pid)
     checks = node.scheduler.node_local.get(FINISHED, ())
@@ -172,7 +173,7 @@ async def stop_remaining(node: Node, first: Pid, time: ShutdownTime) -> None:
         await _wait(node, time, _shut_down, closed.pop())
 
 
-async def _wait_for_children(node: Node, first: Pid, time: ShutdownTime) -> None:
+async def wait_for_children(node: Node, first: Pid, time: ShutdownTime) -> None:
     """Wait for the servers that the first process had started; those that do not trap exits have ended with it."""
     scheduler = node.scheduler
     trapping = [pid for pid in scheduler.children_of(first) if (scheduler.describe(pid) or {}).get("trap_exits")]
