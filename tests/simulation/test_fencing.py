@@ -426,3 +426,38 @@ def test_reads_are_confirmed_until_a_missing_node_is_back_or_gone(cluster: Simul
             cluster.restart(other)
         cluster.run_ms(1000 * (MISSING_S_MAX if ends_by_itself else SETTLE_S + 1))
         assert not are_confirmed()
+
+
+# --- the end of a node during an outage
+
+
+def test_programs_of_a_simulated_node_share_one_wait_for_the_store(cluster: Simulation) -> None:
+    async def read_later() -> None:
+        await asyncio.sleep(20)
+        reads.append(await wallets["ada"].read())
+
+    home, other, _ = home_first(cluster)
+    cluster.store.away, reads = {home}, []
+    for number in range(15):
+        begin(cluster, home, wallets["ada"].put, str(number))
+    cluster.run_ms(100)
+    cluster.spawn(other, read_later)
+    cluster.stop(home)
+    assert reads == [["first"]]
+
+
+def test_a_node_that_is_stopped_by_force_ends_its_workers_beside_other_nodes(cluster: Simulation) -> None:
+    async def ignore_the_stop() -> None:
+        zc.trap_exits(True)
+        while True:
+            await zc.receive()
+
+    home, other, _ = home_first(cluster)
+    cluster.run_on(home, lambda: wallets["ada"].drop.enqueue("letter"))
+    cluster.run_ms(100)
+    cluster.store.away = {home}
+    cluster.run_on(home, lambda: wallets["ada"].drop("unsaved"))  # the stop of the workers waits for it
+    cluster.spawn(home, ignore_the_stop)
+    cluster.run_ms(100)
+    cluster.stop(home)
+    assert cluster.run_on(other, wallets["ada"].read) == ["first", "letter"]

@@ -57,13 +57,15 @@ class WorkersSupervisor(Supervisor):
         directory = self._directory = Directory(starter, shards)
         directory.open()
         at_end(current_pid(), Directory, lambda _: directory.close())
+        outbox = current_outbox()
+        at_end(current_pid(), type(outbox), lambda _: outbox.abandon(kind))  # if ``terminate`` is cut short
         if starter.max_awake is not None:
             at_end(current_pid(), AwakeLimit, AwakeLimit(kind, starter.max_awake).close)
         self._has_given_up = False  # whether a wait for its casts has failed already
         bell_of(kind).has_workers = True  # before the first worker starts
         stop = await super().init(children)
         if stop is None:
-            current_outbox().closed.discard(kind)
+            outbox.closed.discard(kind)
             _running()[kind] = self
         return stop
 

@@ -120,7 +120,7 @@ async def end_processes(scheduler: Scheduler, time: ShutdownTime) -> None:
 
     if time.left_s > 0 and not await time.wait_until(lambda: scheduler.process_count == 0, left, time.limit_s):
         _log_left_behind(_processes(scheduler, scheduler.busy_pids()), "ended by force")
-    scheduler.close()
+    scheduler.context.copy().run(scheduler.close)  # end callbacks look their node up, and the loop may have several
 
 
 def _named_or_counted(scheduler: Scheduler, names: list[str]) -> list[str]:
