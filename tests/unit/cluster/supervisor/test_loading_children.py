@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 from tests.support.running import run
 from zmqcluster.cluster.supervisor.loading_children import LoadingChild, LoadingChildren, StatesLoaded
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_CHILDREN_MAX
@@ -11,10 +13,10 @@ from zmqcluster.stores.store import Key, Saved
 
 def test_many_states_come_together_then_their_children_start_in_steps() -> None:
     async def main() -> list[int]:
-        loading, steps = LoadingChildren(), []
+        loading, steps, writer = LoadingChildren(), [], SimpleNamespace(now_s=lambda: 0.0)
         for number in range(2 * STEP_CHILDREN_MAX + 1):
             loading.starts[number] = lambda saved: None
-            LoadingChild(loading, number, None, Key("kind", "name"), 1).set_result(Saved(1, 1, b"state"))
+            LoadingChild(loading, number, writer, Key("kind", "name"), 1).set_result(Saved(1, 1, b"state"))
         while len(loading):
             assert isinstance(await receive(timeout_s=1.0), StatesLoaded)
             steps.append(len(list(loading.start_next())))
