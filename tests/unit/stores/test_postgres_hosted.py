@@ -30,6 +30,9 @@ TRIGGER = """
 CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {}; RETURN NEW; END $$;
 CREATE TRIGGER audit BEFORE UPDATE ON zmqcluster_state FOR EACH ROW WHEN (NEW.name = 'bad') EXECUTE FUNCTION audit()
 """
+DEFERRED = TRIGGER.replace("TRIGGER audit BEFORE", "CONSTRAINT TRIGGER audit AFTER").replace(
+    "FOR EACH", "INITIALLY DEFERRED FOR EACH"
+)
 SLEEP = "PERFORM pg_sleep(600)"
 
 
@@ -75,11 +78,12 @@ def ask(url: str, method: str, *arguments: object):
     ("setup", "cause"),
     [
         (TRIGGER.format(SLEEP), "statement timeout"),
+        (DEFERRED.format(SLEEP), "statement timeout"),
         (TRIGGER.format(SLEEP) + "; ALTER ROLE CURRENT_USER SET statement_timeout = 400", "statement timeout"),
         (TRIGGER.format("PERFORM pg_terminate_backend(pg_backend_pid())"), "terminating connection"),
         (TRIGGER.format("RAISE 'no replica identity' USING ERRCODE = '55000'"), "no replica identity"),
     ],
-    ids=["slow trigger", "statement_timeout", "connection ends", "class 55"],
+    ids=["slow trigger", "slow deferred trigger", "statement_timeout", "connection ends", "class 55"],
 )
 def test_a_commit_that_cannot_succeed_fails_alone(url, setup, cause, monkeypatch) -> None:
     monkeypatch.setattr(batch, "WORK_S", 600.0 if "ALTER ROLE" in setup else 0.4)
