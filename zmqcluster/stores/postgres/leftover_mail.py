@@ -14,7 +14,8 @@ __all__ = ["CHECK", "CHECK_AND_MARK"]
 
 PROBLEM = (
     "its states were restored from a dump from before release 0.2, and zmqcluster_mail has messages that were sent "
-    "later. They would be handled without the changes that sent them, so nothing is read or saved. Complete the "
+    "later. They would be handled without the changes that sent them, so nothing is read or saved. If nodes of 0.2 "
+    "have served since that restore, keep their data, and only DELETE FROM zmqcluster_stage. Otherwise complete the "
     "restore with: TRUNCATE zmqcluster_rows, zmqcluster_mail, zmqcluster_stage"
 )
 IS_UPGRADED = f"(SELECT max(format) >= {FORMAT} FROM zmqcluster_store)"
