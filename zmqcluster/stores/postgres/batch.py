@@ -135,7 +135,7 @@ def statements_for(
         values += columns_of(rows, types) if rows else ()
     extra_s = _size_of(values) / WORK_BYTES_PER_S
     limits = Statement(LIMITED, [*BY_INDEX.values, f"{round((WORK_S + extra_s) * 1000)} ms"])
-    return [limits, Statement(_text(tuple(map(bool, parts))), values, extra_s + CANCEL_S)]
+    return [limits, Statement(_text(tuple(map(bool, parts))), values, extra_s + CANCEL_S, fires_triggers=True)]
 
 
 def writer_in(column: str) -> str:

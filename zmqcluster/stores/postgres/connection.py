@@ -32,6 +32,7 @@ class Statement(NamedTuple):
     text: str
     values: Sequence[Value] = ()
     extra_s: float = 0.0
+    fires_triggers: bool = False
 
 
 BEGIN = Statement("BEGIN ISOLATION LEVEL READ COMMITTED")
@@ -44,6 +45,7 @@ SELECT pg_postmaster_start_time(), pg_is_in_recovery(), pg_backend_pid(),
         THEN set_config('synchronous_commit', 'on', true) END
 """)
 COMMIT, ROLLBACK = Statement("COMMIT"), Statement("ROLLBACK")
+RUN_DEFERRED = Statement("SET CONSTRAINTS ALL IMMEDIATE")  # statement_timeout does not end a trigger during COMMIT
 ALLOW_OPEN_POLICIES = Statement(row_security.ALLOW_OPEN_POLICIES)
 # The end of a request waits in the buffers of kernels and proxies, where its progress cannot be seen.
 BUFFERED_BYTES_MAX, LINK_BYTES_PER_S_MIN = 4 * 1024 * 1024, 32 * 1024
@@ -95,7 +97,8 @@ class Connection:
         settings = self._settings
         failed = await self._prepare(statements) if self.is_direct else None
         self._warning_sources.clear()
-        results = [] if failed else await self._exchange([BEGIN, *settings, *statements, COMMIT])
+        ending = [RUN_DEFERRED, COMMIT] if any(each.fires_triggers for each in statements) else [COMMIT]
+        results = [] if failed else await self._exchange([BEGIN, *settings, *statements, *ending])
         if failed := failed or _failed(results):
             error = _error_of(failed)
             if self._pq.transaction_status == pq.TransactionStatus.INERROR:
@@ -110,7 +113,7 @@ class Connection:
         self.is_direct = process_id == self._pq.backend_pid
         if is_standby and self._needs_primary:
             raise OSError(STANDBY)
-        return [rows_in(result) for result in results[1 + len(settings) : -1]]
+        return [rows_in(result) for result in results[1 + len(settings) : -len(ending)]]
 
     async def execute(self, statement: Statement) -> None:
         """Run a statement that cannot be part of a transaction. Raises as ``transact``."""
@@ -143,7 +146,7 @@ class Connection:
         results: list[PGresult] = []
         silence_s, sent_bytes = self.silence_s_max, 0
         try:
-            for number, (text, values, extra_s) in enumerate(statements, 1):
+            for number, (text, values, extra_s, _) in enumerate(statements, 1):
                 encoded = [encode(value) for value in values]
                 types, fields = [each[0] for each in encoded], [each[1] for each in encoded]
                 formats = [pq.Format.BINARY] * len(fields)

@@ -57,7 +57,6 @@ DO $$ BEGIN
 END $$
 """)
 AFTER_RESTORE = Statement("LOCK TABLE zmqcluster_state IN ROW SHARE MODE")  # no commit of a node conflicts with it
-RUN_DEFERRED = Statement("SET CONSTRAINTS ALL IMMEDIATE")  # statement_timeout does not end a trigger during COMMIT
 LOCK_WAIT = "SELECT set_config('lock_timeout', $1, true)"
 # OFFSET keeps it a lookup of each key: a join may read the whole index.
 OF_KEYS = """unnest($1, $2) AS k(kind, name),
@@ -154,7 +153,7 @@ class PostgresStore(SqlStore):
         lock_ms = SHORT_LOCK_MS if time.monotonic() < self._short_locks_until_s else LOCK_MS
         statements, began_s = statements_for(changes, self._saves_count, last, lock_ms), time.monotonic()
         try:
-            answer = await self._fetch(*statements, RUN_DEFERRED, position=-2)
+            answer = await self._fetch(*statements)
         except Unfinished as error:
             if error.sqlstate != LOCK_TIMEOUT:
                 raise
@@ -340,13 +339,13 @@ class PostgresStore(SqlStore):
         """Return the rows of a query when the synchronous standbys have them: its commit follows all it has seen."""
         return await self._fetch(REPLICATED, *statements)
 
-    async def _fetch(self, *statements: Statement, position: int = -1, attempts_count: int = 3) -> list[Row]:
-        """Commit the statements, and return the rows of one. Raises OSError if a retry may succeed."""
+    async def _fetch(self, *statements: Statement, attempts_count: int = 3) -> list[Row]:
+        """Commit the statements, and return the rows of the last. Raises OSError if a retry may succeed."""
         try:
-            return (await self._client.transact(*statements))[position]
+            return (await self._client.transact(*statements))[-1]
         except Rejected as error:
             if error.sqlstate == LETTER_IS_GONE and attempts_count > 1:
-                return await self._fetch(*statements, position=position, attempts_count=attempts_count - 1)
+                return await self._fetch(*statements, attempts_count=attempts_count - 1)
             if error.sqlstate == LETTER_IS_GONE:
                 raise OSError("commands keep changing the letters of a batch; nothing was saved") from None
             advice = (
