@@ -182,9 +182,8 @@ def test_lag_grows_until_the_loop_turns(running: ThreadSockets) -> None:
 
     while lag_ms() < 40:
         pass
-    running.thread.turned()
-    while lag_ms() >= 40:  # heartbeats published before
-        pass
+    while lag_ms() >= 40:  # published before the turn, or by a thread that had to wait for a processor
+        running.thread.turned()
     while lag_ms() < 40:
         pass
 

@@ -158,7 +158,7 @@ def test_postgresql_resolves_its_host_without_them(monkeypatch: pytest.MonkeyPat
 
 
 def test_sqlite_lookups_and_the_hosts_file_need_none_of_them(tmp_path) -> None:
-    class Donor(zc.GenServer, durable="donors"):
+    class Donor(zc.GenServer, durable="donors beside busy threads"):
         total: int = 0
 
         @zc.call

@@ -189,7 +189,7 @@ def before_each_message(Pid pid not None, function):
 
 
 def work_at(Pid pid not None):
-    """Whether a server of this node is in a callback, whether it has deferred a reply, and the length of its mailbox."""
+    """Whether a local server is in a callback, whether it has deferred a reply, and the length of its mailbox."""
     cdef Process process = require_scheduler("work_at()").find_pid(pid)
     if process is None:
         return False, False, 0
