@@ -19,6 +19,8 @@ GOALS = {
     "otp.memory_100k_servers_mb": 60.0,
     "otp.reply_among_200k": 10.0,
     "overload.goodput_10x": 0.9,
+    "overload.starts_10x": 0.8,
+    "overload.starts_10x_shards": 0.8,
     "strong.idle_messages": 10.0,
     "strong.takeover_leases": 1.25,
     "workers.change_handles": 1.25,

@@ -6,9 +6,11 @@ import asyncio
 import contextlib
 import logging
 import time
+from collections.abc import Callable
 
 import zmqcluster as zc
-from benchmarks.contender import Figures, scaled, serve_async
+from benchmarks.contender import Figures, scaled, serve
+from benchmarks.overload_starts import SHARDS, measure
 
 HANDLER_S = 0.01
 TIMEOUT_S = 1.0
@@ -58,10 +60,13 @@ async def goodput() -> Figures:
     return {"overload.goodput_10x": answered_count / passed_s / capacity}
 
 
-async def main() -> None:
-    await serve_async({"overload.goodput_10x": goodput})
+MEASURES: dict[str, Callable[[], Figures]] = {
+    "overload.goodput_10x": lambda: zc.run(goodput),
+    "overload.starts_10x": lambda: {"overload.starts_10x": measure(0)[0]},
+    "overload.starts_10x_shards": lambda: {"overload.starts_10x_shards": measure(SHARDS)[0]},
+}
 
 
 if __name__ == "__main__":
     logging.getLogger("zmqcluster").setLevel(logging.CRITICAL)  # what is measured is not the terminal
-    zc.run(main)
+    serve(MEASURES)

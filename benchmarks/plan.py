@@ -212,6 +212,8 @@ MEASURES += [  # link_calls: as link.call_100, which saves nothing
 
 MEASURES += [  # calls that are answered in time under ten times the load, as a share of the capacity
     Measure("overload.goodput_10x", RATE, "x", ("beam", "goal"), fresh=True),
+    Measure("overload.starts_10x", RATE, "x", ("goal",), fresh=True),
+    Measure("overload.starts_10x_shards", RATE, "x", ("goal",), fresh=True),
 ]
 
 MEASURES += [

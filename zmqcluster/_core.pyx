@@ -37,6 +37,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         workload.pxi            the work in the mailbox of a server
         node_load.pxi           the work in the run queue; in native/scheduler
         load_shedding.pxi       refuses the calls that cannot be answered in time
+        start_shedding.pxi      the same for the calls that start a worker
         delivery.pxi            delivery into a mailbox, which may be full
         message_bytes.pxi       estimates the memory of a message
         receive.pxi             the awaitables of receive()
@@ -234,6 +235,7 @@ include "native/process/overload_state.pxi"
 include "native/process/workload.pxi"
 include "native/scheduler/node_load.pxi"
 include "native/process/load_shedding.pxi"
+include "native/process/start_shedding.pxi"
 include "native/process/delivery.pxi"
 include "native/process/message_bytes.pxi"
 include "native/process/receive.pxi"

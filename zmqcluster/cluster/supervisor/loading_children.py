@@ -23,6 +23,7 @@ from zmqcluster.stores.store import Key, Saved
 __all__ = ["LoadingChildren", "StatesLoaded"]
 
 RELOAD_S = 1.0  # delay between attempts to load a state whose replicas are unreachable
+STEP_S_MAX = 0.005  # of one batch: an ``init`` may block the event loop
 
 Start = Callable[[LoadedState | None], Pid | None]  # None: the child loads its state by itself, see ``LoadingChild``
 
@@ -54,13 +55,17 @@ class LoadingChildren:
 
     def start_next(self) -> Iterator[tuple[int, Pid | None]]:
         """Start a batch of children whose states are loaded; yield run and pid. A further batch gets a new message."""
-        loaded, self.loaded = self.loaded[:STEP_CHILDREN_MAX], self.loaded[STEP_CHILDREN_MAX:]
-        if self.loaded:
-            send(self.supervisor, StatesLoaded())
-        for run, state in loaded:
+        time = current_scheduler().loop.time
+        end_s, count = time() + STEP_S_MAX, 0
+        for count, (run, state) in enumerate(self.loaded[:STEP_CHILDREN_MAX], 1):  # noqa: B007
             start = self.starts.pop(run, None)
             if start is not None:
                 yield run, start(state)
+            if time() > end_s:
+                break
+        del self.loaded[:count]
+        if self.loaded:
+            send(self.supervisor, StatesLoaded())
 
 
 class LoadingChild:

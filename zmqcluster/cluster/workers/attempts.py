@@ -14,12 +14,13 @@ import asyncio
 import contextvars
 from typing import Any
 
+from zmqcluster.cluster.workers.call_starts import start_for_call
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.outbox_budget import CALL_BYTES, bytes_of
 from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S, Outgoing
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
-from zmqcluster.core import WorkerRequest, current_scheduler, with_this_sender
+from zmqcluster.core import SLOW_STARTS_CAUSE, WorkerRequest, current_scheduler, with_this_sender
 from zmqcluster.errors import (
     CallTimeout,
     ClusterError,
@@ -38,6 +39,7 @@ from zmqcluster.runtime.fairness import let_others_run
 __all__ = ["Attempts"]
 
 ENDED_PAUSE_S = 0.05
+REFUSAL_DELAY_S = 0.001  # a caller that retries without a pause must not hold the loop
 NOT_REPEATED = "It was not retried, because the worker no longer stores replies that old: it could count twice."
 
 
@@ -46,7 +48,7 @@ class Attempts:
 
     __slots__ = (
         *("_arguments", "_began_s", "_ended", "_is_called", "_keywords", "_method", "_number", "_place", "_stamp"),
-        *("_starter", "_tries_count", "_unsure"),
+        *("_refused_behind_count", "_starter", "_tries_count", "_unsure"),
     )
 
     def __init__(self, request: WorkerRequest) -> None:
@@ -62,6 +64,7 @@ class Attempts:
         self._stamp = 0 if method.once_key is None else outbox.next_stamp()
         self._place: Place | None = request.place  # of the last attempt
         self._is_called = request.place is not None  # the last attempt got as far as sending
+        self._refused_behind_count = request.refused_behind_count
         self._tries_count = 0  # that have failed
         self._ended: Place | None = None  # the instance that did not run the last attempt
         self._unsure: ClusterError | None = None  # the error of the first attempt that may have run
@@ -71,6 +74,8 @@ class Attempts:
         if self._tries_count:
             await self._pause()
         via, outbox, self._is_called = self._method.dest, current_outbox(), False
+        if not self._tries_count and current_scheduler().long_start_queues_count:
+            self._admit_start()
         place = self._place = via.whereis()
         if self._tries_count or (outbox.routes and via in outbox.routes and not outbox.routes[via].is_open(place)):
             with outbox.budget.waiting_call(via, self._size_bytes(), is_in_route=True):
@@ -79,7 +84,7 @@ class Attempts:
             return call
         if place is None:
             with outbox.budget.waiting_call(via, self._size_bytes(), is_in_route=False):
-                await self._starter.start(via.key, self._method.timeout_s, lazily=True)
+                await start_for_call(self._starter, via.key, self._method.timeout_s)
             place = self._place = via.whereis()
         self._is_called = True
         return self._send_to(place)
@@ -97,15 +102,25 @@ class Attempts:
             self._ended = self._place if self._is_called and is_not_done else None
             self._tries_count += 1
             return True
-        await let_others_run(scheduler)
+        is_refused_here = isinstance(error, Overloaded) and not self._is_called
+        await (asyncio.sleep(REFUSAL_DELAY_S) if is_refused_here else let_others_run(scheduler))
         if unsure is not None and isinstance(error, CallTimeout) and error.server == TOO_LATE:
             unsure.add_note(NOT_REPEATED)
             raise unsure from None
-        if unsure is not None and is_ours and isinstance(error, Overloaded):
+        if unsure is not None and isinstance(error, Overloaded):
             raise CallTimeout(via, timeout_s) from error  # an earlier try may have run
         if unsure is not None and is_ours and is_not_done and not isinstance(error, CallTimeout):
             raise unsure from error  # the last error would say that nothing was done
+        if is_ours and isinstance(error, NoProcessError):  # there is no time for the retry
+            raise CallTimeout(via, timeout_s) from error
         return False
+
+    def _admit_start(self) -> None:
+        """Raise Overloaded if the call would start a worker too late in a shard of this node."""
+        via, timeout_s = self._method.dest, self._method.timeout_s
+        directory = current_scheduler().node_local.get(self._starter.directory_key)
+        if directory is not None and (count := self._refused_behind_count or directory.refuses(via.key, timeout_s)):
+            raise Overloaded(via, timeout_s, count, SLOW_STARTS_CAUSE)
 
     def _may_repeat(self, error: ClusterError) -> bool:
         """Whether a retry may succeed, and is safe."""

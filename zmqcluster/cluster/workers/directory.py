@@ -119,7 +119,7 @@ class Directory(WorkerLookup):
         for layout in self._sharded.values():
             layout.local.stop_finishing(reason)
 
-    # --- called by a shard, and by ``Addresses``
+    # --- called by a shard, by ``Addresses``, and for a call
 
     def open_shard(self, number: int, count: int, shard: Pid) -> LocalShards:
         layout = self.sharded(count)
@@ -132,6 +132,11 @@ class Directory(WorkerLookup):
         if isinstance(layout, ShardedLayout):
             return layout.local.find_or_start(key)
         return layout.on_message(key) if isinstance(layout, SwitchingLayout) else None
+
+    def refuses(self, key: str, timeout_s: float | None) -> int:
+        """Return the number of starts ahead, if a call would start this worker too late in a shard here; else 0."""
+        layout = self.layout
+        return layout.local.refuses(key, timeout_s) if timeout_s and isinstance(layout, ShardedLayout) else 0
 
     def on_end(self, key: str, pid: Pid, reason: object) -> None:
         for layout in self._sharded.values():

@@ -9,34 +9,39 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from typing import Any
 
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.supervisor.handle import NAME_FETCH_S, NAME_PAUSE_GROWTH, NAME_PAUSE_S, NAME_S_MAX
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
 from zmqcluster.cluster.workers.via import DIRECTORIES, LayoutChanged
-from zmqcluster.core import current_scheduler, hash64
-from zmqcluster.errors import NoMember, NotExported, RemoteBusy, RemoteError, RemoteExit
+from zmqcluster.core import SLOW_STARTS_CAUSE, current_scheduler, hash64
+from zmqcluster.errors import NoMember, NotExported, Overloaded, RemoteBusy, RemoteError, RemoteExit
 from zmqcluster.ids import Pid
 from zmqcluster.otp import erpc
 from zmqcluster.runtime.current_node import node
 
-__all__ = ["START_FOR_CLIENT", "start_remotely"]
+__all__ = ["START_FOR_CALL", "START_FOR_CLIENT", "start_remotely"]
 
 START_FOR_CLIENT = "zmqcluster.workers:start_for_client"  # see supervisor.py
+START_FOR_CALL = "zmqcluster.workers:start_for_call"  # release 0.2.0 does not have it
 
 
-async def start_remotely(name: RegistryVia, key: str, timeout_s: float) -> None:
+async def start_remotely(name: RegistryVia, key: str, timeout_s: float, *, is_for_call: bool = False) -> None:
     """Have a peer start a worker, and wait for ``name``, which is that of the worker or of its shard.
 
     Raises as ``ClusterSupervisor.ensure``, and NoMember at once if no peer can. The client takes the layout of that
-    peer, and raises LayoutChanged if ``name`` is of another.
+    peer, and raises LayoutChanged if ``name`` is of another. The start for a call may be refused with Overloaded.
     """
     here, before = node(), name.whereis()
-    peers = here.nodes_without_clients()
+    peers, busy = here.nodes_without_clients(), None
     for peer in sorted(peers, key=lambda peer: hash64(f"{peer} {name.key}".encode())):
-        with suppress(NotExported, RemoteBusy, RemoteExit):  # it has no workers, is too busy, or stops
+        with suppress(NotExported, RemoteExit):  # it has no workers, or stops
             try:
-                in_use, pid = await erpc.call(peer, START_FOR_CLIENT, name.scope, key, timeout_s=timeout_s)
+                in_use, pid = await _ask(peer, RegistryVia(name.scope, key), timeout_s, is_for_call)
+            except RemoteBusy as error:
+                busy = Overloaded(name, timeout_s, error.limit, SLOW_STARTS_CAUSE)
+                continue
             except RemoteError as error:
                 raise error.error or error from None
             if in_use is not None:
@@ -45,6 +50,8 @@ async def start_remotely(name: RegistryVia, key: str, timeout_s: float) -> None:
                 if directory is not None and directory.follow(in_use, key) != shards:
                     raise LayoutChanged
                 return await _wait_for_name(name, pid, before)
+    if busy is not None and is_for_call:
+        raise busy
     if peers:
         why = f"{', '.join(peers)}: connected, but without these Workers, or stopping"
     else:
@@ -53,6 +60,20 @@ async def start_remotely(name: RegistryVia, key: str, timeout_s: float) -> None:
         f"no node that runs the workers {name.scope!r} is up, and the client {here.name} runs none ({why}). "
         "Start one with the same cookie and topology: python -m zmqcluster node NAME --local --app MODULE:SUPERVISOR"
     )
+
+
+async def _ask(peer: str, worker: RegistryVia, timeout_s: float, is_for_call: bool) -> tuple[Any, Pid | None]:
+    """Return what ``start_for_client`` returns."""
+    if is_for_call:
+        with suppress(NotExported):
+            in_use, found = await erpc.call(
+                peer, START_FOR_CALL, worker.scope, worker.key, timeout_s, timeout_s=timeout_s
+            )
+            if type(found) is tuple:
+                raise Overloaded(worker, timeout_s, *found)
+            return in_use, found
+    in_use, found = await erpc.call(peer, START_FOR_CLIENT, worker.scope, worker.key, timeout_s=timeout_s)
+    return in_use, found
 
 
 async def _wait_for_name(name: RegistryVia, pid: Pid | None, before: Pid | None) -> None:

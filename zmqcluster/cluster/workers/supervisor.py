@@ -21,15 +21,16 @@ from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.supervisor import server as supervisor_server
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.server import SupervisorServer
+from zmqcluster.cluster.workers.call_starts import start_for_call
 from zmqcluster.cluster.workers.directory import Directory, directory_of
 from zmqcluster.cluster.workers.mail.bell import BELLS, bell_of
 from zmqcluster.cluster.workers.outbox import current_outbox
 from zmqcluster.cluster.workers.patience import Patience
-from zmqcluster.cluster.workers.remote_start import START_FOR_CLIENT
+from zmqcluster.cluster.workers.remote_start import START_FOR_CALL, START_FOR_CLIENT
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.core import STATE_WRITER, Stop, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, UsageError
+from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, Overloaded, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
@@ -41,6 +42,9 @@ from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.remote.exported_functions import remote
 
 __all__ = ["WorkersSupervisor"]
+
+InUse = tuple[int, tuple[int, ...]]  # see ``Directory.in_use``
+Refused = tuple[int, str]  # the ``queue_length`` and the ``cause`` of an Overloaded
 
 # The supervisors that have not taken the first two steps, by kind.
 RUNNING: NodeKey[dict[str, WorkersSupervisor]] = NodeKey("workers.running")
@@ -157,16 +161,26 @@ def _work_here(kinds: Collection[str]) -> int:
 
 
 @remote(name=START_FOR_CLIENT)
-async def start_for_client(kind: str, key: str) -> tuple[tuple[int, tuple[int, ...]] | None, Pid | None]:
+async def start_for_client(kind: str, key: str, timeout_s: float | None = None) -> tuple[InUse | None, Pid | None]:
     """Start a worker unless it runs. Return the layouts in use, or None if this node cannot start it, and the pid."""
     bell = current_scheduler().node_local.get(BELLS, {}).get(kind)
     if bell is None or (host := bell.host) is None:
         return None, None
     try:
-        pid = await host.starter.start(key)
+        is_shed = timeout_s is not None and not host.starter.layout.shards
+        pid = await (start_for_call(host.starter, key, timeout_s) if is_shed else host.starter.start(key))
         return directory_of(kind).in_use, pid
     except UsageError:  # the supervisor has stopped meanwhile
         return None, None
+
+
+@remote(name=START_FOR_CALL)
+async def start_for_client_call(kind: str, key: str, timeout_s: float) -> tuple[InUse | None, Pid | Refused | None]:
+    """As ``start_for_client``, for a call with this timeout. A refusal is returned, because an error costs too much."""
+    try:
+        return await start_for_client(kind, key, timeout_s)
+    except Overloaded as error:
+        return None, (error.queue_length, error.cause)
 
 
 @remote(name="zmqcluster.workers:work_if_stopping")

@@ -57,6 +57,8 @@ class HasLayout(Protocol):
 
     def follow(self, in_use: tuple[int, tuple[int, ...]], key: str) -> int: ...
 
+    def refuses(self, key: str, timeout_s: float | None) -> int: ...
+
 
 class LayoutChanged(NoMember):
     """Nothing was started, because these workers have another number of shards now. ``Workers`` retry."""

@@ -10,6 +10,7 @@ cdef class FramingError(Exception):
 cdef int begin_batch(Scheduler scheduler) except -1:
     """Begin a batch of frames. ``end_batch`` runs the processes that they wake, so this needs no turn of its own."""
     scheduler.turn_requested = 1
+    scheduler.batch_has_starts = 0
     scheduler.batch_began_ns = 0 if scheduler.virtual else monotonic_ns()
     return PyContext_Enter(scheduler.context)
 
@@ -25,7 +26,12 @@ cdef bint feed_frame(Scheduler scheduler, const char* source, size_t source_byte
     except Exception as error:                      # the batch must continue, and be ended
         scheduler.report_error("zmqcluster: a frame failed", error)
     return not scheduler.virtual and monotonic_ns() - scheduler.batch_began_ns > (
-        STRAINED_BATCH_NS_MAX if scheduler.strain == STRAINED else BATCH_NS_MAX)
+        STRAINED_BATCH_NS_MAX if reads_ahead(scheduler) else BATCH_NS_MAX)
+
+
+cdef inline bint reads_ahead(Scheduler scheduler) noexcept:
+    """Whether messages bring more work than it takes to read them. They must then wait here, and not in sockets."""
+    return scheduler.strain == STRAINED or scheduler.batch_has_starts
 
 
 cdef int end_batch(Scheduler scheduler) except -1:
@@ -99,7 +105,7 @@ cdef int receive_data(Scheduler scheduler, PeerConnection connection, const char
             receive_envelope(scheduler, connection, at + 4, length)
             connection.received_count += 1
         at += 4 + length
-        if scheduler.ready.used and connection.received_count & 63 == 0 and scheduler.strain != STRAINED:
+        if scheduler.ready.used and connection.received_count & 63 == 0 and not reads_ahead(scheduler):
             run_ready(scheduler)                    # fewer messages exist at a time, so fewer garbage collections run
         if connection.status != UP:
             return 0
@@ -204,7 +210,14 @@ cdef int open_envelope(Scheduler scheduler, PeerConnection connection, const cha
     if kind == PRESSURE:
         return receive_pressure(connection, &cursor)
     if by_name:
-        process = find_named(scheduler, get_text(&cursor), kind)
+        name = get_text(&cursor)
+        process = scheduler.names.get(name)
+        if process is None and scheduler.addresses is not None:
+            if kind & ~TRACE == CALL_METHOD:
+                carrier = <dict?>decode_value(&cursor, 0) if kind & TRACE else None
+                return receive_call(scheduler, connection, &cursor, CALL_METHOD, None, False, carrier, name)
+            if SEND <= kind & ~TRACE <= CAST_METHOD:
+                process = find_worker(scheduler, name)
     else:
         get_varint(&cursor, &id)
         process = scheduler.find_any(id)
@@ -218,13 +231,15 @@ cdef int open_envelope(Scheduler scheduler, PeerConnection connection, const cha
     return receive_signal(scheduler, connection, &cursor, kind, process, id)
 
 
-cdef Process find_named(Scheduler scheduler, str name, int kind):
-    """The process with this name. A message may also be addressed to a worker, which is started for it."""
-    cdef Process process = scheduler.names.get(name)
-    if process is not None or scheduler.addresses is None or not SEND <= kind & ~TRACE <= CAST_METHOD:
-        return process
-    pid = scheduler.addresses.find(name)
-    return None if pid is None else scheduler.find_any_pid(<Pid?>pid)
+cdef Process find_worker(Scheduler scheduler, str address):
+    """The worker of a shard, which is started unless it runs; None if it cannot take a message."""
+    pid = scheduler.addresses.find(address)
+    cdef Process process = None if pid is None else scheduler.find_any_pid(<Pid?>pid)
+    if process is None or process.exiting:
+        return None
+    if is_waking(process):
+        scheduler.batch_has_starts = 1
+    return process
 
 
 cdef int receive_for_alias(PeerConnection connection, Cursor* cursor, Ref alias) except -1:
@@ -248,7 +263,7 @@ cdef int receive_message(Scheduler scheduler, PeerConnection connection, Cursor*
             scheduler.call_hook("on_node_message", (decode_value(cursor, 0),))
         return 0
     if kind == CALL or kind == CALL_METHOD:
-        return receive_call(scheduler, connection, cursor, kind, process, to_node, carrier)
+        return receive_call(scheduler, connection, cursor, kind, process, to_node, carrier, None)
     method = get_text(cursor) if kind == CAST_METHOD else None
     request = decode_value(cursor, 0)
     keywords = None
@@ -265,7 +280,8 @@ cdef int receive_message(Scheduler scheduler, PeerConnection connection, Cursor*
 
 
 cdef int receive_call(Scheduler scheduler, PeerConnection connection, Cursor* cursor, int kind, Process process,
-                      bint to_node, dict carrier) except -1:
+                      bint to_node, dict carrier, str address) except -1:
+    """With an ``address``, the call is for a worker of a shard. Its deadline decides whether that is started."""
     cdef Call call = new_call(scheduler)
     call.connection = connection
     call.incoming = 1
@@ -282,6 +298,11 @@ cdef int receive_call(Scheduler scheduler, PeerConnection connection, Cursor* cu
             call.keywords = as_keywords(decode_value(cursor, 0))
         if cursor.at < cursor.end:
             read_deadline(call, cursor)
+        if address is not None:
+            if scheduler.long_start_queues_count and refuse_start(scheduler, address, call):
+                return 0
+            process = find_worker(scheduler, address)
+            call.replier_id = 0 if process is None else process.id
     except Exception as error:
         call.fail_with(error)
         raise

@@ -35,7 +35,7 @@ cdef inline int read_deadline(Call call, Cursor* cursor) except -1:
     call.timeout_s = timeout_ms * 1e-3
     if not scheduler.batch_began_ns:                # a virtual clock is slow, and read only if it is needed
         scheduler.batch_began_ns = clock_ns(scheduler)
-    call.began_ns = clock_ns(scheduler) if scheduler.strain == STRAINED else scheduler.batch_began_ns + BATCH_NS_MAX
+    call.began_ns = clock_ns(scheduler) if reads_ahead(scheduler) else scheduler.batch_began_ns + BATCH_NS_MAX
     return 0
 
 

@@ -63,6 +63,10 @@ cdef int refuse(Process process, Call call, str cause) except -1:
     if cause is SLOW_NODE:
         queue_length += process.scheduler.ready.used - process.queued
     report_shed(process, "call_refused", 1)
+    return send_overloaded(process, call, cause, queue_length)
+
+
+cdef int send_overloaded(Process process, Call call, str cause, uint32_t queue_length) except -1:
     if call.incoming:                               # making an exception would take a third of the time
         call.state = FAILED
         return call.connection.send_refusal(process.id, call, queue_length, cause, "")

@@ -78,6 +78,7 @@ cdef class Scheduler(FrameReceiver):
     cdef public bint hides_processes    # from the garbage collector, for a node that will be stopped in any case
     cdef dict names                     # str -> Process
     cdef public object addresses        # finds or starts the workers of shards: see cluster/workers/shards/address.py
+    cdef public uint32_t long_start_queues_count    # of its shards; without one, no start is refused
     cdef dict aliases                   # Ref -> (Process, AliasEnd)
 
     # lease_guard.pxi
@@ -104,6 +105,7 @@ cdef class Scheduler(FrameReceiver):
     cdef object last_remote_node        # the last one sent to: the str object itself, compared with ``is``
     cdef PeerConnection last_connection
     cdef uint64_t batch_began_ns        # of incoming frames
+    cdef bint batch_has_starts          # it has started a worker, or refused to
     cdef readonly uint64_t foreign_frames
     cdef public BusyPoll busy_poll      # None: the loop sleeps whenever it has nothing to do
 

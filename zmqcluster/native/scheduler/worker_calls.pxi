@@ -86,8 +86,8 @@ cdef class WorkerLookup:
     def layout(self, layout):
         self.tables, self.is_named, self.current_layout = layout.tables, layout.shards == 0, layout
 
-    cdef inline object whereis(self, Scheduler scheduler, str key):
-        """As ``layout.whereis``, but None in place of an error."""
+    cdef inline object whereis(self, Scheduler scheduler, str key, WorkerRequest request):
+        """As ``layout.whereis``, but None in place of an error, and if the start is refused."""
         if self.is_named:
             names = scheduler.node_local.get(self.names_key)
             if names is not self.names:
@@ -102,7 +102,13 @@ cdef class WorkerLookup:
         try:
             table = self.tables[key_hash(key) % <uint64_t>len(self.tables)]
             place = None if table is None else (<dict?>table).get(key)
-            return self.current_layout.whereis(key) if place is None else place
+            if place is not None:
+                return place
+            if table is not None and scheduler.long_start_queues_count:
+                request.refused_behind_count = self.refuses(key, request.method.timeout_s)
+                if request.refused_behind_count:
+                    return None
+            return self.current_layout.whereis(key)
         except ClusterError:
             return None
 
@@ -118,6 +124,7 @@ cdef class WorkerRequest:
     cdef object lookup_key          # of the kind's WorkerLookup, in ``node_local``
     cdef readonly object place      # of the first attempt: a Pid, or the address and the node of a shard; or None
     cdef readonly object number     # of the first attempt, in the order of the node's messages to workers
+    cdef readonly uint32_t refused_behind_count     # not 0: its start is refused, because so many are ahead of it
     cdef Scheduler scheduler
     cdef double clock_s             # when the worker was found: see ``start_clock``
 
@@ -129,7 +136,7 @@ cdef class WorkerRequest:
                 or get_value(STEP) is not None):
             return False
         key = slot_at(self.method.dest, key_offset)
-        place = lookup.whereis(scheduler, <str>key) if type(key) is str else None
+        place = lookup.whereis(scheduler, <str>key, self) if type(key) is str else None
         if place is None:
             return False
         route = lookup.routes.get(self.method.dest) if lookup.routes else None

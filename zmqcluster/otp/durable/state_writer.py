@@ -40,6 +40,7 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.awake_servers import AWAKE, AwakeServers, awake_servers
 from zmqcluster.otp.durable.change_batch import ChangeBatch
 from zmqcluster.otp.durable.idle_round import IdleRound
+from zmqcluster.otp.durable.load_batches import LoadBatches
 from zmqcluster.otp.durable.locked_changes import LockedChanges
 from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
@@ -149,6 +150,8 @@ class StateWriter(ChangeQueue):
         self.forgotten_s = -math.inf  # when this node was last told of a ``forget``
         self.refused: dict[Key, TrackedState] = {}  # stale servers until they exit, which is later if they trap exits
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
+        self._load_batches = LoadBatches(ROWS_MAX)
+        self.load_s = 0.0  # how long the last batch of loads has kept commits waiting
         self._other_stores = OtherStores(store)
         self.followed: dict[Key, Callable[[TrackedState, WriteSet], None]] = {}  # told of their committed rows
         self.orphaned_casts = OrphanedCasts()
@@ -491,25 +494,30 @@ class StateWriter(ChangeQueue):
         self.discard(refused)  # their later changes build on the refused one
 
     async def _load(self, loads: list[tuple[Key, StateReceiver]]) -> None:
-        load = self.store.load_each if isinstance(self.store, CopiesStore) else self.store.load
+        """Load one batch. The rest waits for the next pass, so that commits get their turn."""
+        count, began_s = self._load_batches.count, self.now_s()
+        part, self._loads[:0] = loads[:count], loads[count:]
         if locked := self._locked:
-            wanted = (each for each in loads if not each[1].done())
-            loads = [each for each in wanted if not locked.defers(each[0], partial(self.load, *each))]
-        for first in range(0, len(loads), ROWS_MAX):
-            part = loads[first : first + ROWS_MAX]
-            found = await self._requests.ask(load, [key for key, _ in part])
-            left_bytes = STARTED_BYTES_MAX
-            for (_, loaded), saved in zip(part, found, strict=True):
-                if loaded.done():
-                    continue  # its server was killed
-                if isinstance(saved, Exception):
-                    loaded.set_exception(saved)
-                    continue
-                loaded.set_result(saved)
-                left_bytes -= START_BYTES + len(saved.state or b"")
-                if left_bytes < 0:
-                    await asyncio.sleep(0)
-                    left_bytes = STARTED_BYTES_MAX
+            wanted = (each for each in part if not each[1].done())
+            part = [each for each in wanted if not locked.defers(each[0], partial(self.load, *each))]
+        if not part:
+            return
+        load = self.store.load_each if isinstance(self.store, CopiesStore) else self.store.load
+        found = await self._requests.ask(load, [key for key, _ in part])
+        self._load_batches.on_loaded(len(part), self.now_s() - began_s)
+        left_bytes = STARTED_BYTES_MAX
+        for (_, loaded), saved in zip(part, found, strict=True):
+            if loaded.done():
+                continue  # its server was killed
+            if isinstance(saved, Exception):
+                loaded.set_exception(saved)
+                continue
+            loaded.set_result(saved)
+            left_bytes -= START_BYTES + len(saved.state or b"")
+            if left_bytes < 0:
+                await asyncio.sleep(0)
+                left_bytes = STARTED_BYTES_MAX
+        self.load_s = self.now_s() - began_s
 
     def _check_later(self) -> None:
         """Schedule the next check. An idle test node without peers checks less often, so virtual time passes quickly.

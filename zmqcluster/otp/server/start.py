@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 from asyncio import CancelledError
+from collections.abc import Awaitable
 from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
@@ -144,7 +145,7 @@ class ServerStart:
             hibernate_after(self.server.hibernate_after_s)
         if self.server._durable is not None:
             try:
-                await load_state(self.server, self.name if self.child_id is None else self.child_id)
+                await self._load_state()
             except BaseException as error:  # usually all servers of the class have this problem
                 self._end_with_error(error, cause=f"{self.server._durable.kind}: {type(error).__name__}")
         try:
@@ -155,6 +156,9 @@ class ServerStart:
             self._has_started()
         else:
             await self.finish(result)
+
+    def _load_state(self) -> Awaitable[None]:
+        return load_state(self.server, self.name if self.child_id is None else self.child_id)
 
     def _has_started(self) -> None:
         if self.server._durable is not None:

@@ -24,6 +24,8 @@ class Kind(Protocol):
 
     def on_message(self, key: str) -> Pid | None: ...
 
+    def refuses(self, key: str, timeout_s: float | None) -> int: ...
+
     def on_end(self, key: str, pid: Pid, reason: object) -> None: ...
 
 
@@ -58,6 +60,12 @@ class Addresses:
         prefix, _, key = name.partition("/")
         workers = self._by_prefix.get(prefix)
         return None if workers is None or not key else workers.on_message(key)
+
+    def refuses(self, name: str, timeout_s: float) -> int:
+        """Return the number of starts ahead, if a call would start this worker too late; else 0."""
+        prefix, _, key = name.partition("/")
+        workers = self._by_prefix.get(prefix)
+        return 0 if workers is None else workers.refuses(key, timeout_s)
 
     def running(self, name: str) -> Pid | None:
         """As ``find``, but start nothing."""

@@ -28,8 +28,10 @@ from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.supervisor.waiting_starts import LATE_MAX, WAITING_MAX
 from zmqcluster.cluster.workers.shards.address import Addresses
+from zmqcluster.cluster.workers.shards.init_pacing import InitPacing
 from zmqcluster.cluster.workers.shards.restarts import WorkerRestarts
-from zmqcluster.cluster.workers.shards.worker_start import WorkerStart
+from zmqcluster.cluster.workers.shards.worker_start import ShardsQueue, WorkerStart
+from zmqcluster.cluster.workers.start_queue import StartQueue
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.core import STATE_WRITER, current_scheduler, end_drain, hash64, hurry_drain
 from zmqcluster.errors import AlreadyRegistered, NoProcessError, Overloaded
@@ -59,6 +61,8 @@ class LocalShards:
     def __init__(self, starter: WorkerStarter, count: int) -> None:
         self.tables: list[Table | None] = [None] * count
         self.pids: dict[int, Pid] = {}
+        self.queue: StartQueue = ShardsQueue(starter.kind)
+        self.pacing = InitPacing()
         self._count = count
         self._starter = starter
         self._behaviour = starter.server._behaviour_table()
@@ -98,8 +102,14 @@ class LocalShards:
             start = WorkerStart(self, self._starter.server, key)
             shard = self.pids[number]
             pid = self._scheduler.start_server(self._behaviour, start.server, start.initialise(), parent=shard)
-            table[key], self._starts[pid] = pid, start
+            table[key], self._starts[pid], start.ticket.pid = pid, start, pid
+            self.queue.add(start.ticket)
         return pid
+
+    def refuses(self, key: str, timeout_s: float) -> int:
+        """As ``StartQueue.refuses``, if a call would start this worker here; else 0."""
+        table = self.tables[hash64(key) % self._count]
+        return 0 if table is None or key in table else self.queue.refuses(timeout_s)
 
     def is_starting(self, pid: Pid) -> bool:
         return pid in self._starts
@@ -165,7 +175,9 @@ class LocalShards:
 
     def _restart(self, key: str) -> None:
         self._paused.discard(key)
-        self.find_or_start(key)
+        pid = self.find_or_start(key)
+        if pid is not None and isinstance(start := self._starts.get(pid), WorkerStart):
+            start.is_restart = True
 
     def _later(self, delay_s: float, function: Callable[..., None], *arguments: Any) -> None:
         scheduler = self._scheduler

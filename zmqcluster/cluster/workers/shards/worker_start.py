@@ -4,19 +4,58 @@ from __future__ import annotations
 
 from typing import Any, NoReturn, Protocol
 
+from zmqcluster.cluster.workers.shards.init_pacing import InitPacing
+from zmqcluster.cluster.workers.start_queue import StartQueue, Ticket
+from zmqcluster.core import STATE_WRITER, count_unhandled, current_scheduler, refuse_late_calls
 from zmqcluster.errors import StartFailed, StateUnreachable
-from zmqcluster.exits import Superseded
+from zmqcluster.exits import Normal, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.protocol.restart_policy import IGNORED
 from zmqcluster.runtime.remote.remote_errors import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
 
-__all__ = ["WorkerStart"]
+__all__ = ["ShardsQueue", "WorkerStart"]
+
+
+class ShardsQueue(StartQueue):
+    """The starts in the shards of this node. While it is long, the core asks before a call starts a worker."""
+
+    def _reply_s(self) -> float:
+        """Its commit waits for a batch of loads, and then takes about as long."""
+        writer = self._scheduler.node_local.get(STATE_WRITER)
+        return 0.0 if writer is None else 2 * writer.load_s
+
+    def _set_long(self, is_long: bool) -> None:
+        self._scheduler.long_start_queues_count += is_long - self.is_long
+        self.is_long = is_long
+
+
+class WorkerTicket(Ticket):
+    """Its calls wait in the mailbox of ``pid``."""
+
+    __slots__ = ("pid",)
+
+    pid: Pid
+
+    def shed(self, wait_s: float, now_s: float, queue_length: int) -> int:
+        refused_count = refuse_late_calls(self.pid, wait_s, queue_length)
+        self.is_abandoned = refused_count > 0 and not self.has_messages()
+        return refused_count
+
+    def has_messages(self) -> bool:
+        return count_unhandled(self.pid) > 1  # the start itself counts
+
+
+class NotNeeded(Exception):
+    """The calls for which a worker was started have been refused, and no other message waits for it."""
 
 
 class Owner(Protocol):
     """See ``LocalShards``."""
+
+    queue: StartQueue
+    pacing: InitPacing
 
     def on_started(self, key: str, pid: Pid) -> None: ...
 
@@ -24,21 +63,55 @@ class Owner(Protocol):
 
 
 class WorkerStart(ServerStart):
-    """It has no promise: the calls in the mailbox get the error of a failed start."""
+    """It has no promise: the calls in the mailbox get the error of a failed start.
 
-    __slots__ = ("_is_unreachable", "_key", "_owner")
+    Attributes:
+        is_restart: it is needed even if no message waits for it.
+    """
+
+    __slots__ = ("_init_began_s", "_is_dropped", "_is_unreachable", "_key", "_owner", "_time", "is_restart", "ticket")
 
     def __init__(self, owner: Owner, server: type[Any], key: str) -> None:
         ServerStart.__init__(self, object.__new__(server), (), {}, None, None, None, key)
         self._owner = owner
         self._key = key
-        self._is_unreachable = False
+        self._time = current_scheduler().loop.time
+        self._init_began_s: float | None = None
+        self._is_unreachable = self._is_dropped = self.is_restart = False
+        self.ticket = WorkerTicket()
+
+    async def _load_state(self) -> None:
+        ticket = self.ticket
+        if ticket.turn is not None:
+            await ticket.turn
+            self._check_needed()
+        await ServerStart._load_state(self)
+        if not ticket.is_abandoned and (turn := self._owner.pacing.turn()) is not None:
+            await turn
+        if ticket.is_abandoned:
+            self._check_needed()
+        self._init_began_s = self._time()
+
+    def _check_needed(self) -> None:
+        if self.ticket.is_abandoned and not self.is_restart and not self.ticket.has_messages():
+            raise NotNeeded
+
+    async def finish(self, result: Any, error: BaseException | None = None) -> None:
+        self._init_began_s = None  # the rest of its time is spent waiting
+        await ServerStart.finish(self, result, error)
 
     def _has_started(self) -> None:
+        now_s = self._time()
+        if self._init_began_s is not None:
+            self._owner.pacing.on_init(now_s - self._init_began_s)
         ServerStart._has_started(self)
+        self._owner.queue.complete(self.ticket, now_s)
         self._owner.on_started(self._key, self.server._saved.pid)
 
     def _end_with_error(self, error: BaseException, cause: str | None = None) -> NoReturn:
+        if type(error) is NotNeeded:
+            self._is_dropped = True
+            self._end(Normal())
         if cause is not None and isinstance(error, StateUnreachable):  # of its own state: it has not failed
             self._is_unreachable = True
             self._end(reason_of(error), error)
@@ -46,6 +119,8 @@ class WorkerStart(ServerStart):
 
     def on_end(self, pid: Pid, reason: object) -> StartFailed | None:
         """The process has ended before its ``init`` returned. Return the error for its callers; None: they retry."""
-        if not self._owner.on_not_started(self._key, pid, self._is_unreachable) or isinstance(reason, Superseded):
+        self._owner.queue.discard(self.ticket)
+        has_failed = self._owner.on_not_started(self._key, pid, self._is_unreachable)
+        if not has_failed or self._is_dropped or isinstance(reason, Superseded):
             return None
         return StartFailed(type(self.server).__name__, IGNORED if self.is_ignored else portable_reason(reason))

@@ -1,0 +1,209 @@
+"""Load shedding of starts: a call whose worker would start too late fails with Overloaded, and starts nothing.
+
+    a call ── refuses ──> held ──> running ──> complete ──> samples
+                 └─> refused └────────┴──> refused: half of its time is over, and the rest is too short
+
+The rule is that of a mailbox (native/process/overload_state.pxi). The expected wait is the number of starts ahead,
+times the recent interval between two completions, so it does not matter what limits them: the processor, the store, or
+something in ``init``. That holds only while starts are seen to wait for each other (start_times.py). Until then, and
+while none completes, as in an outage of the store, nothing is refused. A start that a later one has overtaken is slow
+by itself, and leaves the queue.
+
+A start that runs cannot be withdrawn. So while starts wait for each other, few of them run, and the others are held.
+
+The queue is where a call is first known to need a start: with shards on the worker's node (shards/local_shards.py),
+otherwise on the caller's (call_starts.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from itertools import chain
+
+from zmqcluster.cluster.workers.start_times import StartTimes
+from zmqcluster.core import AdmissionRule, current_scheduler
+from zmqcluster.runtime.overload import report_overload
+
+__all__ = ["StartQueue", "Ticket"]
+
+RUNNING_MAX = 1_000  # at the beginning of a burst
+RUNNING_MIN = 4
+RELEASED_MAX = 250  # so many more may run after each check that finds no wait
+CHECK_S = 0.05
+WAIT_S_MIN = 0.01  # a shorter one is no queue
+STALL_S = 0.25  # without a completion, beyond twice the time of a recent start
+GROWTH = 1.25  # a start may always take so many times as long as the quickest: that shows whether more can run at once
+
+
+class Ticket:
+    """The place of one start in a queue.
+
+    Attributes:
+        turn: while it is held, done when it may begin.
+        is_abandoned: its callers have left. It still delays the starts behind it.
+    """
+
+    __slots__ = ("ahead_count", "began_s", "came_s", "completed_count", "is_abandoned", "turn")
+
+    ahead_count: int  # that were running when it began
+    began_s: float
+    came_s: float
+    completed_count: int  # of the queue when it began
+    is_abandoned: bool
+    turn: asyncio.Future[None] | None
+
+    def shed(self, wait_s: float, now_s: float, queue_length: int) -> int:
+        """Refuse its calls that have used half of their time, and have less than ``wait_s`` left; return how many."""
+        raise NotImplementedError
+
+
+class StartQueue:
+    """The starts of one kind of workers on one node.
+
+    Attributes:
+        is_long: whether starts wait for each other, as of the last check.
+    """
+
+    def __init__(self, kind: str) -> None:
+        self.is_long = False
+        self._kind = kind
+        self._scheduler = current_scheduler()
+        self._time = self._scheduler.loop.time
+        self._rule = AdmissionRule()
+        self._running: OrderedDict[Ticket, None] = OrderedDict()
+        self._held: OrderedDict[Ticket, None] = OrderedDict()
+        self._running_max = RUNNING_MAX
+        self._times = StartTimes()
+        self._completed_count = 0
+        self._moved_s = 0.0  # when a start has last completed, or was dropped at its end
+        self._is_shedding = self._is_checking = False
+
+    def __len__(self) -> int:
+        return len(self._running) + len(self._held)
+
+    def is_slow_for(self, timeout_s: float) -> bool:
+        """Whether starts wait so long that it matters to a call with this timeout."""
+        return self.is_long and (self._is_shedding or self._times.waited_s > timeout_s / 10)
+
+    def refuses(self, timeout_s: float) -> int:
+        """Judge a call that needs a start. Return 0 to admit it, else the number of starts ahead of it."""
+        if not self.is_slow_for(timeout_s):
+            return 0
+        count, service_s, interval_s = len(self), self._times.service_s, self._times.interval_s
+        is_probe = count * interval_s <= min(GROWTH * service_s, 0.9 * timeout_s)
+        wait_s = 0.0 if is_probe else (count + 1) * interval_s - service_s
+        if self._rule.admits(
+            wait_s, service_s + min(self._reply_s(), timeout_s / 4), interval_s, timeout_s, self._time()
+        ):
+            return 0
+        self._is_shedding = True
+        report_overload(self._scheduler, "call_refused", self._kind)
+        return count
+
+    def add(self, ticket: Ticket) -> None:
+        """Add a start. It must await its ``turn``, if it has one."""
+        ticket.came_s, ticket.is_abandoned, ticket.turn = self._time(), False, None
+        if len(self._running) < self._running_max and not self._held:
+            self._begin(ticket, ticket.came_s)
+        else:
+            self._held[ticket], ticket.turn = None, self._scheduler.loop.create_future()
+        if not self._is_checking:
+            self._check_later()
+
+    def complete(self, ticket: Ticket, now_s: float) -> None:
+        """Its worker has started."""
+        self._completed_count += 1
+        self._moved_s = now_s
+        if ticket in self._running:
+            while self._running.popitem(last=False)[0] is not ticket:
+                pass
+            shared_count = max(self._completed_count - ticket.completed_count, ticket.ahead_count + 1)
+            self._times.add(now_s - ticket.began_s, ticket.began_s - ticket.came_s, shared_count, len(self._running))
+            if self._held:
+                self._release(now_s)
+
+    def discard(self, ticket: Ticket) -> None:
+        """Its start has failed, or is not needed any more."""
+        now_s = self._time()
+        if ticket.is_abandoned and ticket in self._running:
+            self._moved_s = now_s
+        self._held.pop(ticket, None)
+        self._running.pop(ticket, None)
+        self._release(now_s)
+
+    def _begin(self, ticket: Ticket, now_s: float) -> None:
+        ticket.began_s, ticket.ahead_count, ticket.completed_count = now_s, len(self._running), self._completed_count
+        self._running[ticket] = None
+
+    def _release(self, now_s: float) -> None:
+        while self._held and len(self._running) < self._running_max:
+            ticket, _ = self._held.popitem(last=False)
+            self._begin(ticket, now_s)
+            turn, ticket.turn = ticket.turn, None
+            if turn is not None and not turn.done():
+                turn.set_result(None)
+
+    # --- the periodic check
+
+    def _check_later(self) -> None:
+        self._is_checking = True
+        self._scheduler.loop.call_later(CHECK_S, self._check, context=self._scheduler.context)
+
+    def _check(self) -> None:
+        now_s, self._is_checking = self._time(), False
+        if not self._scheduler.process_count:
+            return  # the node has stopped
+        times = self._times
+        if times.has_samples and times.update():
+            self._rule = AdmissionRule()
+        batch_s = max(2 * times.took_s, len(self._running) * times.interval_s)  # they may complete all at once
+        is_moving = times.has_samples and now_s - self._moved_s <= batch_s + STALL_S
+        self._is_shedding = self._rule.is_shedding(now_s)
+        self._set_long(is_moving and (self._is_shedding or (times.shows_waiting and times.waited_s > WAIT_S_MIN)))
+        if self.is_long:
+            self._shed_late(now_s)
+        self._adapt_running_max(now_s, is_moving)
+        if self or self._is_shedding or now_s - self._moved_s < STALL_S:
+            self._check_later()
+        else:
+            self._times = StartTimes()  # the next burst may be of other starts
+            self._set_long(False)
+            self._on_idle()
+
+    def _adapt_running_max(self, now_s: float, is_moving: bool) -> None:
+        """If starts wait for each other, let only so many run that whatever limits them is kept busy."""
+        times, oldest = self._times, next(iter(self._running), None)
+        took_s = max(times.took_s, 0.0 if oldest is None else now_s - oldest.began_s)
+        if is_moving and times.interval_s and took_s > 2 * times.service_s + CHECK_S:
+            self._running_max = max(RUNNING_MIN, int((3 * times.service_s + 2 * CHECK_S) / times.interval_s))
+        elif self._held:
+            self._running_max += min(self._running_max, RELEASED_MAX)
+        else:
+            self._running_max = RUNNING_MAX
+        self._release(now_s)
+
+    def _shed_late(self, now_s: float) -> None:
+        length, ahead_count, refused_count = len(self), 0, 0
+        interval_s, reply_s = self._times.interval_s, self._reply_s()
+        for ticket in list(chain(self._running, self._held)):
+            if not ticket.is_abandoned:
+                refused_count += ticket.shed((ahead_count + 1) * interval_s + reply_s, now_s, length)
+            if ticket.is_abandoned and ticket.turn is not None:
+                del self._held[ticket]
+                if not ticket.turn.done():
+                    ticket.turn.set_result(None)
+            else:
+                ahead_count += 1
+        if refused_count:
+            report_overload(self._scheduler, "call_refused", self._kind, refused_count)
+
+    def _reply_s(self) -> float:
+        """Return how much of its timeout a call needs after the start."""
+        return 0.0
+
+    def _set_long(self, is_long: bool) -> None:
+        self.is_long = is_long
+
+    def _on_idle(self) -> None:
+        """Nothing waits, and nothing has been refused lately."""
