@@ -1,7 +1,8 @@
 """A subscription for code that is not a process: ``async with pubsub.listen(topic) as messages``.
 
 A process subscribes in its place, and hands on a few messages at a time. The rest wait in that process's mailbox, so
-the bounds of all subscribers apply, and losses arrive as ``Lagged``.
+the bounds of all subscribers apply, and losses arrive as ``Lagged``. The reader takes those from the mailbox itself:
+handing them on costs iterations of the event loop, in each of which a publisher may send many more.
 """
 
 from __future__ import annotations
@@ -11,7 +12,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self
 
-from zmqcluster.core import UndroppableMessage, at_end, current_scheduler, message_bytes
+from zmqcluster.constants import LONG_TURN_NS_MAX, TURNS_MAX
+from zmqcluster.core import UndroppableMessage, at_end, current_scheduler, message_bytes, take_message
 from zmqcluster.errors import ProcessExit, ServerExited, UsageError
 from zmqcluster.exits import Killed, Shutdown
 from zmqcluster.ids import Pid
@@ -20,7 +22,10 @@ from zmqcluster.runtime.process import exit, receive, set_label, spawn
 __all__ = ["Listener"]
 
 TAKEN_BYTES_MAX = 16 * 1024  # taken from the mailbox and not read yet; exceeded by at most one message
+READING_S_MAX = TURNS_MAX * LONG_TURN_NS_MAX / 1e9  # without a yield: as long as a process may run
+READS_MAX = 32_768  # the same on a virtual clock, which stands still
 LEFT = Shutdown("the listener has left")
+NOTHING = object()
 
 
 class Entered(UndroppableMessage):
@@ -39,7 +44,9 @@ class Listener(AsyncIterator[Any]):
         self._has_news = asyncio.Event()
         self._has_room = asyncio.Event()
         self._error: Exception | None = None
+        self._is_backlogged = False  # the process has stopped taking messages
         self._has_left = False
+        self._reads_left, self._yield_at_s = 0, 0.0
 
     @property
     def pid(self) -> Pid:
@@ -79,11 +86,23 @@ class Listener(AsyncIterator[Any]):
                 raise StopAsyncIteration
             if self._error is not None:
                 raise self._error
+            if self._is_backlogged:
+                if self._reads_left <= 0 or asyncio.get_running_loop().time() > self._yield_at_s:
+                    await asyncio.sleep(0)
+                    self._begin_reading()
+                    continue
+                if (message := take_message(self._pid, NOTHING)) is not NOTHING:
+                    self._reads_left -= 1
+                    return message
+                self._is_backlogged = False
             self._taken_bytes = 0
             self._has_room.set()
             self._has_news.clear()
             await self._has_news.wait()
         return self._messages.popleft()
+
+    def _begin_reading(self) -> None:
+        self._reads_left, self._yield_at_s = READS_MAX, asyncio.get_running_loop().time() + READING_S_MAX
 
     async def _receive(self) -> None:
         set_label(f"listener to {self._topic!r}")
@@ -95,6 +114,7 @@ class Listener(AsyncIterator[Any]):
             while True:
                 self._take(await receive())
                 while self._taken_bytes >= TAKEN_BYTES_MAX:
+                    self._is_backlogged = True
                     self._has_room.clear()
                     await self._has_room.wait()
         except UsageError as error:  # the PubSub does not run here

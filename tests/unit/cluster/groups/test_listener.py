@@ -109,3 +109,35 @@ async def test_mistakes_are_explained(tree):
             await chat.listen("t")
 
     await asyncio.create_task(handler())
+
+
+@pytest.mark.parametrize(("size_bytes", "burst_count"), [(20_000, 2), (100, 500)])
+async def test_an_idle_listener_keeps_up_like_a_process(tree, node, size_bytes, burst_count):
+    """The publisher sends more in each iteration of the loop than the listener's process hands on at once."""
+    node.scheduler.mailbox_bytes_max = 2_000_000
+    total = 200 * burst_count
+
+    async def read() -> None:
+        async with chat.listen("t") as messages:
+            for number in range(total):
+                assert await anext(messages) == (number, bytes(size_bytes))
+
+    reader = asyncio.create_task(read())
+    await asyncio.sleep(0.1)
+    for number in range(total):
+        chat.broadcast("t", (number, bytes(size_bytes)))
+        if number % burst_count == 0:
+            await asyncio.sleep(0)
+    await reader
+
+
+async def test_a_listener_that_feeds_itself_lets_others_run(tree):
+    others = []
+    async with chat.listen("t") as messages:
+        for _ in range(10):
+            chat.broadcast("t", bytes(10_000))
+        for count in range(50_000):
+            if count == 100:
+                asyncio.get_running_loop().call_soon(others.append, "ran")
+            chat.broadcast("t", await anext(messages))
+        assert others
