@@ -20,7 +20,7 @@ from zmqcluster.cluster.workers.outbox_budget import CALL_BYTES, bytes_of
 from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S, Outgoing
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
-from zmqcluster.core import SLOW_STARTS_CAUSE, WorkerRequest, current_scheduler, with_this_sender
+from zmqcluster.core import SLOW_STARTS_CAUSE, Scheduler, WorkerRequest, current_scheduler, with_this_sender
 from zmqcluster.errors import (
     CallTimeout,
     ClusterError,
@@ -32,6 +32,7 @@ from zmqcluster.errors import (
     StartFailed,
 )
 from zmqcluster.exits import Crashed
+from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.once import TOO_LATE, TRY
 from zmqcluster.runtime.fairness import let_others_run
@@ -40,6 +41,7 @@ __all__ = ["Attempts"]
 
 ENDED_PAUSE_S = 0.05
 REFUSAL_DELAY_S = 0.001  # a caller that retries without a pause must not hold the loop
+LAST_REFUSED: NodeKey[int] = NodeKey("workers.last_refused")  # the id of a task or process
 NOT_REPEATED = "It was not retried, because the worker no longer stores replies that old: it could count twice."
 
 
@@ -102,8 +104,10 @@ class Attempts:
             self._ended = self._place if self._is_called and is_not_done else None
             self._tries_count += 1
             return True
-        is_refused_here = isinstance(error, Overloaded) and not self._is_called
-        await (asyncio.sleep(REFUSAL_DELAY_S) if is_refused_here else let_others_run(scheduler))
+        if not isinstance(error, Overloaded) or self._is_called:
+            await let_others_run(scheduler)
+        elif _is_refused_again(scheduler):
+            await asyncio.sleep(REFUSAL_DELAY_S)
         if unsure is not None and isinstance(error, CallTimeout) and error.server == TOO_LATE:
             unsure.add_note(NOT_REPEATED)
             raise unsure from None
@@ -165,6 +169,12 @@ class Attempts:
                 error.timeout_s = limit_s
             raise
         return sent[0]
+
+
+def _is_refused_again(scheduler: Scheduler) -> bool:
+    """Whether the last call that this node has refused before sending it was also one of the running task."""
+    last, scheduler.node_local[LAST_REFUSED] = scheduler.node_local.get(LAST_REFUSED), id(asyncio.current_task())
+    return last == scheduler.node_local[LAST_REFUSED]
 
 
 def _is_about(error: ClusterError, via: WorkerVia, place: Place | None) -> bool:

@@ -9,7 +9,7 @@ from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import BoundCall, WorkerRequest, request_of, speed_up_calls
-from zmqcluster.errors import ClusterError
+from zmqcluster.errors import ClusterError, Overloaded
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.stores.store import Key
 
@@ -60,6 +60,8 @@ async def call_worker(request: WorkerRequest) -> Any:
         try:
             return await (request if attempts is None else await attempts.send())
         except ClusterError as error:
+            if attempts is None and type(error) is Overloaded:  # in a flood, as little as possible is done for it
+                raise
             attempts = attempts or Attempts(request)
             if not await attempts.may_retry(error):
                 raise

@@ -78,6 +78,7 @@ class StartQueue:
         self._completed_count = 0
         self._moved_s = 0.0  # when a start has last completed, or was dropped at its end
         self._is_shedding = self._is_checking = False
+        self._check_at_s = 0.0
 
     def __len__(self) -> int:
         return len(self._running) + len(self._held)
@@ -147,7 +148,7 @@ class StartQueue:
     # --- the periodic check
 
     def _check_later(self) -> None:
-        self._is_checking = True
+        self._is_checking, self._check_at_s = True, self._time() + CHECK_S
         self._scheduler.loop.call_later(CHECK_S, self._check, context=self._scheduler.context)
 
     def _check(self) -> None:
@@ -155,7 +156,7 @@ class StartQueue:
         if not self._scheduler.process_count:
             return  # the node has stopped
         times = self._times
-        if times.has_samples and times.update():
+        if times.has_samples and times.update(max(0.0, now_s - self._check_at_s)):
             self._rule = AdmissionRule()
         batch_s = max(2 * times.took_s, len(self._running) * times.interval_s)  # they may complete all at once
         is_moving = times.has_samples and now_s - self._moved_s <= batch_s + STALL_S
