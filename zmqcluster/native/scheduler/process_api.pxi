@@ -48,12 +48,17 @@ cdef object scheduler_without_context(str what):
     if loop is None:
         found = [each for each in OPEN_SCHEDULERS if is_other_thread(<Scheduler>each) and not each.loop.is_closed()]
         return found[0] if found else None
+    cdef Scheduler last = LAST_FOUND[0]() if LAST_FOUND else None   # each call of a web process comes this way
+    if last is not None and last.loop is loop and not (last.closed or last.has_left):
+        return last
     found = [each for each in OPEN_SCHEDULERS if (<Scheduler>each).loop is loop]
     found = [each for each in found if not (<Scheduler>each).has_left] or found
     names = sorted({each.node for each in found})
     if len(names) > 1:
         raise SeveralNodes(what, ", ".join(names))
-    return max(found, key=start_of, default=None)
+    last = max(found, key=start_of, default=None)
+    LAST_FOUND[:] = [] if last is None else [weakref.ref(last)]
+    return last
 
 
 def start_of(scheduler):
@@ -110,6 +115,7 @@ def reset_after_fork():
     running = None
     SCHEDULER.set(None)
     OPEN_SCHEDULERS.clear()
+    LAST_FOUND.clear()
 
 
 def get_node_local(key):

@@ -3,6 +3,7 @@
 
 cdef object SCHEDULER = contextvars.ContextVar("zmqcluster.scheduler")
 cdef object OPEN_SCHEDULERS = weakref.WeakSet()     # searched by code that runs without that context variable
+cdef list LAST_FOUND = []                           # a weak reference to the result of that search, until another opens
 
 
 cdef object without_node(str what):
@@ -121,6 +122,7 @@ cdef class Scheduler(FrameReceiver):
         self.context.run(SCHEDULER.set, self)
         self.turn_context = self.context
         OPEN_SCHEDULERS.add(self)
+        LAST_FOUND.clear()
         self.thread = current_thread()
         self.call_soon = loop.call_soon
         self.drain_callback = self.drain
