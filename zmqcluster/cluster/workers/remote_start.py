@@ -78,12 +78,12 @@ async def _ask(peer: str, worker: RegistryVia, timeout_s: float, is_for_call: bo
 
 async def _wait_for_name(name: RegistryVia, pid: Pid | None, before: Pid | None) -> None:
     """Wait until the registry of this node has the worker. If it has ended again, the caller retries."""
-    time = current_scheduler().loop.time
+    here, time = node(), current_scheduler().loop.time
     began_s, pause_s = time(), NAME_PAUSE_S
     while pid is not None and (found := name.whereis()) != pid and found in (None, before):
         if (waited_s := time() - began_s) >= NAME_S_MAX:
             return
-        if waited_s >= NAME_FETCH_S and await node().connect(pid.node, timeout_s=NAME_S_MAX):
+        if waited_s >= NAME_FETCH_S and (here.terms(pid.node) or await here.connect(pid.node, timeout_s=NAME_S_MAX)):
             name.catch_up(pid.node)
         await asyncio.sleep(pause_s)
         pause_s *= NAME_PAUSE_GROWTH

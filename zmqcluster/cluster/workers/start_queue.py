@@ -31,6 +31,7 @@ RUNNING_MAX = 1_000  # at the beginning of a burst
 RUNNING_MIN = 4
 RELEASED_MAX = 250  # so many more may run after each check that finds no wait
 CHECK_S = 0.05
+LAGS_COUNT = 6  # iterations of the event loop that a start may need: with a loop that lags, more must run at once
 WAIT_S_MIN = 0.01  # a shorter one is no queue
 STALL_S = 0.25  # without a completion, beyond twice the time of a recent start
 GROWTH = 1.25  # a start may always take so many times as long as the quickest: that shows whether more can run at once
@@ -156,7 +157,7 @@ class StartQueue:
         if not self._scheduler.process_count:
             return  # the node has stopped
         times = self._times
-        if times.has_samples and times.update(max(0.0, now_s - self._check_at_s)):
+        if times.has_samples and times.update():
             self._rule = AdmissionRule()
         batch_s = max(2 * times.took_s, len(self._running) * times.interval_s)  # they may complete all at once
         is_moving = times.has_samples and now_s - self._moved_s <= batch_s + STALL_S
@@ -177,7 +178,9 @@ class StartQueue:
         times, oldest = self._times, next(iter(self._running), None)
         took_s = max(times.took_s, 0.0 if oldest is None else now_s - oldest.began_s)
         if is_moving and times.interval_s and took_s > 2 * times.service_s + CHECK_S:
-            self._running_max = max(RUNNING_MIN, int((3 * times.service_s + 2 * CHECK_S) / times.interval_s))
+            busy_count = (3 * times.service_s + 2 * CHECK_S) / times.interval_s
+            lag_count = min(LAGS_COUNT * (now_s - self._check_at_s) / times.interval_s, RUNNING_MAX)
+            self._running_max = int(max(RUNNING_MIN, busy_count, lag_count))
         elif self._held:
             self._running_max += min(self._running_max, RELEASED_MAX)
         else:

@@ -13,7 +13,6 @@ __all__ = ["StartTimes"]
 
 SAMPLES_COUNT = 4
 WAITING_FACTOR = 2.5  # of the quickest start; one that has just missed a batch of the store takes twice as long
-LAGS_COUNT = 2  # iterations of the event loop that a start needs at least
 ALONE_MAX = 4  # starts that may run beside one that counts as alone
 CROWD_MIN, CROWD_FACTOR, SAME_SHARE = 8, 3, 0.1  # the same time within a tenth, with three times as many starts
 
@@ -49,12 +48,8 @@ class StartTimes:
         if took_s < self._quickest_s or (shared_count == 1 and running_count <= ALONE_MAX):
             self._quickest_s = took_s
 
-    def update(self, lag_s: float) -> bool:
-        """Return True if what seemed to be waiting has turned out to be the time that each start takes.
-
-        Args:
-            lag_s: of the event loop. It delays each step of a start, however few of them run.
-        """
+    def update(self) -> bool:
+        """Return True if what seemed to be waiting has turned out to be the time that each start takes."""
         took_s, _, count = min(self._samples)
         before_s, before_count = self._compared
         fewer, more = sorted((count, before_count))
@@ -63,7 +58,7 @@ class StartTimes:
             self._compared = took_s, count
         elif more >= max(CROWD_MIN, CROWD_FACTOR * fewer) and took_s > 2 * self._quickest_s:
             self._quickest_s, is_own_time = took_s, True
-        self.service_s, self.took_s = min(self._quickest_s + LAGS_COUNT * lag_s, took_s), took_s
+        self.service_s, self.took_s = min(self._quickest_s, took_s), took_s
         self.waited_s = min(each_s + held_s for each_s, held_s, _ in self._samples) - self.service_s
         self.interval_s = min(each_s / count for each_s, _, count in self._samples)
         return is_own_time
