@@ -180,6 +180,41 @@ def test_a_node_of_another_cluster_on_this_host_neither_prevents_a_migration_nor
     run_real(main, name=site.web, cookie=COOKIE, topologies=[AnnounceOnly()])
 
 
+def test_calls_in_a_web_process_name_the_node_of_the_first_release(tmp_path: Path, monkeypatch) -> None:
+    with closing(sqlite3.connect(tmp_path / "state.db")) as old:
+        old.executescript(OLD_TABLES)
+
+    has_entered, errors = asyncio.Event(), []
+
+    async def find_old_nodes(node) -> list[str]:
+        await has_entered.wait()
+        return ["old@host"]
+
+    class Refused(zc.GenServer, durable="refused beside the first release"):
+        total: int = 0
+
+        @zc.call
+        def read(self) -> None: ...
+
+    workers = zc.Workers(Refused)
+
+    class Tree(zc.Supervisor):
+        children = (workers,)
+
+    async def main() -> None:
+        async with zc.running(Tree, store=tmp_path / "state.db"):
+            has_entered.set()
+            await until(lambda: all(not name.startswith("zmqcluster.supervisor") for name in zc.registered()))
+            with pytest.raises(zc.UsageError, match=r"old@host runs zmqcluster 0\.1\.0") as raised:
+                await workers["a"].read()
+            errors.append(raised.value)
+
+    monkeypatch.setattr("zmqcluster.otp.durable.store_upgrade.find_old_nodes", find_old_nodes)
+    with pytest.raises(zc.ConfigError, match=r"old@host runs zmqcluster 0\.1\.0"):
+        asyncio.run(main())
+    assert errors  # the ConfigError would hide a failure in the block
+
+
 @needs_first_release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("found_by", ["topology", "run directory", "run directory, without a name"])

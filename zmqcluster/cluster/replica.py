@@ -30,6 +30,7 @@ from zmqcluster.protocol.effects import Core, Effect
 from zmqcluster.protocol.node_events import Gossip, NodeDown, NodeUp
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.lifecycle.first_process import FAILURE
 from zmqcluster.runtime.process import send, send_after
 from zmqcluster.wire.frames import TOPIC_BYTES_MAX
 
@@ -97,7 +98,9 @@ def replica_core(name: NodeKey[C]) -> C:
         scheduler = current_scheduler()
         kind = "strong registry" if kind == "strong" else kind
         problem = f"no {kind} {scope!r} runs on {scheduler.node}: "
-        if ABANDONED[name] in scheduler.node_local:
+        if FAILURE in scheduler.node_local:
+            problem += f"the node has stopped its tree, because {scheduler.node_local[FAILURE]}"
+        elif ABANDONED[name] in scheduler.node_local:
             problem += "it has crashed, and was not started again; the log says why"
         elif node().is_client():
             problem += "pass it, or its Workers, to zc.client"

@@ -34,6 +34,7 @@ from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
 from zmqcluster.runtime.node import Node
 
 __all__ = [
+    "FAILURE",
     "Main",
     "close_at_end",
     "end_last",
@@ -51,6 +52,7 @@ Main = Callable[..., Any]  # an async function, or a Supervisor or Application c
 IGNORED_CLOSE = "coroutine ignored GeneratorExit"  # Python's text for a function that catches everything and continues
 FIRST: NodeKey[Pid] = NodeKey("runtime.first")
 ENDED: NodeKey[asyncio.Future[Any]] = NodeKey("runtime.ended")  # the result of the first process
+FAILURE: NodeKey[str] = NodeKey("runtime.failure")  # the text of the error of ``fail_program``
 LAST: NodeKey[list[Pid]] = NodeKey("runtime.last")  # the processes of ``end_last``
 CLOSED: NodeKey[list[Pid]] = NodeKey("runtime.closed")  # the processes of ``close_at_end``
 FINISHED: NodeKey[list[Callable[[], bool]]] = NodeKey("runtime.finished")  # the functions of ``finish_before_stop``
@@ -83,6 +85,7 @@ def fail_program(error: Exception) -> None:
     """Shut the first process down, and let the program raise ``error``. A node without one keeps running."""
     scheduler, first = current_scheduler(), first_pid()
     if first is not None and not scheduler.node_local[ENDED].done():
+        scheduler.node_local[FAILURE] = str(error)
         scheduler.node_local[ENDED].set_exception(error)
         scheduler.exit(first, first, Shutdown("the program ends"))
 
