@@ -32,6 +32,7 @@ from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.discovery.local import AnnounceOnly
 from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.otp.durable.store_upgrade import StoreUpgrade
+from zmqcluster.runtime.lifecycle.first_process import first_pid
 from zmqcluster.stores.migrations import MIGRATIONS
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.row_store import Stage
@@ -204,7 +205,7 @@ def test_calls_in_a_web_process_name_the_node_of_the_first_release(tmp_path: Pat
     async def main() -> None:
         async with zc.running(Tree, store=tmp_path / "state.db"):
             has_entered.set()
-            await until(lambda: all(not name.startswith("zmqcluster.supervisor") for name in zc.registered()))
+            await until(lambda: not zc.node().scheduler.is_alive(first_pid()))
             with pytest.raises(zc.UsageError, match=r"old@host runs zmqcluster 0\.1\.0") as raised:
                 await workers["a"].read()
             errors.append(raised.value)
