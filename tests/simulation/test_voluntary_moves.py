@@ -232,6 +232,23 @@ def test_running_handlers_and_streams_finish_and_then_move(move: Move, prefix: s
     assert not warnings_in(caplog)
 
 
+@pytest.mark.parametrize("handler_s", [0.0, 8.0])
+def test_a_commit_waits_out_an_outage_of_the_store(move: Move, handler_s: float, monkeypatch) -> None:
+    async def save(changes):
+        raise ConnectionRefusedError("the store is down")
+
+    key = move.key("saving")
+    before = move.instance(key)
+    with monkeypatch.context() as outage:
+        outage.setattr(move.cluster.store, "save", save)
+        outcome = move.start(lambda: move.workers[key].think.within(90)("kept", handler_s))
+        move.begin()
+        move.run_s(30)
+    move.run_s(15)
+    assert outcome == [None] and move.entries(key) == ["kept"] and move.begun == {"kept": 1}
+    assert move.instance(key) != before
+
+
 @pytest.mark.parametrize("sender", ["a", "c"])
 def test_queued_and_later_casts_and_letters_run_once_and_in_order(move: Move, sender: str, caplog) -> None:
     """The worker is never idle, and still moves."""

@@ -1,4 +1,4 @@
-"""What the SQLite and PostgreSQL stores have beside the methods of ``RowStore``: a schema, see migrations.py."""
+"""SqlStore: the schema that the SQLite and PostgreSQL stores have beside ``RowStore``. See migrations.py."""
 
 from __future__ import annotations
 

@@ -4,6 +4,7 @@
 
     unfinished                                                              delays the departure for at most
     an open stream, a deferred reply, a message that was queued at ``add``  FINISH_S
+    a commit that waits out an outage of the store                          FINISH_S
     the running handler, and casts that no sender would retry               HANDLER_S more
 
 It has to keep serving, because a later message may be what ends its stream, or what a deferred reply waits for.
@@ -42,7 +43,7 @@ INTERRUPTED = (
 
 def is_busy(pid: Pid) -> bool:
     """Whether an exit signal would interrupt a server of this node."""
-    return any(work_at(pid)) or has_open_streams(pid)
+    return any(work_at(pid)) or has_open_streams(pid) or _waits_for_store(pid)
 
 
 def stop_before_next_message(parent: Pid, pid: Pid, reason: object) -> None:
@@ -109,7 +110,7 @@ class Departures:
             return True
         if is_handling:
             return False
-        if waited_s < FINISH_S and (owes_reply or has_open_streams(pid)):
+        if waited_s < FINISH_S and (owes_reply or has_open_streams(pid) or _waits_for_store(pid)):
             return False
         if departure.queued_count <= 0 or not messages_count or waited_s >= FINISH_S:
             departure.queued_count = count_unretried(pid)
@@ -126,6 +127,12 @@ class Departures:
             departure, unfinished = interrupted[0]
             waited_s = self._scheduler.loop.time() - departure.began_s
             log.warning(INTERRUPTED, self._owner, departure.name, waited_s, unfinished, len(interrupted))
+
+
+def _waits_for_store(pid: Pid) -> bool:
+    """Whether its commit may outlast a shutdown. Other commits are no reason to stay: a busy server always has one."""
+    saved = getattr(current_scheduler().server_of(pid), "_saved", None)
+    return saved is not None and saved.has_unsaved() and bool(saved.writer.problem())
 
 
 def _unfinished(pid: Pid) -> str:
