@@ -102,9 +102,12 @@ def test_main_returns_then_the_program_ends_within_shutdown_s(program: str) -> N
 
 def test_sigterm_with_a_blocked_thread_then_it_is_logged_and_the_program_exits() -> None:
     program = """
+def sleep():
+    print("up")  # a call that no thread has begun would be cancelled
+    time.sleep(1_000)
+
 async def main():
-    print("up")
-    await asyncio.to_thread(time.sleep, 1_000)
+    await asyncio.to_thread(sleep)
 
 zc.run(main, shutdown_s=3)
 """

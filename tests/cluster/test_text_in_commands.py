@@ -6,6 +6,8 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -54,9 +56,11 @@ zc.run(main, name="rooms@127.0.0.1", topologies=[zc.Local()], store="state.db")
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory):
-    """The working directory of a running node."""
-    folder = tmp_path_factory.mktemp("text")
+def folder(request):
+    """The working directory of a running node. The paths of pytest may be too long for sockets."""
+    temporary = tempfile.TemporaryDirectory()
+    request.addfinalizer(temporary.cleanup)
+    folder = Path(temporary.name)
     settings = {"PYTHONPATH": str(ROOT), "ZMQCLUSTER_RUN_DIR": str(folder), "ZMQCLUSTER_COOKIE": "secret"}
     command = [sys.executable, "-c", PROGRAM]
     with subprocess.Popen(command, env=os.environ | settings, cwd=folder, stdout=subprocess.PIPE) as node:
