@@ -10,7 +10,8 @@ import pytest
 from tests.simulation.job_workers import BUILDERS
 from zmqcluster.otp.durable.jobs import method
 from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.listing import rows_of_job
+from zmqcluster.otp.durable.jobs.layout import JobRecord, StepRecord
+from zmqcluster.otp.durable.jobs.listing import inline_rows, rows_of_job
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import Steps
@@ -27,7 +28,13 @@ def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
 
 
 def inline_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(method, "inline_rows", lambda record: {"": record.inline.get(b"")})
+    """Sleeps are loaded, or their jobs would never end, which is another finding."""
+
+    def without_steps(record: JobRecord) -> dict[str, bytes]:
+        rows = inline_rows(record).items()
+        return {name: row for name, row in rows if not name or StepRecord.of(row).status == "sleep"}
+
+    patch.setattr(method, "inline_rows", without_steps)
 
 
 def calls_of_steps_have_no_key(patch: pytest.MonkeyPatch) -> None:

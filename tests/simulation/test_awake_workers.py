@@ -73,14 +73,14 @@ def test_bytes_of_a_worker_in_a_shard_and_its_stop(monkeypatch: pytest.MonkeyPat
 
 def test_idle_workers_in_shards_are_checked_when_they_are_called() -> None:
     store = CountingStore()
-    with running(store=store) as cluster:
+    with running(names="abcde", store=store) as cluster:  # while a listed node is missing, each read is checked
         cluster.run_ms(11_000)  # nobody suspects a second instance any more
         cluster.run_on("a", lambda: asyncio.gather(*(meters[key].add(1) for key in KEYS)))
         store.checked_count = 0
         cluster.run_ms(16_000)
         assert store.checked_count == 0
         assert [cluster.run_on(name, meters["k1"].read) for name in "abc"] == [[1]] * 3
-        assert store.checked_count == 1
+        assert store.checked_count == 2  # its revision, and whether its row still exists
 
 
 @pytest.mark.parametrize("shards", [None, SHARDS])

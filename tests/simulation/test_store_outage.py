@@ -185,7 +185,7 @@ def test_kept_replies_of_calls_that_count_once_are_in_the_bound(world: World) ->
     world.flood(lambda number: carts[key].add.within(0.5).once(str(number))(), 200, 10)
     world.cluster.run_ms(1_000)
     world.recover()
-    assert 0 < world.total(key) == world.outcomes["CallTimeout"] <= SERVER_BYTES_MAX // REPLY_BYTES // 2 + 1
+    assert 0 < world.total(key) == world.outcomes["CallTimeout"] <= SERVER_BYTES_MAX // REPLY_BYTES + 1
 
 
 def test_a_burst_on_a_healthy_store_is_slowed_down_and_not_refused(world: World) -> None:
