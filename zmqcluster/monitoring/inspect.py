@@ -75,6 +75,7 @@ __all__ = [
     "find_children",
     "node",
     "overload",
+    "overload_at",
     "overview",
     "process",
     "processes",
@@ -475,6 +476,11 @@ async def ask_about_workers(name: str, request: tuple[Any, ...], timeout_s: floa
     """Return the answer of the node ``name`` to a request of monitoring/worker_requests.py."""
     found: dict[str, Any] = await call((NAME, name), ("workers", request), timeout_s=timeout_s)
     return found
+
+
+async def overload_at(name: str) -> list[OverloadInfo]:
+    """Return the ``overload`` of the node ``name``."""
+    return await at(name).overload()
 
 
 async def _voter_problems(name: str) -> list[str]:

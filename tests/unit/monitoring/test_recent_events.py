@@ -135,6 +135,6 @@ def test_a_lasting_overload_is_one_event_of_its_node_and_a_line_of_top(simulatio
     simulation.run_ms(1_000)
     events = [[each for each in told(simulation, name) if "Donor" in each] for name in "ab"]
     assert events == [["Donor had 1,500 calls refused, too many were waiting"], []]
-    overload = simulation.run_on("b", lambda: inspect.at(simulation.node("a").name).overload())
+    overload = simulation.run_on("b", lambda: inspect.overload_at(simulation.node("a").name))
     lines = list(summary(simulation.at("a", inspect.node), (), overload))
     assert lines[1] == "overload since startup: 1500 call_refused (Donor), 5 sender_paused (Donor)"
