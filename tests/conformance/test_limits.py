@@ -26,7 +26,7 @@ def figures() -> dict[str, list[float]]:
     subscriber, postponed = of("runtime.subscribers.SUBSCRIBER_PERCENT"), of("otp.postponed_events.POSTPONED_PERCENT")
     slow = of("protocol.replication.reader_window.SLOW_BYTES") / MIB
     held = of("native.process.durable_backlog.NODE_HELD_BYTES_MAX") / MIB
-    casts = of("cluster.workers.outbox_budget.BYTES_MAX") / MIB
+    casts = of("cluster.workers.send_budget.BYTES_MAX") / MIB
     return {
         "one mailbox": [budget / 4, of("constants.SENDER_PAUSE_NS_MAX") / 1e9],
         "all mailboxes": [budget],
@@ -88,16 +88,16 @@ def figures() -> dict[str, list[float]]:
             of("cluster.supervisor.waiting_starts.LATE_MAX"),
             of("cluster.supervisor.waiting_starts.WAITING_MAX"),
         ],
-        "calls to `Workers`": [of("cluster.workers.outbox_budget.CALLS_BYTES_MAX") / MIB],
+        "calls to `Workers`": [of("cluster.workers.send_budget.CALLS_BYTES_MAX") / MIB],
         "casts to `Workers`": [
-            of("cluster.workers.outbox_budget.ROUTE_BYTES_MAX") / MIB,
+            of("cluster.workers.send_budget.ROUTE_BYTES_MAX") / MIB,
             casts / 2,
-            of("cluster.workers.outbox_budget.PAUSE_S"),
+            of("cluster.workers.send_budget.PAUSE_S"),
         ],
         "uncommitted casts": [
             casts,
-            of("cluster.workers.outbox_budget.SHARED_BYTES_MAX") / MIB,
-            of("cluster.workers.outbox_budget.BURST_BYTES_MAX") / MIB,
+            of("cluster.workers.send_budget.SHARED_BYTES_MAX") / MIB,
+            of("cluster.workers.send_budget.BURST_BYTES_MAX") / MIB,
         ],
         "large casts": [of("cluster.workers.route.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
         "messages of `on_commit` and `enqueue` that are due": [of("cluster.workers.mail.inbox_scan.INBOX_MAX")],
@@ -129,7 +129,7 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.jobs.steps.STEPS_MAX"),
             of("otp.durable.jobs.steps.STEPS_BYTES_MAX") / MIB,
         ],
-        "arguments of a job": [of("otp.durable.jobs.layout.VALUE_BYTES_MAX") / MIB],
+        "arguments of a job": [of("otp.durable.jobs.stored_format.VALUE_BYTES_MAX") / MIB],
         "casts of a job": [of("otp.durable.jobs.attempt.HELD_CASTS_MAX")],
         "outcomes of ended jobs": [of("otp.durable.jobs.outcomes.KEPT_MS") / 1000],
         "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],

@@ -10,11 +10,11 @@ import pytest
 from tests.simulation.job_workers import BUILDERS
 from zmqcluster.otp.durable.jobs import method
 from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.layout import JobRecord, StepRecord
 from zmqcluster.otp.durable.jobs.listing import inline_rows, rows_of_job
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import Steps
+from zmqcluster.otp.durable.jobs.stored_format import JobRecord, StepRecord
 from zmqcluster.otp.durable.write_set import WriteSet
 
 

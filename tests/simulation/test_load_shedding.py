@@ -17,7 +17,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.cluster.workers.attempts import Attempts
+from zmqcluster.cluster.workers.call_retries import CallRetries
 from zmqcluster.testing import Simulation
 
 pytestmark = both_layouts
@@ -319,13 +319,13 @@ def test_workers_do_not_retry_a_refused_call() -> None:
 
 
 def test_refusal_after_a_try_that_may_have_run_is_a_plain_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    def send(attempts: Attempts, pid: zc.Pid) -> None:
+    def send(attempts: CallRetries, pid: zc.Pid) -> None:
         is_retry = attempts._unsure is not None
         raise zc.Overloaded(pid, 5.0, 7, "it is slow") if is_retry else zc.ServerExited(pid, zc.Killed())
 
     with cluster() as simulation:
         worker, node = start(simulation, is_worker=True, is_remote=True)
-        monkeypatch.setattr(Attempts, "_send_to", send)
+        monkeypatch.setattr(CallRetries, "_send_to", send)
         with pytest.raises(zc.CallTimeout, match="may still run") as found:
             simulation.run_on(node, worker.ping.once("key"))
         assert type(found.value.__cause__) is zc.Overloaded

@@ -26,9 +26,9 @@ from tests.simulation.sharded_workers import (
     starts,
 )
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
-from zmqcluster.cluster.workers.attempts import Attempts
+from zmqcluster.cluster.workers.call_retries import CallRetries
 from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.cluster.workers.shards.ids import address_prefix, shard_of
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
@@ -77,7 +77,7 @@ def test_only_the_node_of_a_shard_knows_its_workers(cluster: Simulation) -> None
     for name in cluster.running:
         assert [child for child, _, _ in cluster.at(name, meters.supervisor.which_children)] == shards
         assert cluster.at(name, meters.names.count) == len(shards)
-        assert not cluster.at(name, lambda: current_outbox().routes)
+        assert not cluster.at(name, lambda: current_send_queue().routes)
         known = cluster.at(name, lambda: [key for key in KEYS if meters.names.whereis(key)])
         assert len(known) == counts(cluster)[name]
     cluster.run_ms(30_000)
@@ -455,7 +455,7 @@ def test_failed_start_after_a_failover_does_not_hide_that_the_call_may_have_run(
         key = key_on(cluster, "a")
         cluster.run_on("b", meters[key].read)
         monkeypatch.setattr(Meter, "init", lambda self: zc.Ignore())
-        monkeypatch.setattr(Attempts, "_pause", pause)
+        monkeypatch.setattr(CallRetries, "_pause", pause)
         cluster.crash("a")
         with pytest.raises(zc.NoConnectionError) as raised:
             cluster.run_on("b", lambda: meters[key].add.once("1")(1))

@@ -16,8 +16,8 @@ from tests.simulation.durable_faults import FaultyStore
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from zmqcluster import _core
 from zmqcluster.cluster.supervisor import waiting_starts
-from zmqcluster.cluster.workers import outbox_budget, start_slots
-from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.cluster.workers import send_budget, start_slots
+from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.state_writer import current_writer
@@ -112,7 +112,7 @@ class World:
         self.cluster.run_ms(within_ms)
         assert not self.lost_sessions
         for name in self.cluster.names:
-            budget = self.cluster.at(name, current_outbox).budget
+            budget = self.cluster.at(name, current_send_queue).budget
             assert (self.held_bytes(name), budget.casts_bytes, budget.calls_bytes) == (0, 0, 0)
 
     def held_bytes(self, name: str = "a") -> int:
@@ -274,11 +274,11 @@ def test_a_process_that_casts_to_a_slow_worker_is_paused(world: World, home: str
         peak_bytes = 0
         for number in range(400):
             carts[key].note(number, PAYLOAD, 0.01)
-            peak_bytes = max(peak_bytes, current_outbox().budget.casts_bytes)
+            peak_bytes = max(peak_bytes, current_send_queue().budget.casts_bytes)
             await asyncio.sleep(0)
         return peak_bytes
 
-    assert world.cluster.run_on("b", send) < outbox_budget.ROUTE_BYTES_MAX + MIB
+    assert world.cluster.run_on("b", send) < send_budget.ROUTE_BYTES_MAX + MIB
     world.recover()
     assert noted == list(range(400)) and world.reports("b", "sender_paused")
 
@@ -348,8 +348,8 @@ def test_the_casts_of_one_turn_may_pass_the_budget(world: World) -> None:
 
 
 def test_workers_that_cast_to_each_other_do_not_lock(world: World, monkeypatch) -> None:
-    monkeypatch.setattr(outbox_budget, "ROUTE_BYTES_MAX", 10_000)
-    world.cluster.at("a", current_outbox).budget.free_bytes = 0
+    monkeypatch.setattr(send_budget, "ROUTE_BYTES_MAX", 10_000)
+    world.cluster.at("a", current_send_queue).budget.free_bytes = 0
     one, other = world.keys_on("a", 2)
     world.cluster.at("b", lambda: [carts[one].bounce(other, 9, bytes(10_000)) for _ in range(50)])
     world.recover(30_000)

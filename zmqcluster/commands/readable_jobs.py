@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from zmqcluster.otp.durable.jobs.layout import JOBS, row_range
 from zmqcluster.otp.durable.jobs.listing import JobInfo, inline_rows, jobs_in, records_in, with_steps
+from zmqcluster.otp.durable.jobs.stored_format import JOBS, row_range
 
 __all__ = ["jobs_with_rows", "readable_jobs"]
 

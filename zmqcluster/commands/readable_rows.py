@@ -7,7 +7,7 @@ from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import readable_value, shown
-from zmqcluster.otp.durable.rows.layout import LOG, ROWS, Head, heads_of
+from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of
 from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.row_store import RowRange, RowStore
 from zmqcluster.stores.store import Key

@@ -21,13 +21,13 @@ from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import is_internal, readable_state, shown
-from zmqcluster.otp.durable.jobs.layout import COUNT as JOBS_COUNT
 from zmqcluster.otp.durable.jobs.listing import saved_jobs
+from zmqcluster.otp.durable.jobs.stored_format import COUNT as JOBS_COUNT
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations
 from zmqcluster.otp.durable.row_sweep import row_store_of
-from zmqcluster.otp.durable.rows.layout import ROWS
+from zmqcluster.otp.durable.rows.stored_format import ROWS
 from zmqcluster.otp.durable.state_entries import is_placeholder
 from zmqcluster.otp.durable.state_format import REPLIES
 from zmqcluster.stores.row_store import Letter, RowStore

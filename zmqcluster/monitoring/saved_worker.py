@@ -20,15 +20,16 @@ from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.native.codec import split_parts
 from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
-from zmqcluster.otp.durable.jobs.layout import JobRecord, StepRecord
 from zmqcluster.otp.durable.jobs.listing import JobInfo, jobs_in, records_in, rows_of_job
+from zmqcluster.otp.durable.jobs.stored_format import JobRecord, StepRecord
 from zmqcluster.otp.durable.mail.body import body_of
 from zmqcluster.otp.durable.mail.descriptions import describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.layout import LOG, ROWS, Head, heads_of
+from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of
 from zmqcluster.otp.durable.state_entries import is_placeholder
 from zmqcluster.otp.durable.state_format import decode_or_keep, noted_entries
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter, RowRange, RowStore, Stage
 from zmqcluster.stores.store import Key, Saved
 
@@ -186,7 +187,7 @@ async def _letter(letter: Letter, values: ShownValues) -> Fields:
         # An Undelivered has the arguments for a method of its sender, whose class may be another.
         is_own = not found.is_undelivered or sender.kind == letter.to.kind
         arguments = values.arguments(found.method if is_own else "", body_of(letter).arguments)
-    is_delayed = found.status == "pending" and (letter.due_ms or 0) > current_writer().unix_ms()
+    is_delayed = found.status == "pending" and (letter.due_ms or 0) > wall_clock().unix_ms()
     return {
         "id": short_id(letter),
         "status": "delayed" if is_delayed else found.status,

@@ -20,7 +20,7 @@ from typing import Any
 
 from zmqcluster.cluster.workers.call import WorkerCall
 from zmqcluster.cluster.workers.mail.bell import BELLS, Host
-from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
 from zmqcluster.cluster.workers.switch.layout import SwitchingLayout
 from zmqcluster.cluster.workers.via import Layout, WorkerVia
@@ -187,7 +187,7 @@ async def _call(
         raise UsageError(f"{starter.server.__name__}.{name} was not called: {error}") from None
     if isinstance(method, CastMethod):
         await starter.start(key.name, limit_s)  # so that the caller learns of a worker that cannot start
-        current_outbox().cast(via, starter.start, name, arguments, keywords)
+        current_send_queue().cast(via, starter.start, name, arguments, keywords)
         return {}
     reply = await WorkerCall(starter, method.bind(via)).within(limit_s)(*arguments, **keywords)
     return {"reply": encode_noted(reply)[0]}

@@ -32,7 +32,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
-from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.daemon_threads import in_own_thread, is_late_thread
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.program.child_exit import call_at_child_exit
@@ -87,7 +87,7 @@ class _NodeThread:
 
         async def wait() -> None:
             try:
-                await wait_until(lambda: not any(current_outbox().casts_counts.values()), limit_s)
+                await wait_until(lambda: not any(current_send_queue().casts_counts.values()), limit_s)
             finally:
                 confirmed.set()
 

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from zmqcluster.core import decode
-from zmqcluster.otp.durable.jobs.layout import ENDED, JOBS, Outcome
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
+from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key

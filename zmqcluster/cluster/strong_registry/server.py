@@ -94,7 +94,7 @@ class StrongRegistryServer(MapReplica):
         self._watches_leases = True  # ``_watch_leases`` is to be called
         self._peers = PeerProcesses(here, self._on_death)
         self._requests: deque[Callable[[], list[Effect]]] = deque()  # queued requests, in arrival order
-        self._outbox: dict[str, list[Any]] = {}  # by peer
+        self._batches: dict[str, list[Any]] = {}  # by peer
         self._is_busy = False  # NextRequests is in the mailbox
         self._lease_file = LeaseFile(me.node, PREFIX + scope, here.run_directories)
         is_silent = not self._lease_file.is_clear
@@ -207,15 +207,15 @@ class StrongRegistryServer(MapReplica):
         else:
             self._act(request())
 
-    def _send_outbox(self) -> None:
-        """Send the outbox. What results from the messages now in the mailbox is sent as the next batch."""
+    def _send_batches(self) -> None:
+        """Send the batches. What results from the messages now in the mailbox is sent as the next batch."""
         self._is_busy = True
         send(self._me, NextRequests())
-        for peer in list(self._outbox):
+        for peer in list(self._batches):
             self._send_batch(peer)
 
     def _send_batch(self, peer: str) -> None:
-        super()._send(peer, LeaseBatch(tuple(self._outbox.pop(peer))))
+        super()._send(peer, LeaseBatch(tuple(self._batches.pop(peer))))
 
     def _take_requests(self) -> None:
         if self._requests:
@@ -224,8 +224,8 @@ class StrongRegistryServer(MapReplica):
                 effects += self._requests.popleft()()
             self._act(effects)
         self._is_busy = False
-        if self._requests or self._outbox:
-            self._send_outbox()
+        if self._requests or self._batches:
+            self._send_batches()
 
     def is_flush_delayed(self) -> bool:
         """Other nodes can wait for a name, and those that register many would be woken for each."""
@@ -238,7 +238,7 @@ class StrongRegistryServer(MapReplica):
     def handle_info(self, message: Any) -> None:
         kind = type(message)  # patterns take longer, and most messages are of the first two kinds
         if kind is NextRequests:
-            if self._requests or self._outbox:
+            if self._requests or self._batches:
                 self._take_requests()
             else:
                 self._is_busy = False
@@ -338,7 +338,7 @@ class StrongRegistryServer(MapReplica):
         others: list[Effect] = []
         for effect in effects:
             if type(effect) is Send and type(effect.message) in OF_STRONG_NAMES and effect.peer != ETCD:  # most are
-                batch = self._outbox.setdefault(effect.peer, [])
+                batch = self._batches.setdefault(effect.peer, [])
                 batch.append(effect.message)
                 if len(batch) == BATCH_MAX:
                     self._send_batch(effect.peer)  # the peer handles it while this node continues
@@ -346,8 +346,8 @@ class StrongRegistryServer(MapReplica):
                 others.append(effect)
         if others or self._map.backlog or self._map.has_unsent:
             super().perform(others)
-        if self._outbox and not self._is_busy:
-            self._send_outbox()
+        if self._batches and not self._is_busy:
+            self._send_batches()
         if self._map.changed_holders:
             self.on_written()
         if not self._strong.claims.held:

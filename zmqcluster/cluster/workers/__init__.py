@@ -5,7 +5,7 @@
     donors["aisha"].give.on_commit(10)         # in a handler of a worker: exactly once, see mail/
 
 A worker stops after it has been idle for ``sleep_after_s`` of its class, and the next message starts it again from its
-committed state. Messages that did not reach it are retried: see attempts.py and route.py.
+committed state. Messages that did not reach it are retried: see call_retries.py and route.py.
 Source: the virtual actors of Orleans.
 """
 

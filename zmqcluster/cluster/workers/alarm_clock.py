@@ -25,12 +25,13 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import Overloaded
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.jobs.layout import JOBS
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import cancel_timer, monitor, read_timer, send_after
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.memory import MemoryStore
 
@@ -126,7 +127,7 @@ class AlarmClock(GenServer):
         elif self._is_store_lost or not (self._is_watching and isinstance(store, MemoryStore)):
             self._check_in(0.0)
         elif (wake_ms := _first_due_ms(store, self._workers.names.scope)) is not None:
-            self._check_in((wake_ms - current_writer().unix_ms()) / 1000)
+            self._check_in((wake_ms - wall_clock().unix_ms()) / 1000)
 
     def _check_in(self, delay_s: float) -> None:
         """Check at the first multiple of the interval after ``delay_s``, unless an earlier check is planned."""
@@ -163,7 +164,7 @@ class AlarmClock(GenServer):
         failed: list[Exception] = []
         asleep: list[str] = []
         with_jobs: dict[str, None] = {}
-        async for key in writer.store.due(self._workers.names.scope, writer.unix_ms_after(ahead_s)):
+        async for key in writer.store.due(self._workers.names.scope, writer.clock.unix_ms_after(ahead_s)):
             if self._is_ours_to_start(key):
                 asleep.append(key)
             elif not awake.is_checked_periodically and (state := awake.find(key)) is not None:

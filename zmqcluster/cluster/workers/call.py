@@ -1,10 +1,10 @@
-"""Call to a worker. The core makes its first attempt if nothing is in the way; attempts.py has all else."""
+"""Call to a worker. The core makes its first try if nothing is in the way; call_retries.py has all else."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.cluster.workers.attempts import Attempts
+from zmqcluster.cluster.workers.call_retries import CallRetries
 from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
@@ -55,15 +55,15 @@ class WorkerCall:
 
 async def call_worker(request: WorkerRequest) -> Any:
     """What a call returns. It is a real coroutine, so that tasks, warnings and debuggers treat it as any other."""
-    attempts = None if request.find_worker() else Attempts(request)
+    retries = None if request.find_worker() else CallRetries(request)
     while True:
         try:
-            return await (request if attempts is None else await attempts.send())
+            return await (request if retries is None else await retries.send())
         except ClusterError as error:
-            if attempts is None and type(error) is Overloaded:  # in a flood, as little as possible is done for it
+            if retries is None and type(error) is Overloaded:  # in a flood, as little as possible is done for it
                 raise
-            attempts = attempts or Attempts(request)
-            if not await attempts.may_retry(error):
+            retries = retries or CallRetries(request)
+            if not await retries.may_retry(error):
                 raise
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import cast
 
 from zmqcluster.cluster.replica_keys import REGISTRIES
-from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.shards.address import Addresses
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
 from zmqcluster.cluster.workers.shards.local_shards import LocalShards
@@ -43,8 +43,8 @@ class Directory(WorkerLookup):
     """
 
     def __init__(self, starter: WorkerStarter, shards: int) -> None:
-        outbox = current_outbox()
-        super().__init__(REGISTRIES[starter.kind], outbox.routes, outbox.numbers)
+        queue = current_send_queue()
+        super().__init__(REGISTRIES[starter.kind], queue.routes, queue.numbers)
         self.starter = starter
         self.shards = shards
         self.on_new_keys: Callable[[], None] = lambda: None

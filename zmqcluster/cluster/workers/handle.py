@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 from zmqcluster.cluster.workers.call import WorkerCall
 from zmqcluster.cluster.workers.follow.reader import log_properties
 from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
-from zmqcluster.cluster.workers.outbox import current_outbox
+from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import CallMethod, CastMethod, SlotTemplate, WorkerMethod, new_pair
@@ -42,7 +42,7 @@ class WorkerHandle:
     def _cast(self, method: CastMethod[...], /, *arguments: Any, **keywords: Any) -> None:
         starter = self._starter
         via = WorkerVia(starter.kind, self._key)
-        current_outbox().cast(via, starter.start, method.name, arguments, keywords)
+        current_send_queue().cast(via, starter.start, method.name, arguments, keywords)
 
     def __repr__(self) -> str:
         return f"Workers({self._starter.server.__name__})[{self._key!r}]"

@@ -1,6 +1,6 @@
 """OtherClusters: detects nodes that use the same store but are not connected to this one. Both ring the same alarms.
 
-    a node starts its first worker for an alarm ──> it writes its mark into a note in the store
+    a node starts its first worker for an alarm ──> it writes its mark into a row in the store
     a node reads a new mark of a stranger ────────> it writes a new one of its own, which the stranger answers
     the stranger has answered often enough ───────> it is alive: log its name
 
@@ -11,18 +11,21 @@ from __future__ import annotations
 
 import logging
 from secrets import token_hex
+from typing import Any
 
-from zmqcluster.otp.durable.store_notes import CLUSTERS_NOTE, read_note, write_note
+from zmqcluster.core import decode, encode
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
-from zmqcluster.stores.store import Key
+from zmqcluster.stores.store import Change, Key
 
 __all__ = ["OtherClusters"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
+KIND = "zc.clusters"  # of the rows, whose names are kinds of workers
 ANSWERS_MIN = 3  # marks of an unconnected node after which it is logged
 ANSWERS_MAX = 2 * ANSWERS_MIN  # marks that this node answers: the other node may have missed some of ours
-MARKS_MAX = 64  # in a note; the oldest are dropped
+MARKS_MAX = 64  # in a row; the oldest are dropped
 WAITED_LOOKS = 6  # polls for which this node waits for an answer
 WRITES_MAX = 3  # per poll: a write is refused if another node was quicker
 SHARED = (
@@ -32,10 +35,10 @@ SHARED = (
 
 
 class OtherClusters:
-    """The view of one node. The note is {token of a node's run: (its name, the number of its mark)}."""
+    """The view of one node. The row is {token of a node's run: (its name, the number of its mark)}."""
 
     def __init__(self, kind: str) -> None:
-        self._key = Key(CLUSTERS_NOTE, kind)
+        self._key = Key(KIND, kind)
         self._token = token_hex(8)
         self._number = 0  # of this node's latest mark; 0: none
         self._is_written = True
@@ -58,14 +61,15 @@ class OtherClusters:
         self._looks_left = max(0, self._looks_left - 1)
         self._counted.clear()
         for _ in range(WRITES_MAX):
-            revision, note = await read_note(self._key)
-            marks: dict[str, tuple[str, int]] = note or {}
+            revision, _, row = await current_writer().read(self._key)
+            marks: Any = {} if row is None else decode(row)
             self._is_written |= marks.pop(self._token, ("", 0))[1] == self._number
             self._seen = {token: self._on_mark(token, *mark) for token, mark in marks.items()}
             if self._is_written or not self.is_busy:
                 return
             others = dict(list(marks.items())[1 - MARKS_MAX :])
-            write_note(self._key, revision, {**others, self._token: (_own_name(), self._number)})
+            row = encode({**others, self._token: (_own_name(), self._number)})
+            await current_writer().submit(Change(self._key, self._token, revision, 1, row))
 
     def _on_mark(self, token: str, name: str, number: int) -> tuple[int, int]:
         """Return the entry of ``_seen`` for a mark."""

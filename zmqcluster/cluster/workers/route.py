@@ -21,7 +21,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, Protocol
 
-from zmqcluster.cluster.workers.outbox_budget import CAST_BYTES, OutboxBudget
+from zmqcluster.cluster.workers.send_budget import CAST_BYTES, SendBudget
 from zmqcluster.cluster.workers.start_slots import StartSlots
 from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
 from zmqcluster.constants import BUSY_BYTES
@@ -70,7 +70,7 @@ class Outgoing(NamedTuple):
         number: sequence number on this node, assigned at the first attempt.
         send: sends it to a pid, as its sender. Returns the call, or the receipt.
         turn: for a call, the promise that it has been sent.
-        size_bytes: the memory of a cast, see outbox_budget.py.
+        size_bytes: the memory of a cast, see send_budget.py.
     """
 
     number: int
@@ -93,7 +93,7 @@ class WorkerRoute:
         via: WorkerVia,
         start: Start,
         on_change: Callable[[WorkerRoute, int], None],
-        budget: OutboxBudget,
+        budget: SendBudget,
         slots: StartSlots,
     ) -> None:
         self.via = via

@@ -23,10 +23,10 @@ from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.call_starts import start_for_call
 from zmqcluster.cluster.workers.directory import Directory, directory_of
+from zmqcluster.cluster.workers.drain_timeout import DrainTimeout
 from zmqcluster.cluster.workers.mail.bell import BELLS, bell_of
-from zmqcluster.cluster.workers.outbox import current_outbox
-from zmqcluster.cluster.workers.patience import Patience
 from zmqcluster.cluster.workers.remote_start import START_FOR_CALL, START_FOR_CLIENT
+from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.core import STATE_WRITER, Stop, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
@@ -61,29 +61,29 @@ class WorkersSupervisor(Supervisor):
         directory = self._directory = Directory(starter, shards)
         directory.open()
         at_end(current_pid(), Directory, lambda _: directory.close())
-        outbox = current_outbox()
-        at_end(current_pid(), type(outbox), lambda _: outbox.abandon(kind))  # if ``terminate`` is cut short
+        queue = current_send_queue()
+        at_end(current_pid(), type(queue), lambda _: queue.abandon(kind))  # if ``terminate`` is cut short
         if starter.max_awake is not None:
             at_end(current_pid(), AwakeLimit, AwakeLimit(kind, starter.max_awake).close)
         self._has_given_up = False  # whether a wait for its casts has failed already
         bell_of(kind).has_workers = True  # before the first worker starts
         stop = await super().init(children)
         if stop is None:
-            outbox.closed.discard(kind)
+            queue.closed.discard(kind)
             _running()[kind] = self
         return stop
 
     async def terminate(self, reason: Any) -> None:
-        outbox, running = current_outbox(), _running()
+        queue, running = current_send_queue(), _running()
         if self._kind in running:
             await _hand_over([running.pop(kind) for kind in (list(running) if is_stopping() else [self._kind])])
-        outbox.closed.add(self._kind)
+        queue.closed.add(self._kind)
         await _wait_for_casts([self])
         clients = [peer for peer in node().nodes() if node().is_client(peer)]
         peers = () if (replica := self._replica()) is None else (*replica.peers, *clients)
         await super().terminate(reason)
         await _stop_leaving([self._directory])
-        outbox.abandon(self._kind)
+        queue.abandon(self._kind)
         await self._wait_for_peers(peers)
 
     def _replica(self) -> SupervisorServer | None:
@@ -112,7 +112,7 @@ def _running() -> dict[str, WorkersSupervisor]:
 
 async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
     """Take the first two steps."""
-    kinds, patience = [each._kind for each in stopping], Patience(max(each._limit_s for each in stopping))
+    kinds, timeout = [each._kind for each in stopping], DrainTimeout(max(each._limit_s for each in stopping))
     while True:
         replicas = [replica for each in stopping if (replica := each._replica()) is not None]
         work = await _work_of_stopping({peer for replica in replicas for peer in replica.peers}, kinds)
@@ -122,7 +122,7 @@ async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
         amount = _work_here(kinds) + sum(work.values())
         if not amount:
             break
-        if not await patience.lasts(amount):
+        if not await timeout.lasts(amount):
             leaving = replicas  # all at once, because each may take its whole shutdown time
             for each in stopping:
                 each._has_given_up = True
@@ -147,16 +147,16 @@ async def _stop_leaving(directories: list[Directory]) -> None:
 
 async def _wait_for_casts(stopping: list[WorkersSupervisor]) -> None:
     """Wait for the casts that are not confirmed yet."""
-    counts, patience = current_outbox().casts_counts, Patience(max(each._limit_s for each in stopping))
+    counts, timeout = current_send_queue().casts_counts, DrainTimeout(max(each._limit_s for each in stopping))
     while waiting := [each for each in stopping if counts[each._kind] and not each._has_given_up]:
-        if not await patience.lasts(sum(counts[each._kind] for each in waiting)):
+        if not await timeout.lasts(sum(counts[each._kind] for each in waiting)):
             for each in waiting:
                 each._has_given_up = True
 
 
 def _work_here(kinds: Collection[str]) -> int:
     """Return the number of casts that are not confirmed, and of messages that the workers have to handle."""
-    counts, writer = current_outbox().casts_counts, current_scheduler().node_local.get(STATE_WRITER)
+    counts, writer = current_send_queue().casts_counts, current_scheduler().node_local.get(STATE_WRITER)
     return sum(counts[kind] for kind in kinds) + (0 if writer is None else int(writer.count_work(kinds)))
 
 

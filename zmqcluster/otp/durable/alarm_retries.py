@@ -64,7 +64,7 @@ def retry_later(server: Any, reason: Any) -> Any:
     if entry is None or (entry if table == ALARMS else entry[0]) != due_ms:
         return reason  # the timer was handled; the crash has another cause
     at_ms, failures = attempts_of(extra_fields, table, name, due_ms)
-    retry_ms = state.writer.unix_ms() + pause_ms(failures + 1)
+    retry_ms = state.writer.clock.unix_ms() + pause_ms(failures + 1)
     extra_fields[table][name] = retry_ms if table == ALARMS else (retry_ms, entry[1])
     extra_fields.setdefault(RETRIES[table], {})[name] = [retry_ms, at_ms, failures + 1]
     roll_back(state, extra_fields)
@@ -80,5 +80,5 @@ def _log_failure(state: TrackedState, what: str, name: str, attempt: int, reason
     if attempt != 1 and attempt % LOGGED_EVERY:
         return
     logged = current_scheduler().node_local.setdefault(LOGGED, RateLimit())
-    if logged.allows((state.store_key.kind, reason.kind), state.writer.unix_ms()):
+    if logged.allows((state.store_key.kind, reason.kind), state.writer.clock.unix_ms()):
         log.error(FAILED, *state.store_key, attempt, what, name, PAUSE_MS_MAX // 1000, reason, reason.trace)

@@ -80,7 +80,7 @@ class Alarms:
 
     def adopt(self) -> None:
         """Take over the loaded tables, whose alarms a node of an older release may have rung, moved or cancelled."""
-        state, now_ms = self._state, self._state.writer.unix_ms()
+        state, now_ms = self._state, self._state.writer.clock.unix_ms()
         for name, (retry_ms, *_) in list(state.extra_fields.get(RETRIES[ALARMS], {}).items()):
             self._restarted_ms = now_ms
             if self._saved.get(name) != retry_ms:
@@ -123,7 +123,7 @@ class Alarms:
             if is_relative and schedule is not None and before is not None and before.every_ms == schedule.every_ms:
                 return
             at_ms, failures = attempts_of(self._state.extra_fields, ALARMS, name, self._saved[name])
-            if failures or at_ms <= self._state.writer.unix_ms():
+            if failures or at_ms <= self._state.writer.clock.unix_ms():
                 self._state.put(REPEATS, name, schedule and [at_ms, *schedule])
                 return
         self.may_loop |= self._restarted_ms > 0 and wake_ms < self._restarted_ms + LOOP_MS
@@ -146,7 +146,7 @@ class Alarms:
         if schedule is None:
             return None
         at_ms, _ = attempts_of(self._state.extra_fields, ALARMS, name, self._saved[name])
-        return schedule.next_after(max(self._state.writer.unix_ms(), at_ms + schedule.every_ms // 2))
+        return schedule.next_after(max(self._state.writer.clock.unix_ms(), at_ms + schedule.every_ms // 2))
 
     def _put(self, name: str, wake_ms: int | None, schedule: Schedule | None) -> None:
         if name in self._timers:
@@ -167,7 +167,7 @@ class Alarms:
     def _ring_later(self, name: str, wake_ms: int) -> None:
         due = AlarmDue(name, wake_ms)
         hide_from_collector(due)
-        after_s = max(0.0, wake_ms - self._state.writer.unix_ms()) / 1000
+        after_s = max(0.0, wake_ms - self._state.writer.clock.unix_ms()) / 1000
         self._timers[name] = send_after(after_s, self._state.pid, due)
         hide_from_collector(self._timers)
 
@@ -176,7 +176,7 @@ class Alarms:
         name, wake_ms = due.name, due.wake_ms
         if name not in self._timers or self._saved.get(name) != wake_ms:
             return None
-        if self._state.writer.unix_ms() < wake_ms - SKEW_MS:  # the clock was set back, or it is too far for one timer
+        if self._state.writer.clock.unix_ms() < wake_ms - SKEW_MS:  # the clock was set back, or one timer is too short
             self._ring_later(name, wake_ms)
             return None
         self._ringing, self.last_fired = name, (ALARMS, name, wake_ms)

@@ -10,7 +10,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.alarm_schedule import Schedule, time_of, unix_ms_of
 from zmqcluster.otp.durable.alarm_timers import Alarm, alarms_of
 from zmqcluster.otp.durable.own_state import own_state
-from zmqcluster.otp.durable.state_writer import DELAY_S_MAX, current_writer
+from zmqcluster.runtime.wall_clock import DELAY_S_MAX, wall_clock
 
 __all__ = ["Alarm", "cancel_alarm", "get_alarm", "set_alarm"]
 
@@ -37,16 +37,16 @@ def set_alarm(
         ConfigError: no time is given, or both ``after_s`` and ``at``, or one is invalid. The alarm stays as it was.
         CommitTooLarge: the alarms alone would exceed the limit of a state. This one is not set.
     """
-    alarms, writer = alarms_of(own_state("set_alarm()")), current_writer()
+    alarms, clock = alarms_of(own_state("set_alarm()")), wall_clock()
     _check_time(after_s, at, every_s)
     every_ms = None if every_s is None else round(min(every_s, DELAY_S_MAX) * 1000)
     if at is None:
-        wake_ms = writer.unix_ms_after((every_ms or 0) / 1000 if after_s is None else after_s)
+        wake_ms = clock.unix_ms_after((every_ms or 0) / 1000 if after_s is None else after_s)
         schedule = None if every_ms is None else Schedule(every_ms, wake_ms)
     else:
         schedule = None if every_ms is None else Schedule.starting(at, every_ms)
-        wake_ms = max(0, unix_ms_of(at)) if schedule is None else schedule.next_after(writer.unix_ms())
-        wake_ms = min(wake_ms, writer.unix_ms_after(DELAY_S_MAX))
+        wake_ms = max(0, unix_ms_of(at)) if schedule is None else schedule.next_after(clock.unix_ms())
+        wake_ms = min(wake_ms, clock.unix_ms_after(DELAY_S_MAX))
     alarms.arm(name, wake_ms, schedule, is_relative=at is None)
 
 

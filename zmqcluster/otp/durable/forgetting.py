@@ -28,11 +28,11 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
-__all__ = ["OUTBOX", "delete_state", "forget", "remove_rows"]
+__all__ = ["SEND_QUEUE", "delete_state", "forget", "remove_rows"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-OUTBOX: NodeKey[UnconfirmedCasts] = NodeKey("workers.outbox")
+SEND_QUEUE: NodeKey[UnconfirmedCasts] = NodeKey("workers.send_queue")
 IN_LETTER = (
     "a worker cannot forget itself while it handles a message of on_commit() or enqueue(), which would then arrive "
     'again. Nothing was deleted: call zc.set_alarm("forget", 0) instead, and forget in handle_info'
@@ -40,7 +40,7 @@ IN_LETTER = (
 
 
 class UnconfirmedCasts(Protocol):
-    """The part of the outbox of ``Workers`` that ``forget`` needs."""
+    """The part of the send queue of ``Workers`` that ``forget`` needs."""
 
     def wait_for_casts(self, kind: str, name: str) -> Awaitable[None]: ...
 
@@ -63,11 +63,11 @@ async def forget(kind: str, name: str) -> bool:
     own, is_beside = _identify_caller(key)
     if own is not None and (inbox := find_inbox(own)) is not None and inbox.running is not None:
         raise UsageError(IN_LETTER)
-    if own is None and (outbox := current_scheduler().node_local.get(OUTBOX)) is not None:
-        await outbox.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
+    if own is None and (queue := current_scheduler().node_local.get(SEND_QUEUE)) is not None:
+        await queue.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
     found = await _delete(writer, key, own, is_beside)
     if is_beside or (own is not None and _may_have_rows(found)):  # it ends with its server, or a caller waits for it
-        spawn(remove_rows, writer.store, key, found, writer.unix_ms())
+        spawn(remove_rows, writer.store, key, found, writer.clock.unix_ms())
     if found.state is not None:
         if own is not None:
             own.end_after_handler()
@@ -75,7 +75,7 @@ async def forget(kind: str, name: str) -> bool:
         if own is None:
             await writer.end_if_stale(key)  # last, because the caller may end with the instance
     if own is None:
-        await remove_rows(writer.store, key, found, writer.unix_ms())
+        await remove_rows(writer.store, key, found, writer.clock.unix_ms())
     return found.state is not None
 
 

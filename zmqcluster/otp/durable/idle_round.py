@@ -30,8 +30,8 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.awake_servers import AwakeServers
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.garbage import collect_garbage
-from zmqcluster.otp.durable.rows.layout import GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.rows.row_state import RowState
+from zmqcluster.otp.durable.rows.stored_format import GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.stores.row_store import Stage

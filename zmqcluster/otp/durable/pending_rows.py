@@ -118,5 +118,5 @@ class PendingRows:
 
 def _new_life(state: TrackedState) -> int:
     """Return a number that no other life of the key has. It is not random, so that a simulation can be replayed."""
-    origin = f"{state.last_change(Change).writer} {state.loaded_revision} {state.writer.unix_ms()}"
+    origin = f"{state.last_change(Change).writer} {state.loaded_revision} {state.writer.clock.unix_ms()}"
     return hash64(origin.encode()) >> 1 or 1

@@ -12,7 +12,7 @@ from typing import Any
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import PAGE_ROWS
-from zmqcluster.otp.durable.rows.layout import LOG, ROWS, Head, decode_value, heads_of, position_key
+from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, decode_value, heads_of, position_key
 from zmqcluster.otp.durable.rows.table_keys import prefix_range
 from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.row_store import RowRange, RowStore

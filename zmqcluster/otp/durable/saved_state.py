@@ -30,8 +30,8 @@ from zmqcluster.otp.durable.alarm_tables import ALARMS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.alarm_timers import Alarms, begin_alarms
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.fields import DurableFields
-from zmqcluster.otp.durable.jobs.layout import JOBS
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store, jobs_of
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.durable.pending_rows import PendingRows
 from zmqcluster.otp.durable.reply_rows import ReplyRows
@@ -241,7 +241,7 @@ class SavedState(CommitTracker):
 
     def set_timeout(self, name: str, delay_s: float, content: Any) -> None:
         """Save when a timeout is due, and the content of its event."""
-        self.put(TIMEOUTS, name, (self.writer.unix_ms_after(delay_s), content))
+        self.put(TIMEOUTS, name, (self.writer.clock.unix_ms_after(delay_s), content))
 
     def drop_timeout(self, name: str) -> None:
         self.put(TIMEOUTS, name, None)
@@ -249,7 +249,7 @@ class SavedState(CommitTracker):
     def timeouts(self) -> list[tuple[str, float, Any]]:
         """Return name, remaining seconds and content of each timeout, the earliest first."""
         timeouts = sorted(self.extra_fields.get(TIMEOUTS, {}).items(), key=lambda entry: int(entry[1][0]))
-        now_ms = self.writer.unix_ms()
+        now_ms = self.writer.clock.unix_ms()
         return [(name, max(0, due_ms - now_ms) / 1000, content) for name, (due_ms, content) in timeouts]
 
     def put(self, table: str, name: str, value: Any) -> None:

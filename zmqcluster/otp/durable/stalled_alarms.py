@@ -1,8 +1,8 @@
 """Repair of the repeating alarms that release 0.1.0 has stalled. It is the last step of a store's migration.
 
 That release keeps the schedule, but removes the alarm when it has rung, so the store never lists the worker as due. The
-repair makes it due, and the worker resumes its schedule when it starts. Release 0.2 has left a note for each kind with
-repeating alarms. The note also records a finished search, so one that was killed is repeated by the next node.
+repair makes it due, and the worker resumes its schedule when it starts. Release 0.2 left a marker for each kind with
+repeating alarms. The marker also records a finished search, so one that was killed is repeated by the next node.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from zmqcluster.stores.store import Change, Key, Store
 
 __all__ = ["repair_stalled_alarms"]
 
-NOTE = "zc.repeats"  # the kind of the notes, whose names are kinds of servers
+MARKER = "zc.repeats"  # the kind of the markers, whose names are kinds of servers
 SEARCHED = encode({"searched": True})
 AT_ONCE_MS = 1
 
@@ -25,12 +25,12 @@ AT_ONCE_MS = 1
 async def repair_stalled_alarms(store: Store, writer: ChangeQueue, *, is_final: bool) -> None:
     """``is_final``: release 0.1.0 is locked out, so no later search is needed."""
     me = f"repair {current_pid()!r} {current_pid().incarnation}"
-    for kind, note in [each async for each in store.states(NOTE) if each[1].state != SEARCHED]:
+    for kind, marker in [each async for each in store.states(MARKER) if each[1].state != SEARCHED]:
         async for name, saved in store.states(kind):
             if _is_stalled(saved.state):  # the change is refused if the worker has started meanwhile
                 await Submission(writer, Change(Key(kind, name), me, *saved, AT_ONCE_MS)).answer
         if is_final:
-            await Submission(writer, Change(Key(NOTE, kind), me, note.revision, note.version, SEARCHED)).answer
+            await Submission(writer, Change(Key(MARKER, kind), me, marker.revision, marker.version, SEARCHED)).answer
 
 
 def _is_stalled(state: bytes | None) -> bool:

@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections.abc import Callable, Container, Hashable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -51,6 +50,7 @@ from zmqcluster.otp.durable.store_queries import StoreQueries
 from zmqcluster.otp.durable.store_requests import StoreRequests
 from zmqcluster.otp.durable.store_stage import StoreStage
 from zmqcluster.otp.durable.store_upgrade import StoreUpgrade
+from zmqcluster.otp.durable.submission import Submission
 from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.protocol.node_events import NodeUp
@@ -58,6 +58,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.process import cancel_timer, receive, register, send, send_after, spawn
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.sql_store import RowLocked
@@ -72,7 +73,6 @@ DUPLICATE_ENDED = "duplicate ended"  # message to the listeners of other nodes
 CHECK_S = 5.0  # interval of revision checks: bounds staleness caused by a writer outside the cluster
 QUIET_S = 60.0  # see ``_check_later``
 END_S_MAX = 5.0  # longest time that ``forget`` waits for an instance to stop
-DELAY_S_MAX = 100 * 365 * 86_400.0
 JUMP_S_MIN = 1.0  # smallest jump of the wall clock that restarts the timers of alarms
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
 SWEPT_MAX = 200  # servers in a step of the idle round: 1 ms, if so many are awake that none is in a processor cache
@@ -132,11 +132,12 @@ class StateWriter(ChangeQueue):
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self._requests = StoreRequests(store, self.unix_ms, self._tell_problem, self._on_late)
+        self.clock = wall_clock()
+        self._requests = StoreRequests(store, self.clock.unix_ms, self._tell_problem, self._on_late)
         scheduler = current_scheduler()
         self.now_s: Callable[[], float] = scheduler.loop.time
         self._is_virtual = scheduler.virtual
-        self._epoch_s = self.epoch_s()
+        self._epoch_s = self.clock.epoch_s()
         self.pid: Pid | None = None
         self._is_woken = False  # whether a Wake is in the mailbox
         self._kinds = scheduler.node_local.setdefault(AWAKE, {})
@@ -156,7 +157,7 @@ class StateWriter(ChangeQueue):
         self.followed: dict[Key, Callable[[TrackedState, WriteSet], None]] = {}  # told of their committed rows
         self.orphaned_casts = OrphanedCasts()
         self.commits = RecentCommits()
-        self.row_sweep = RowSweep(store, self.unix_ms, self.instance_of)
+        self.row_sweep = RowSweep(store, self.clock.unix_ms, self.instance_of)
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
         self._is_duplicate_told = False
@@ -165,21 +166,6 @@ class StateWriter(ChangeQueue):
         self._used_s = self.now_s()  # of the last message that a check has seen
         self._logged = RateLimit()
         finish_before_stop(lambda: not (self.count_work() or self.backlogs))
-
-    def epoch_s(self) -> float:
-        """Return the Unix time at which the clock of the event loop was 0.
-
-        It changes when the wall clock is set, and when the host is suspended, which stops the loop's clock.
-        """
-        return 0.0 if self._is_virtual else time.time() - self.now_s()
-
-    def unix_ms(self) -> int:
-        """Return the current Unix time, by which alarms are scheduled."""
-        return int((self.epoch_s() + self.now_s() if self._is_virtual else time.time()) * 1000)
-
-    def unix_ms_after(self, delay_s: float) -> int:
-        """Return the time after ``delay_s``, capped at a hundred years so that a store can save it."""
-        return self.unix_ms() + int(min(max(delay_s, 0.0), DELAY_S_MAX) * 1000)
 
     @property
     def stage(self) -> Stage:
@@ -202,7 +188,7 @@ class StateWriter(ChangeQueue):
 
     def may_log(self, topic: Hashable) -> bool:
         """Whether a warning about ``topic`` is due: once a minute."""
-        return self._logged.allows(topic, self.unix_ms())
+        return self._logged.allows(topic, self.clock.unix_ms())
 
     def count_work(self, kinds: Container[str] | None = None) -> int:
         """Return how many messages the servers of these kinds, or of all, have to handle or to save."""
@@ -237,6 +223,16 @@ class StateWriter(ChangeQueue):
         self._loads.append((key, loaded))
         if len(self._loads) == 1:
             self.wake()
+
+    def read(self, key: Key) -> asyncio.Future[Saved]:
+        """As ``load``, for a row that belongs to no server."""
+        loaded: asyncio.Future[Saved] = asyncio.get_running_loop().create_future()
+        self.load(key, loaded)
+        return loaded
+
+    def submit(self, change: Change) -> asyncio.Future[bool]:
+        """Add a change that no server has made to the next transaction. The result says whether it was accepted."""
+        return Submission(self, change).answer
 
     def add(self, state: TrackedState) -> None:
         """Include the server in the revision checks and the idle rounds."""
@@ -540,7 +536,7 @@ class StateWriter(ChangeQueue):
 
     async def _check(self) -> None:
         """Stop idle servers, and stale ones, which would otherwise reply from an outdated state."""
-        now_s, epoch_s = self.now_s(), self.epoch_s()
+        now_s, epoch_s = self.now_s(), self.clock.epoch_s()
         has_jumped, self._epoch_s = abs(epoch_s - self._epoch_s) > JUMP_S_MIN, epoch_s
         self.row_sweep.start_if_due(now_s)
         for servers in list(self._kinds.values()):

@@ -57,7 +57,7 @@ async def tills(node: zc.Node, workers: zc.Workers[Till]) -> zc.Workers[Till]:
 
 
 def no_slow_path() -> Any:
-    return mock.patch.object(call, "Attempts", side_effect=AssertionError("it took the slow path"))
+    return mock.patch.object(call, "CallRetries", side_effect=AssertionError("it took the slow path"))
 
 
 async def test_it_works_wherever_a_coroutine_does(tills: zc.Workers[Till]) -> None:

@@ -10,8 +10,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
-from zmqcluster.cluster.workers import outbox as worker_outbox
-from zmqcluster.cluster.workers import outbox_budget
+from zmqcluster.cluster.workers import send_budget, send_queue
 from zmqcluster.otp.durable.lost_casts import lost_casts
 from zmqcluster.otp.state_machine import Keep, Postpone
 from zmqcluster.stores.store import Change, Key
@@ -246,13 +245,13 @@ async def test_casts_to_a_worker_that_cannot_start_are_counted_and_logged(node, 
     with pytest.raises(zc.StartFailed):
         await diaries["x"].read()
     assert f"2 casts to {KIND} 'x' are lost: Diary" in caplog.text and node.scheduler.dropped_messages == 2
-    assert not worker_outbox.current_outbox().routes
+    assert not send_queue.current_send_queue().routes
 
 
 async def test_unconfirmed_casts_have_a_bound(tree, monkeypatch) -> None:
-    worker_outbox.current_outbox().budget.free_bytes = 0
-    monkeypatch.setattr(outbox_budget, "BYTES_MAX", 2 * outbox_budget.ROUTE_BYTES)
-    monkeypatch.setattr(outbox_budget, "BURST_BYTES_MAX", 2 * outbox_budget.ROUTE_BYTES)
+    send_queue.current_send_queue().budget.free_bytes = 0
+    monkeypatch.setattr(send_budget, "BYTES_MAX", 2 * send_budget.ROUTE_BYTES)
+    monkeypatch.setattr(send_budget, "BURST_BYTES_MAX", 2 * send_budget.ROUTE_BYTES)
     diaries["x"].note(1)
     diaries["y"].note(2)
     with pytest.raises(zc.MailboxFull):

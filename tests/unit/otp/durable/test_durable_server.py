@@ -14,6 +14,7 @@ import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
 from zmqcluster.otp.durable import state_writer
 from zmqcluster.runtime.lifecycle.run_node import run_node
+from zmqcluster.runtime.wall_clock import WallClock
 from zmqcluster.stores.store import Change, Key, Saved
 from zmqcluster.testing.virtual_loop import VirtualLoop
 
@@ -574,7 +575,7 @@ async def test_alarms_follow_the_wall_clock_when_it_is_set_or_the_host_has_slept
 ) -> None:
     bell = await Bell.start_link(name="x")
     await asyncio.gather(bell.set("soon", 100), bell.set("late", 500))
-    monkeypatch.setattr(state_writer.StateWriter, "epoch_s", lambda _: 200.0)
+    monkeypatch.setattr(WallClock, "epoch_s", lambda _: 200.0)
     await asyncio.sleep(2 * state_writer.CHECK_S)
     assert await bell.heard() == ["soon"]
     await asyncio.sleep(300)

@@ -9,7 +9,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
-from zmqcluster.otp.durable.state_writer import CHECK_S, StateWriter
+from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.otp.state_machine import (
     Answer,
     Called,
@@ -28,6 +28,7 @@ from zmqcluster.otp.state_machine import (
     Timeout,
     Told,
 )
+from zmqcluster.runtime.wall_clock import WallClock
 from zmqcluster.stores.store import Change, Key
 
 KIND = "test doors"
@@ -100,7 +101,7 @@ async def test_a_timeout_follows_the_wall_clock_when_it_is_set_or_the_host_has_s
 ) -> None:
     door = await Door.start_link(name="front")
     await zc.call(door, ("open", "1"))
-    monkeypatch.setattr(StateWriter, "epoch_s", lambda _: jump_s)
+    monkeypatch.setattr(WallClock, "epoch_s", lambda _: jump_s)
     await asyncio.sleep(due_s - 1)
     assert await zc.call(door, "state") == "open"
     await asyncio.sleep(2)
@@ -112,7 +113,7 @@ async def test_a_timeout_that_has_followed_the_wall_clock_ends_with_its_machine(
 ) -> None:
     door = await Door.start_link(name="front")
     await zc.call(door, ("open", "1"))
-    monkeypatch.setattr(StateWriter, "epoch_s", lambda _: -100.0)
+    monkeypatch.setattr(WallClock, "epoch_s", lambda _: -100.0)
     await asyncio.sleep(2 * CHECK_S)
     await zc.stop(door)  # the fixture reports a timer that is left
 
@@ -280,7 +281,7 @@ async def test_a_postponed_alarm_rings_once_if_the_wall_clock_is_set(
     store: SlowStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     parcel = await parcel_with_postponed_alarm()
-    monkeypatch.setattr(StateWriter, "epoch_s", lambda _: 200.0)
+    monkeypatch.setattr(WallClock, "epoch_s", lambda _: 200.0)
     await asyncio.sleep(2 * CHECK_S)
     await zc.call(parcel, "pay")
     assert await rings_and_alarms(store) == (1, [])

@@ -13,7 +13,8 @@ from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.row_sweep import FIRST_SWEEP_S, REMOVED_MAX, SWEEP_S, VISITED_MAX
 from zmqcluster.otp.durable.state_entries import IMPORTING
-from zmqcluster.otp.durable.state_writer import QUIET_S, current_writer
+from zmqcluster.otp.durable.state_writer import QUIET_S
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites
 from zmqcluster.stores.store import Change, Key, Saved
 
@@ -73,7 +74,7 @@ async def test_a_second_forget_completes_one_that_was_interrupted(store: SlowSto
 
 
 async def test_forget_removes_the_rows_of_an_unfinished_import(store: SlowStore) -> None:
-    await save(store, "ada", 7, {IMPORTING: [7, current_writer().unix_ms()]})
+    await save(store, "ada", 7, {IMPORTING: [7, wall_clock().unix_ms()]})
     await zc.forget(KIND, "ada")
     assert not counts(store)
 
@@ -89,7 +90,7 @@ async def test_the_sweep_removes_ended_lives_only(store: SlowStore) -> None:
         await store.save([Change(Key(KIND, f"forgotten {number}"), "forget", 1, 1, None)])
     await save(store, "reborn", 7, {LIFE: 7})
     await save(store, "reborn", 8, {LIFE: 8})
-    await save(store, "importing", 7, {IMPORTING: [7, current_writer().unix_ms()]})
+    await save(store, "importing", 7, {IMPORTING: [7, wall_clock().unix_ms()]})
     await save(store, "damaged", 7, {LIFE: 7})
     store.rows[Key(KIND, "damaged")] = "test", Saved(1, 1, zc.encode({LIFE: 7})[:-1])
     for _ in range(int(3 * FIRST_SWEEP_S / QUIET_S) * 2):  # a test's node checks quiet servers rarely

@@ -17,7 +17,8 @@ from zmqcluster.otp.durable import kept_replies, known_keys, reply_generations
 from zmqcluster.otp.durable.once import TOO_LATE, TRY, WINDOW_S
 from zmqcluster.otp.durable.reply_generations import SLICE_ROWS, Generations
 from zmqcluster.otp.durable.state_format import decode_state, encode_state
-from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
+from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.wall_clock import WallClock
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key
 
@@ -175,7 +176,7 @@ async def test_a_call_deletes_only_a_slice_of_a_large_generation(store: Counting
 async def test_a_wall_clock_that_jumps_expires_nothing(store: CountingStore, monkeypatch: pytest.MonkeyPatch) -> None:
     till = await Till.start_link(name="x")
     for year in range(4):
-        monkeypatch.setattr(StateWriter, "epoch_s", lambda _, year=year: year * 365 * WINDOW_S)
+        monkeypatch.setattr(WallClock, "epoch_s", lambda _, year=year: year * 365 * WINDOW_S)
         till = await restarted(till)
         await add(till, keys(str(year), LAST + 1))
     assert await add(till, ["0 0"]) == [1]

@@ -11,7 +11,7 @@ from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import PAGE_ROWS
-from zmqcluster.otp.durable.rows.layout import LOG, ROWS, Head, heads_of, position_key
+from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of, position_key
 from zmqcluster.otp.durable.state_format import noted_entries
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.row_store import RowRange, Stage

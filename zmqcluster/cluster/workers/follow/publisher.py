@@ -23,8 +23,8 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import LinkBusy, NotRegistered
 from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.durable.rows.layout import heads_of
 from zmqcluster.otp.durable.rows.log import Log
+from zmqcluster.otp.durable.rows.stored_format import heads_of
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.otp.durable.write_set import ROW_BYTES, WriteSet

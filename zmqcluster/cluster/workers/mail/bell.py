@@ -31,6 +31,7 @@ from zmqcluster.otp.durable.mail.posting import BELL, ring
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import InboxRange, Letter, Page
 from zmqcluster.stores.store import Key
 
@@ -110,7 +111,7 @@ class Bell:
 
     def hint(self, name: str, due_ms: int = 0) -> None:
         """Have the worker read its inbox at ``due_ms``, which is a Unix time."""
-        if due_ms and (delay_ms := due_ms - current_writer().unix_ms()) > 0:
+        if due_ms and (delay_ms := due_ms - wall_clock().unix_ms()) > 0:
             if delay_ms <= TIMER_S_MAX * 1000 and len(self._timers) < TIMERS_MAX and (name, due_ms) not in self._timers:
                 self._timers.add((name, due_ms))
                 loop, context = self._scheduler.loop, self._scheduler.context
@@ -212,7 +213,7 @@ class Bell:
             return
         writer = current_writer()
         store: Any = writer.store
-        first = writer.queries.ask(store.read_mail, InboxRange(Key(self.kind, name), writer.unix_ms(), 1))
+        first = writer.queries.ask(store.read_mail, InboxRange(Key(self.kind, name), writer.clock.unix_ms(), 1))
         first.add_done_callback(partial(self._on_inbox_checked, name), context=self._scheduler.context)
 
     def _on_inbox_checked(self, name: str, first: asyncio.Future[Page[Letter]]) -> None:

@@ -19,8 +19,6 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.mail.body import Body
 from zmqcluster.otp.durable.mail.posting import new_letter
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.otp.durable.store_notes import read_note
-from zmqcluster.otp.durable.submission import Submission
 from zmqcluster.otp.durable.write_set import ROW_BYTES
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.overload import report_overload
@@ -84,8 +82,8 @@ class Enqueuer:
         if self._waiting_bytes > WAITING_BYTES_MAX:
             report_overload(scheduler, "store_backlog", to.kind)
             raise Overloaded(inbox, timeout_s, len(self._waiting), "it waits for its store")
-        due_ms = writer.unix_ms_after(delay_s) if delay_s else 0
-        letter = new_letter(self._sender, self._life, self._clock, to, body, writer.unix_ms(), due_ms)
+        due_ms = writer.clock.unix_ms_after(delay_s) if delay_s else 0
+        letter = new_letter(self._sender, self._life, self._clock, to, body, writer.clock.unix_ms(), due_ms)
         waiting = Waiting(letter, scheduler.promise(inbox, timeout_s))
         self._waiting.append(waiting)
         self._waiting_bytes += waiting.size_bytes
@@ -112,7 +110,7 @@ class Enqueuer:
     async def _run(self) -> None:
         register("zmqcluster.enqueuer")
         try:
-            if self._writer.unix_ms() - self._used_ms >= REUSE_MS:
+            if self._writer.clock.unix_ms() - self._used_ms >= REUSE_MS:
                 await self._close_row()
             while self._waiting:
                 batch = self._take_batch()
@@ -142,9 +140,9 @@ class Enqueuer:
             return
         row = self._row or await self._open_row()
         self._writer.check_stores()
-        self._number, self._used_ms = self._number + 1, self._writer.unix_ms()
+        self._number, self._used_ms = self._number + 1, self._writer.clock.unix_ms()
         self._row = row = row._replace(wake_ms=self._used_ms + EXPIRY_MS)
-        if not await Submission(self._writer, RowChange.of(row, RowWrites(self._number, 1, sent=letters))).answer:
+        if not await self._writer.submit(RowChange.of(row, RowWrites(self._number, 1, sent=letters))):
             self._row = None
             raise ConfigError(REFUSED.format(self._writer.store))
         for letter in letters:
@@ -155,19 +153,19 @@ class Enqueuer:
     async def _open_row(self) -> Change:
         pid, writer = current_pid(), self._writer
         name = f"{pid!r} {pid.incarnation} {self._number}"
-        await read_note(Key(KIND, name))  # the writer reads the stage before its first load
+        await writer.read(Key(KIND, name))  # the writer reads the stage before its first load
         if writer.stage is Stage.NO_ROWS:
             raise ConfigError(f"{writer.store!r} cannot hold messages to workers: use SQLite or PostgreSQL")
         with suppress(OSError, TimeoutError):  # the commit waits for the store, and a later row deletes the others
-            for expired in [each async for each in writer.store.due(KIND, writer.unix_ms())][:BATCH_MAX]:
-                Submission(self._writer, Change(Key(KIND, expired), name, 0, 1, None))
+            for expired in [each async for each in writer.store.due(KIND, writer.clock.unix_ms())][:BATCH_MAX]:
+                self._writer.submit(Change(Key(KIND, expired), name, 0, 1, None))
         return Change(Key(KIND, name), name, 0, 1, encode({}))
 
     async def _close_row(self) -> None:
         row, self._row = self._row, None
         if row is not None:
             with suppress(Exception):  # the state writer has logged it, and the row expires
-                await Submission(self._writer, row._replace(state=None, wake_ms=None)).answer
+                await self._writer.submit(row._replace(state=None, wake_ms=None))
 
 
 def _answer(batch: list[Waiting], error: Exception | None) -> None:

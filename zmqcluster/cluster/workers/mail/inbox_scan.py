@@ -83,7 +83,7 @@ class InboxScan:
         try:
             if writer.stage is Stage.NO_ROWS and await store.stage() is Stage.NO_ROWS:
                 return True
-            counts = {name: count async for name, count in store.inboxes(self._kind, writer.unix_ms())}
+            counts = {name: count async for name, count in store.inboxes(self._kind, writer.clock.unix_ms())}
         except (OSError, TimeoutError):
             return False
         except Exception as problem:

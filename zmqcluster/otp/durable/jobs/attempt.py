@@ -13,8 +13,8 @@ from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_key
 from zmqcluster.errors import MailboxFull, NoProcessError, NotSaved, Overloaded, ProcessExit, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.jobs.layout import JobRecord, Outcome, Status
 from zmqcluster.otp.durable.jobs.node_jobs import NodeJobs
+from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, Status
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import exit, process_info, send, spawn
 from zmqcluster.stores.store import Key
@@ -127,7 +127,7 @@ class Attempt(UndroppableMessage):
 
     def interruption(self) -> Pause:
         """Return the ending after which the job resumes at once, and that does not count as a loss."""
-        return Pause("interrupted", self.writer.unix_ms())
+        return Pause("interrupted", self.writer.clock.unix_ms())
 
     def end(self, ending: Outcome | Pause) -> None:
         if not self.is_over:

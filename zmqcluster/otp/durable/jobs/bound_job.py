@@ -24,10 +24,10 @@ from zmqcluster.errors import (
     ServerExited,
     UsageError,
 )
-from zmqcluster.otp.durable.jobs.layout import JOBS, Outcome
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
 from zmqcluster.otp.durable.jobs.server_jobs import jobs_of
+from zmqcluster.otp.durable.jobs.stored_format import JOBS, Outcome
 from zmqcluster.runtime.process import is_duration
 
 __all__ = ["CANCEL", "LIST", "WAIT", "BoundJob"]

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from zmqcluster.core import message
-from zmqcluster.otp.durable.jobs.layout import JOBS, JobRecord, Status, StepRecord, row_range
+from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord, Status, StepRecord, row_range
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.row_store import Page, RowRange, RowStore

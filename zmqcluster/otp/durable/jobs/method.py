@@ -19,12 +19,12 @@ from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, Attempt, JobFunction
 from zmqcluster.otp.durable.jobs.bound_job import CANCEL, LIST, WAIT, BoundJob
 from zmqcluster.otp.durable.jobs.handle import JobHandle
-from zmqcluster.otp.durable.jobs.layout import JOBS, JobRecord, Outcome, StepRecord, encode_bounded
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of, inline_rows, rows_of_job
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
 from zmqcluster.otp.durable.jobs.server_jobs import jobs_of, waiting
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
+from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord, Outcome, StepRecord, encode_bounded
 from zmqcluster.otp.durable.once import call_once
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.process import dictionary, set_label
@@ -103,7 +103,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             problem = str(error)
             arguments, keywords, saved = (), {}, {}
         if problem:
-            attempt.end(waiting(attempt.writer.unix_ms(), f"its saved arguments do not fit: {problem}"))
+            attempt.end(waiting(attempt.writer.clock.unix_ms(), f"its saved arguments do not fit: {problem}"))
             return
         origin = encoded = b""  # the job may run for long
         steps = Steps(attempt, saved)

@@ -11,7 +11,7 @@ from typing import Any
 
 from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, encode
 from zmqcluster.errors import NotSaved, Refusal
-from zmqcluster.otp.durable.jobs.layout import ENDED, JOBS, Outcome
+from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome
 from zmqcluster.otp.durable.rows.garbage import delete_later
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.process import spawn
@@ -38,7 +38,7 @@ class Outcomes:
 
     def write(self, writes: WriteSet, job_id: str, outcome: Outcome) -> None:
         """Add an outcome to the running handler's change."""
-        state, now_ms = self._state, self._state.writer.unix_ms()
+        state, now_ms = self._state, self._state.writer.clock.unix_ms()
         generation, began_ms = state.extra_fields.setdefault(ENDED, [0, now_ms])
         if now_ms - began_ms >= KEPT_MS:
             if generation:

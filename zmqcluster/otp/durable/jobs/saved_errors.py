@@ -13,7 +13,7 @@ from typing import Any
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.otp.durable.rows.layout import encode_value
+from zmqcluster.otp.durable.rows.stored_format import encode_value
 
 __all__ = ["decode_error", "encode_error", "text_of"]
 

@@ -19,7 +19,9 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.alarm_retries import PAUSE_MS_MAX, pause_ms
 from zmqcluster.otp.durable.alarm_tables import TIMEOUTS
 from zmqcluster.otp.durable.jobs.attempt import Attempt, JobFunction, Pause
-from zmqcluster.otp.durable.jobs.layout import (
+from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
+from zmqcluster.otp.durable.jobs.outcomes import Outcomes
+from zmqcluster.otp.durable.jobs.stored_format import (
     COUNT,
     INLINE_BYTES_MAX,
     INLINE_JOBS_MAX,
@@ -29,8 +31,6 @@ from zmqcluster.otp.durable.jobs.layout import (
     row_key,
     row_range,
 )
-from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
-from zmqcluster.otp.durable.jobs.outcomes import Outcomes
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import cancel_timer, send, send_after
@@ -110,7 +110,7 @@ class ServerJobs:
     def start(self, function: JobFunction, arguments: bytes) -> str:
         """Add a job to the running handler's change; return its id."""
         state = self._state
-        fields, now_ms = state.extra_fields, state.writer.unix_ms()
+        fields, now_ms = state.extra_fields, state.writer.clock.unix_ms()
         if (has_too_many := len(fields.get(JOBS, ())) >= JOBS_MAX) or self._node_jobs.is_full:
             report_overload(current_scheduler(), "job_refused", state.store_key.kind)
             if has_too_many:
@@ -185,7 +185,7 @@ class ServerJobs:
                 continue
             if entry[STATUS] == "running":
                 self._pause(job_id, entry, self._lost(job_id, entry))
-            now_ms = state.writer.unix_ms()  # not before that of a loss, which may resume at once
+            now_ms = state.writer.clock.unix_ms()  # not before that of a loss, which may resume at once
             if entry[WAKE_MS] <= now_ms or (is_new and entry[STATUS] == "waiting"):
                 self._resume(job_id, entry, now_ms)
         self._set_timer()
@@ -229,7 +229,7 @@ class ServerJobs:
             delay_ms -= hash64(f"{job_id} {losses}".encode()) % (delay_ms // 2)
             if state.writer.may_log((state.store_key.kind, entry[NAME], LOST)):
                 log.warning(LOST, *state.store_key, entry[NAME], job_id, losses, round(delay_ms / 1000))
-        return Pause("interrupted", state.writer.unix_ms() + delay_ms)
+        return Pause("interrupted", state.writer.clock.unix_ms() + delay_ms)
 
     def _pause(self, job_id: str, entry: Entry, pause: Pause) -> None:
         state = self._state
@@ -264,7 +264,7 @@ class ServerJobs:
             cancel_timer(self._timer)
             self._timer = None
         if times := [entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts]:
-            after_ms = max(1, min(times) - self._state.writer.unix_ms())
+            after_ms = max(1, min(times) - self._state.writer.clock.unix_ms())
             self._timer = send_after(after_ms / 1000, self._state.pid, JOBS_DUE)
 
     # --- the end of the server

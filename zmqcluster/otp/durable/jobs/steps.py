@@ -19,10 +19,10 @@ from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process
 from zmqcluster.otp.durable.alarm_retries import pause_ms
 from zmqcluster.otp.durable.jobs.attempt import SAVE, Attempt, Pause
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
-from zmqcluster.otp.durable.jobs.layout import StepRecord, encode_bounded, encode_name
 from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
 from zmqcluster.otp.durable.jobs.server_jobs import waiting
+from zmqcluster.otp.durable.jobs.stored_format import StepRecord, encode_bounded, encode_name
 
 __all__ = ["STEPS", "CurrentJob", "Steps", "current_job", "sleep", "step", "step_key"]
 
@@ -101,12 +101,12 @@ class Steps:
         attempt, record = self.attempt, self._begin(name, -1)
         try:
             if record is None:
-                value = encode(attempt.writer.unix_ms_after(delay_s))
+                value = encode(attempt.writer.clock.unix_ms_after(delay_s))
                 await self._save(name, "sleep", -1, value)
             else:
                 value = record.value
             wake_ms = self._decoded(name, value)
-            while (left_s := (wake_ms - attempt.writer.unix_ms()) / 1000) > 0:
+            while (left_s := (wake_ms - attempt.writer.clock.unix_ms()) / 1000) > 0:
                 # Other tasks of the job may be at work outside of steps, unless this is its own process.
                 if left_s > AWAKE_S_MAX and list(self._tasks.values()) == [self._process]:
                     attempt.pause(Pause("sleeping", wake_ms))
@@ -159,7 +159,7 @@ class Steps:
         attempt = self.attempt
         self._count += 1
         self._size_bytes += len(value)
-        row = encode((status, self._count, asked, attempt.writer.unix_ms(), value))  # a StepRecord
+        row = encode((status, self._count, asked, attempt.writer.clock.unix_ms(), value))  # a StepRecord
         return attempt.call(SAVE, (encode_name(name), row))
 
     def _decoded(self, name: str, value: bytes) -> Any:
@@ -167,7 +167,7 @@ class Steps:
             return decode(value)
         except DecodeError as error:
             problem = f"the result of its step {name!r} cannot be read: {error}"
-            self.attempt.pause(waiting(self.attempt.writer.unix_ms(), problem))
+            self.attempt.pause(waiting(self.attempt.writer.clock.unix_ms(), problem))
 
 
 async def _call(function: Any, arguments: tuple[Any, ...]) -> Any:

@@ -136,7 +136,7 @@ class Delivery:
         self._state.pending_rows().writes().callbacks.append(partial(function, *arguments))
 
     def _retry_ms(self, attempts: int) -> int:
-        now_ms: int = self._state.writer.unix_ms()
+        now_ms: int = self._state.writer.clock.unix_ms()
         return max(1, now_ms + pause_ms(attempts))
 
     def _about(self) -> tuple[str, ...]:

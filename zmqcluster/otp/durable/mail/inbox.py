@@ -90,7 +90,7 @@ class Inbox:
 
     def __init__(self, state: SavedState) -> None:
         self._state = state
-        self._opened_ms: int = state.writer.unix_ms()
+        self._opened_ms: int = state.writer.clock.unix_ms()
         self._letters: deque[Letter] = deque()
         self._held: dict[Key, int] = {}  # senders whose first letter waits, and until when
         self._timer: Ref | None = None
@@ -149,7 +149,7 @@ class Inbox:
 
     def _read(self) -> None:
         writer, self._is_hinted = self._state.writer, False
-        now_ms = writer.unix_ms()
+        now_ms = writer.clock.unix_ms()
         self._held = {sender: until_ms for sender, until_ms in self._held.items() if until_ms > now_ms}
         if len(self._held) >= HELD_SENDERS_MAX:
             self._rest()
@@ -176,7 +176,7 @@ class Inbox:
             cancel_timer(self._timer)
             self._timer = None
         if self._held:
-            after_ms = max(1, min(self._held.values()) - self._state.writer.unix_ms())
+            after_ms = max(1, min(self._held.values()) - self._state.writer.clock.unix_ms())
             self._timer = send_after(after_ms / 1000, self._state.pid, RETRY_DUE)
 
     def _take(self) -> Delivery | None:
@@ -195,7 +195,7 @@ class Inbox:
             if body.is_running:
                 retry_ms = max(retry_ms, self._opened_ms + hash64(letter.id) % (SPREAD_MS * max(1, body.attempts)))
             # A longer pause than any backoff comes from a clock that was ahead.
-            if not retry_ms or not 0 < retry_ms - self._state.writer.unix_ms() <= PAUSE_MS_MAX:
+            if not retry_ms or not 0 < retry_ms - self._state.writer.clock.unix_ms() <= PAUSE_MS_MAX:
                 return delivery
             self._held[letter.sender] = retry_ms
         return None
@@ -216,7 +216,7 @@ class Inbox:
             handler = delivery.handler(server)
         except (NoSuchMethod, DecodeError) as error:
             delivery.wait(error)
-            self._held[delivery.letter.sender] = self._state.writer.unix_ms() + WAIT_MS
+            self._held[delivery.letter.sender] = self._state.writer.clock.unix_ms() + WAIT_MS
             return None
         if not delivery.is_counted and not self._may_run(delivery, server.max_delivery_attempts):
             return None
@@ -238,7 +238,7 @@ class Inbox:
         if body.attempts or self._suspects_count:
             self._suspects_count = max(0, self._suspects_count - 1)
             delivery.count_attempt()
-        elif DELIVERING in state.extra_fields or abs(state.writer.unix_ms() - time_of(delivery.letter)) < NEW_MS:
+        elif DELIVERING in state.extra_fields or abs(state.writer.clock.unix_ms() - time_of(delivery.letter)) < NEW_MS:
             return True
         state.extra_fields[DELIVERING] = True
         self._prepared, self._is_waiting = delivery, True

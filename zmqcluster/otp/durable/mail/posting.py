@@ -89,12 +89,12 @@ def post(
     rows = state.pending_rows()
     body = new_body(method, arguments, keywords, once_key, rows.life)
     rows.reserve(len(to.name) + len(body.arguments), "a message for", method)
-    post_body(state, to, body, writer.unix_ms_after(delay_s) if delay_s > 0 else 0)
+    post_body(state, to, body, writer.clock.unix_ms_after(delay_s) if delay_s > 0 else 0)
 
 
 def post_body(state: SavedState, to: Key, body: Body, due_ms: int = 0) -> None:
     rows = state.pending_rows()
     writes = rows.writes()
     clock = state.extra_fields.setdefault(CLOCK, [0, 0])
-    writes.send(new_letter(state.store_key, rows.life, clock, to, body, state.writer.unix_ms(), due_ms))
+    writes.send(new_letter(state.store_key, rows.life, clock, to, body, state.writer.clock.unix_ms(), due_ms))
     writes.callbacks.append(partial(ring_bell, to, due_ms))

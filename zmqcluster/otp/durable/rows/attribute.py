@@ -12,8 +12,8 @@ from typing import Annotated, Any, Final, NoReturn, get_args, get_origin
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.native.annotations import Scope, named_by
 from zmqcluster.otp.durable.rows.collection import Collection
-from zmqcluster.otp.durable.rows.layout import DROPPED, ROWS
 from zmqcluster.otp.durable.rows.log import Log
+from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS
 from zmqcluster.otp.durable.rows.table import Table
 
 __all__ = ["CollectionAttribute", "install_collections"]

@@ -17,8 +17,8 @@ from zmqcluster.exits import Superseded
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.handler_reads import StoredInRows, reads_of
-from zmqcluster.otp.durable.rows.layout import DROPPED, ROWS, decode_value, encode_value
 from zmqcluster.otp.durable.rows.row_state import RowState
+from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS, decode_value, encode_value
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.stores.row_store import Page, RowRange
 
@@ -32,7 +32,7 @@ Row = tuple[bytes, bytes]
 
 
 class Collection(StoredInRows):
-    """Its head, which layout.py describes, is in the extra fields of the state, and is saved and rolled back there."""
+    """Its head (stored_format.py) is in the extra fields of the state, and is saved and rolled back there."""
 
     __slots__ = ("_name", "_state")
 

@@ -14,8 +14,8 @@ from typing import Any
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
 from zmqcluster.otp.durable.rows.handler_reads import reads_of
-from zmqcluster.otp.durable.rows.layout import DROPPED, GARBAGE, ROWS, Head
 from zmqcluster.otp.durable.rows.row_state import RowState
+from zmqcluster.otp.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, Head
 from zmqcluster.stores.row_store import Page, RowRange
 
 __all__ = ["DELETED_ROWS_MAX", "collect_garbage", "delete_later", "drop"]

@@ -10,8 +10,8 @@ from inspect import CORO_CREATED, getcoroutinestate
 from typing import Any, NamedTuple
 
 from zmqcluster.errors import EncodeError, Refusal, UsageError
-from zmqcluster.otp.durable.rows.layout import encode_value
 from zmqcluster.otp.durable.rows.row_state import RowState
+from zmqcluster.otp.durable.rows.stored_format import encode_value
 
 __all__ = ["WATCHED_MAX", "HandlerReads", "StoredInRows", "reads_of"]
 

@@ -15,8 +15,8 @@ from zmqcluster.otp.durable.rows.collection import PAGE_ROWS, Collection, Row
 from zmqcluster.otp.durable.rows.garbage import DELETED_ROWS_MAX, delete_later
 from zmqcluster.otp.durable.rows.handler_reads import WATCHED_MAX
 from zmqcluster.otp.durable.rows.iteration import Iteration
-from zmqcluster.otp.durable.rows.layout import LOG, position_key
 from zmqcluster.otp.durable.rows.position import Position
+from zmqcluster.otp.durable.rows.stored_format import LOG, position_key
 
 __all__ = ["Log"]
 

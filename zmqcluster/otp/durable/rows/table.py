@@ -12,7 +12,7 @@ from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import PAGE_ROWS, Collection, Row
 from zmqcluster.otp.durable.rows.garbage import drop
 from zmqcluster.otp.durable.rows.iteration import Iteration
-from zmqcluster.otp.durable.rows.layout import TABLE
+from zmqcluster.otp.durable.rows.stored_format import TABLE
 from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, decode_table_key, encode_table_key, prefix_range
 
 __all__ = ["Table"]

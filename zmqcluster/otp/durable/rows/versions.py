@@ -19,9 +19,9 @@ from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import Collection
 from zmqcluster.otp.durable.rows.garbage import drop
 from zmqcluster.otp.durable.rows.handler_reads import HandlerReads, reads_of
-from zmqcluster.otp.durable.rows.layout import DROPPED, GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.row_state import RowState
+from zmqcluster.otp.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.rows.table import Table
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.stores.row_store import Stage

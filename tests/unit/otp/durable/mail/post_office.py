@@ -12,7 +12,7 @@ from zmqcluster.otp.durable.mail.descriptions import Description, describe
 from zmqcluster.otp.durable.mail.posting import BELL, post, ring
 from zmqcluster.otp.durable.mail.undelivered import Undelivered
 from zmqcluster.otp.durable.state_format import decode_state
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 
@@ -74,7 +74,7 @@ class PostOffice:
         if due_ms is None:
             self.parked_count += 1
         else:
-            self._after(max(0, due_ms - current_writer().unix_ms()) / 1000, to.name)
+            self._after(max(0, due_ms - wall_clock().unix_ms()) / 1000, to.name)
 
     def _after(self, delay_s: float, name: str | None) -> None:
         self._timers.append(zc.send_after(delay_s, self._pid, name))
@@ -85,7 +85,7 @@ class PostOffice:
             names = [await zc.receive()]
             if names == [None]:
                 self._after(SCAN_S, None)
-                due = self.store.mail_table.inboxes(self.cls._durable.kind, current_writer().unix_ms())
+                due = self.store.mail_table.inboxes(self.cls._durable.kind, wall_clock().unix_ms())
                 names = [name for name, _ in due]
             for name in names if self.is_open else ():
                 if (pid := (await self.open(name)).whereis()) is not None:

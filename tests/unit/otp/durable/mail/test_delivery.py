@@ -17,6 +17,7 @@ from zmqcluster.otp.durable.mail.descriptions import describe, retried
 from zmqcluster.otp.durable.mail.inbox import PAGE_LETTERS_MAX
 from zmqcluster.otp.durable.mail.posting import new_body, new_letter, post
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store import Key
 
@@ -71,7 +72,7 @@ def kill_node(_: Account) -> None:
 
 
 def put(store: SlowStore, body: Body, sender: Key = Key(KIND, "a"), count: int = 0) -> Letter:  # noqa: B008
-    letter = new_letter(sender, 1, [0, count], B, body, current_writer().unix_ms())
+    letter = new_letter(sender, 1, [0, count], B, body, wall_clock().unix_ms())
     store.mail_table.write(B, [], [letter])
     return letter
 

@@ -15,6 +15,7 @@ from zmqcluster.otp.durable.mail.inbox import DELIVERING, PAGE_LETTERS_MAX
 from zmqcluster.otp.durable.mail.posting import post, ring
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.state_machine import Event, Next, State, StateMachine, Told
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import InboxRange
 from zmqcluster.stores.store import Key
 
@@ -136,7 +137,7 @@ async def test_order_survives_a_restart_with_a_clock_that_is_behind(
 ) -> None:
     office.is_open = False
     with monkeypatch.context() as patch:
-        patch.setattr(current_writer(), "epoch_s", lambda: 3600.0)
+        patch.setattr(wall_clock(), "offset_s", 3600.0)
         await office.send("a", "b", "credit", 1, 2)
     await zc.stop("a")
     await office.send("a", "b", "credit", 3)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import math
 
-__all__ = ["LIMITS_MAX", "Patience"]
+__all__ = ["LIMITS_MAX", "DrainTimeout"]
 
 LIMITS_MAX = 4  # overall deadline, as a multiple of ``limit_s``: 20 s by default; Kubernetes kills after 30 s
 PAUSE_S_MIN, PAUSE_S_MAX = 0.001, 0.05
 
 
-class Patience:
+class DrainTimeout:
     """``limit_s`` is the longest time without a new lowest amount of work."""
 
     def __init__(self, limit_s: float) -> None:

@@ -1,4 +1,4 @@
-"""Outbox of a node: its routes to workers, for all kinds. It is in memory, so a node that is killed loses it."""
+"""SendQueue of a node: its routes to workers, for all kinds. It is in memory, so a node that is killed loses it."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from collections import Counter, defaultdict
 from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.workers.outbox_budget import CAST_BYTES, OutboxBudget, bytes_of
 from zmqcluster.cluster.workers.route import Outgoing, Start, WorkerRoute
+from zmqcluster.cluster.workers.send_budget import CAST_BYTES, SendBudget, bytes_of
 from zmqcluster.cluster.workers.start_slots import StartSlots
 from zmqcluster.cluster.workers.via import Place, WorkerVia
 from zmqcluster.core import (
@@ -23,23 +23,23 @@ from zmqcluster.core import (
 )
 from zmqcluster.errors import UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.forgetting import OUTBOX
+from zmqcluster.otp.durable.forgetting import SEND_QUEUE
 from zmqcluster.otp.durable.state_writer import END_S_MAX
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 
-__all__ = ["Outbox", "current_outbox"]
+__all__ = ["SendQueue", "current_send_queue"]
 
 
-def current_outbox() -> Outbox:
+def current_send_queue() -> SendQueue:
     node_local = current_scheduler().node_local
-    outbox = node_local.get(OUTBOX)
-    if not isinstance(outbox, Outbox):
-        outbox = node_local[OUTBOX] = Outbox()
-    return outbox
+    queue = node_local.get(SEND_QUEUE)
+    if not isinstance(queue, SendQueue):
+        queue = node_local[SEND_QUEUE] = SendQueue()
+    return queue
 
 
-class Outbox:
+class SendQueue:
     """Finds and removes the routes, and counts their casts.
 
     Attributes:
@@ -52,7 +52,7 @@ class Outbox:
         self.numbers = itertools.count()
         self.casts_counts: Counter[str] = Counter()  # by kind
         self.closed: set[str] = set()
-        self.budget = OutboxBudget()
+        self.budget = SendBudget()
         self._slots: defaultdict[str, StartSlots] = defaultdict(StartSlots)  # by kind
         self._stamp = 0
         finish_before_stop(lambda: not any(self.casts_counts.values()))

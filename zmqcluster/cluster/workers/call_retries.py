@@ -1,4 +1,4 @@
-"""Attempts of one call to a worker: the slow path, for a call that has failed or needs more than to be sent.
+"""Retries of one call to a worker: the slow path, for a call that has failed or needs more than to be sent.
 
     it did not run: the worker has ended, or was stale ─────────────────> repeated
     it may have run: its node is lost, or ended the worker ──┬─> repeated, if it counts once or is read-only
@@ -15,9 +15,9 @@ import contextvars
 from typing import Any
 
 from zmqcluster.cluster.workers.call_starts import start_for_call
-from zmqcluster.cluster.workers.outbox import current_outbox
-from zmqcluster.cluster.workers.outbox_budget import CALL_BYTES, bytes_of
 from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S, Outgoing
+from zmqcluster.cluster.workers.send_budget import CALL_BYTES, bytes_of
+from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
 from zmqcluster.core import SLOW_STARTS_CAUSE, Scheduler, WorkerRequest, current_scheduler, with_this_sender
@@ -37,7 +37,7 @@ from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.once import TOO_LATE, TRY
 from zmqcluster.runtime.fairness import let_others_run
 
-__all__ = ["Attempts"]
+__all__ = ["CallRetries"]
 
 ENDED_PAUSE_S = 0.05
 REFUSAL_DELAY_S = 0.001  # a caller that retries without a pause must not hold the loop
@@ -45,8 +45,8 @@ LAST_REFUSED: NodeKey[int] = NodeKey("workers.last_refused")  # the id of a task
 NOT_REPEATED = "It was not retried, because the worker no longer stores replies that old: it could count twice."
 
 
-class Attempts:
-    """It continues after the first attempt of ``request``, if the core has made that."""
+class CallRetries:
+    """It continues after the first try of ``request``, if the core has made that."""
 
     __slots__ = (
         *("_arguments", "_began_s", "_ended", "_is_called", "_keywords", "_method", "_number", "_place", "_stamp"),
@@ -54,45 +54,45 @@ class Attempts:
     )
 
     def __init__(self, request: WorkerRequest) -> None:
-        method, keywords, outbox, began_s = request.method, request.keywords or {}, current_outbox(), request.began_s
+        method, keywords, queue, began_s = request.method, request.keywords or {}, current_send_queue(), request.began_s
         if began_s is None and (step := STEP.get()) is not None:
             method = step.counted(method, request.arguments, keywords)
         self._starter: WorkerStarter = request.starter
         self._method = method
         self._arguments = request.arguments
         self._keywords = keywords
-        self._number = next(outbox.numbers) if request.number is None else request.number
+        self._number = next(queue.numbers) if request.number is None else request.number
         self._began_s = current_scheduler().loop.time() if began_s is None else began_s
-        self._stamp = 0 if method.once_key is None else outbox.next_stamp()
-        self._place: Place | None = request.place  # of the last attempt
-        self._is_called = request.place is not None  # the last attempt got as far as sending
+        self._stamp = 0 if method.once_key is None else queue.next_stamp()
+        self._place: Place | None = request.place  # of the last try
+        self._is_called = request.place is not None  # the last try got as far as sending
         self._refused_behind_count = request.refused_behind_count
         self._tries_count = 0  # that have failed
-        self._ended: Place | None = None  # the instance that did not run the last attempt
-        self._unsure: ClusterError | None = None  # the error of the first attempt that may have run
+        self._ended: Place | None = None  # the instance that did not run the last try
+        self._unsure: ClusterError | None = None  # the error of the first try that may have run
 
     async def send(self) -> Any:
         """Send the call when the worker runs and its turn has come. Return what the caller awaits for the reply."""
         if self._tries_count:
             await self._pause()
-        via, outbox, self._is_called = self._method.dest, current_outbox(), False
+        via, queue, self._is_called = self._method.dest, current_send_queue(), False
         if not self._tries_count and current_scheduler().long_start_queues_count:
             self._admit_start()
         place = self._place = via.whereis()
-        if self._tries_count or (outbox.routes and via in outbox.routes and not outbox.routes[via].is_open(place)):
-            with outbox.budget.waiting_call(via, self._size_bytes(), is_in_route=True):
+        if self._tries_count or (queue.routes and via in queue.routes and not queue.routes[via].is_open(place)):
+            with queue.budget.waiting_call(via, self._size_bytes(), is_in_route=True):
                 self._place, call = await self._send_in_turn()
             self._is_called = True
             return call
         if place is None:
-            with outbox.budget.waiting_call(via, self._size_bytes(), is_in_route=False):
+            with queue.budget.waiting_call(via, self._size_bytes(), is_in_route=False):
                 await start_for_call(self._starter, via.key, self._method.timeout_s)
             place = self._place = via.whereis()
         self._is_called = True
         return self._send_to(place)
 
     async def may_retry(self, error: ClusterError) -> bool:
-        """Take the error of an attempt. False: the caller gets it. Raises another one if this one would mislead."""
+        """Take the error of a try. False: the caller gets it. Raises another one if this one would mislead."""
         via, timeout_s, scheduler, unsure = self._method.dest, self._method.timeout_s, current_scheduler(), self._unsure
         if isinstance(error, StartFailed) and error.server == self._starter.server.__name__:
             self._is_called = False  # with shards, the call has waited in the mailbox of the failed instance
@@ -159,7 +159,7 @@ class Attempts:
         turn = scheduler.promise(via, left_s)
         sent: list[tuple[Place, Any]] = []
         as_caller = with_this_sender(lambda place: sent.append((place, self._send_to(place))))
-        route = current_outbox().route(via, self._starter.start)
+        route = current_send_queue().route(via, self._starter.start)
         try:
             await route.wait_for_turn(Outgoing(self._number, as_caller, contextvars.copy_context(), turn), self._ended)
         except BaseException as error:

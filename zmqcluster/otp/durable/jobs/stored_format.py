@@ -1,4 +1,4 @@
-"""Layout of jobs in the store.
+"""Stored format of jobs.
 
     in the state      "zc.jobs": {id: JobRecord}                       the unfinished jobs, the oldest first
                       "zc.jobs.count": 12                              how many were started

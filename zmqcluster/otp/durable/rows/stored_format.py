@@ -1,4 +1,4 @@
-"""Layout of Logs and Tables in the store: what a reader needs who has the state and the rows, but not the class.
+"""Stored format of Logs and Tables: what a reader needs who has the state and the rows, but not the class.
 
     in the state   "zc.life": 7                                                see stores/row_store.py
                    "zc.rows": {"turns": ["log", "turns", 40, 52],              type, collection, start, end

@@ -1,4 +1,4 @@
-"""Back pressure of an outbox: limits in bytes on its unconfirmed casts and its waiting calls.
+"""Back pressure of a send queue: limits in bytes on its unconfirmed casts and its waiting calls.
 
     casts   above ROUTE_BYTES_MAX of one worker, or half of BYTES_MAX ──> the process that casts is paused
             above BYTES_MAX ────────────────────────────────────────────> the cast raises
@@ -28,7 +28,7 @@ from zmqcluster.errors import MailboxFull, Overloaded
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.overload import report_overload
 
-__all__ = ["CALL_BYTES", "CAST_BYTES", "OutboxBudget", "bytes_of"]
+__all__ = ["CALL_BYTES", "CAST_BYTES", "SendBudget", "bytes_of"]
 
 MIB = 1024 * 1024
 BYTES_MAX = 112 * MIB  # about 75,000 small casts
@@ -57,7 +57,7 @@ class Route(Protocol):
     casts_bytes: int
 
 
-class OutboxBudget:
+class SendBudget:
     """The budget of one node."""
 
     def __init__(self) -> None:
