@@ -13,15 +13,13 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextvars import Context
+from collections.abc import Callable, Iterable, Mapping
 from itertools import count, pairwise
 from typing import Any, TypeVar
 
 import zmqcluster as zc
 from tests.simulation.campaigns import run_command, simulated
 from tests.simulation.durable_campaign import JOIN_MS_MAX, TIMING, here
-from tests.simulation.durable_faults import FaultyStore
 from tests.simulation.faults_under_load import FaultsUnderLoad
 from tests.support import bank
 from tests.support.bank import ACCOUNTS, BOX_KIND, BOXES, KIND, Book, Order
@@ -30,7 +28,7 @@ from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.state_format import decode_state
 from zmqcluster.stores.row_store import RowChange, Stage
 from zmqcluster.stores.store import Change, Key
-from zmqcluster.testing import Simulation
+from zmqcluster.testing import SimulatedStore, Simulation
 from zmqcluster.testing.simulated_network import short_name
 
 __all__ = ["BankStore", "run_seed"]
@@ -53,11 +51,12 @@ SETTLE_MS_MAX = 120_000  # after the last heal; a poison cheque holds up its pai
 T = TypeVar("T")
 
 
-class BankStore(FaultyStore):
+class BankStore(SimulatedStore):
     """Also loses answers and executes requests after their timeout. It audits the sums at every commit."""
 
     def __init__(self, chance: random.Random) -> None:
-        super().__init__(chance)
+        super().__init__()
+        self._chance = chance
         self.loss_share = chance.choice(LOSS_SHARES)
         self.present_stage = chance.choice([Stage.NEW, Stage.SHARED, Stage.UPGRADED])  # the first node upgrades it
         self.books = {key: Book() for key in KEYS}
@@ -67,15 +66,14 @@ class BankStore(FaultyStore):
         self.hangs_for: str | None = None  # the next commit with rows of this node gets no answer
         self._reconnecting: set[str] = set()
         self._changed: set[str] = set()
-        self._requests = count()
-        self._last_requests: dict[tuple[Key, str], int] = {}  # by key and writer
+        self.on_commit.append(lambda _: self.audit())
 
     async def save(self, changes: list[Change]) -> list[bool]:
         node = short_name(zc.node().name)
         if node in self._reconnecting:
             self._reconnecting.remove(node)
             await asyncio.sleep(self._chance.uniform(*RECONNECT_S))
-        accepted = await self._request(self.commit, changes, next(self._requests))
+        accepted = await super().save(changes)
         if node == self.hangs_for and any(isinstance(each, RowChange) and each.rows.written for each in changes):
             self.hangs_for = None
             self._reconnecting.add(node)
@@ -84,38 +82,8 @@ class BankStore(FaultyStore):
             raise TimeoutError("the answer has not arrived in time")
         return accepted
 
-    async def commit(self, changes: list[Change], request: int) -> list[bool]:
-        """As in PostgreSQL, a late request overwrites no later state of its writer. A RowChange has its own number."""
-        self._on_commit()
-        accepted = []
-        for change in changes:
-            last = self._last_requests.get((change.key, change.writer), request)
-            self._last_requests[change.key, change.writer] = max(last, request)
-            accepted.append((last <= request or isinstance(change, RowChange)) and self._save(change))
-        return accepted
-
-    async def _request(self, method: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-        await self._travel()
-        draw = self._chance.random()
-        if draw < self.loss_share:
-            self._count(f"{method.__name__} arrives late")
-            # Outside of the node: the request is on its way, whatever happens to its sender.
-            loop, late_s = asyncio.get_running_loop(), self._chance.uniform(*LATE_S)
-            loop.call_later(late_s, lambda: loop.create_task(self.execute(method, *arguments)), context=Context())
-            raise TimeoutError("the request has not arrived in time")
-        answer = await self.execute(method, *arguments)
-        if draw < 2 * self.loss_share:
-            self._count(f"{method.__name__} loses its answer")
-            raise ConnectionError("the answer was lost")
-        await self._travel()
-        return answer
-
-    async def execute(self, method: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-        commits_count = self.commits_count
-        answer = await method(*arguments)
-        if self.commits_count > commits_count:
-            self.audit()
-        return answer
+    def _note(self, event: str) -> None:
+        self._count(event)
 
     def _save(self, change: Change) -> bool:
         deposits = self.deposits(change.key.name) if change.key.kind == BOX_KIND else None

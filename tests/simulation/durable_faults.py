@@ -1,6 +1,6 @@
 """Durable workers under random faults of the network, the nodes and their store: ``run_seed``.
 
-    callers on all nodes ──> Workers(Account) ──> FaultyStore
+    callers on all nodes ──> Workers(Account) ──> SimulatedStore
        each gives a gift of its own and notes the total that it was told, reads the total, or sets an alarm
 
 Always: an acknowledged gift is in the store, at the place of its total, and no gift is there twice.
@@ -12,97 +12,27 @@ After the last heal: within the time of a check every copy has the state that is
 
 from __future__ import annotations
 
-import asyncio
-import random
-from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, TypeVar
-
-import zmqcluster as zc
 from tests.simulation.campaigns import run_command, simulated
 from tests.simulation.durable_campaign import JOIN_MS_MAX, KEYS, KIND, TIMING, Account, DurableCampaign
 from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.otp.durable.store_requests import RETRY_S_MAX
-from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowRange, Stage
-from zmqcluster.stores.store import Change, Key, Saved
-from zmqcluster.testing import Simulation
-from zmqcluster.testing.simulated_network import short_name
+from zmqcluster.stores.store import Key, Saved
+from zmqcluster.testing import SimulatedStore, Simulation
+from zmqcluster.testing.simulated_store import LATENCY_S
 
-__all__ = ["Campaign", "FaultyStore", "run_seed"]
+__all__ = ["Campaign", "run_seed"]
 
 FAULTS = ["cut", "cut", "cut_one_way", "blip", "reset", "crash", "crash", "restart", "bounce", "leave", "stall", "heal"]
 FAULTS += ["lose_store", "lose_store", "find_store", "freeze_minority", "block_minority", "cut_minority"]
 FAULTS_COUNT = (3, 8)  # per run, from and to
 PAUSE_MS = (50, 3_000)
-REQUEST_S_MAX = 0.02  # one way to the store
-AGREE_MS_MAX = (CHECK_S + RETRY_S_MAX + 4 * REQUEST_S_MAX) * 1_000  # a node may wait with a try while the store is back
-
-T = TypeVar("T")
-
-
-async def _listed(method: Callable[..., AsyncIterator[T]], *arguments: Any) -> list[T]:
-    return [each async for each in method(*arguments)]
-
-
-class FaultyStore(MemoryStore):
-    """Commits in the middle of a request, so its answer can be lost. The nodes ``away`` do not reach it."""
-
-    def __init__(self, chance: random.Random) -> None:
-        super().__init__()
-        self.away: set[str] = set()
-        self._chance = chance
-
-    async def load(self, keys: list[Key]) -> list[Saved]:
-        return await self._request(super().load, keys)
-
-    async def save(self, changes: list[Change]) -> list[bool]:
-        return await self._request(super().save, changes)
-
-    async def check(self, changes: list[Change]) -> list[bool]:
-        return await self._request(super().check, changes)
-
-    async def change_stage(self, old: Stage, new: Stage) -> Stage:
-        return await self._request(super().change_stage, old, new)
-
-    async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
-        return await self._request(super().read_rows, ranges)
-
-    async def count_rows(self, ranges: list[RowRange]) -> list[int]:
-        return await self._request(super().count_rows, ranges)
-
-    async def remove_life(self, key: Key, life: int, count_max: int) -> int:
-        return await self._request(super().remove_life, key, life, count_max)
-
-    async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
-        return await self._request(super().read_mail, ranges)
-
-    async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
-        return await self._request(super().replace_letter, old, new)
-
-    async def inboxes(self, kind: str, until_ms: int) -> AsyncIterator[tuple[str, int]]:
-        for inbox in await self._request(_listed, super().inboxes, kind, until_ms):
-            yield inbox
-
-    async def lives(self, kind: str, name: str | None = None) -> AsyncIterator[tuple[str, int]]:
-        for life in await self._request(_listed, super().lives, kind, name):
-            yield life
-
-    async def _request(self, method: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-        await self._travel()
-        answer = await method(*arguments)
-        await self._travel()
-        return answer
-
-    async def _travel(self) -> None:
-        await asyncio.sleep(self._chance.uniform(0.0, REQUEST_S_MAX))
-        if short_name(zc.node().name) in self.away:
-            raise ConnectionError("the store cannot be reached")
+AGREE_MS_MAX = (CHECK_S + RETRY_S_MAX + 4 * LATENCY_S) * 1_000  # a node may wait with a try while the store is back
 
 
 class Campaign(DurableCampaign):
     """The run of one seed. Faults overlap."""
 
-    def __init__(self, simulation: Simulation, store: FaultyStore) -> None:
+    def __init__(self, simulation: Simulation, store: SimulatedStore) -> None:
         super().__init__(simulation, FAULTS)
         self.store = store
 
@@ -117,7 +47,7 @@ class Campaign(DurableCampaign):
         self.call_some()
         self.end_faults()
         self.simulation.run_ms(AGREE_MS_MAX)
-        self.simulation.holds(self.old_copies, 4 * REQUEST_S_MAX * 1_000, step_ms=5)  # an alarm may be on its way
+        self.simulation.holds(self.old_copies, 4 * LATENCY_S * 1_000, step_ms=5)  # an alarm may be on its way
         self.simulation.holds(self.mesh, JOIN_MS_MAX)
         self.check_at_end()
 
@@ -148,7 +78,7 @@ class Campaign(DurableCampaign):
 
 def run_seed(seed: int, *, prints: bool = False) -> None:
     """Run one seed. Raises AssertionError if a promise does not hold."""
-    store = FaultyStore(random.Random(f"store {seed}"))
+    store = SimulatedStore(seed)
     with simulated(seed, 3, prints=prints, store=store, timing=TIMING) as simulation:
         Campaign(simulation, store).run()
 

@@ -17,8 +17,7 @@ from typing import ClassVar
 import zmqcluster as zc
 from tests.simulation.campaigns import run_command, simulated
 from tests.simulation.durable_campaign import JOIN_MS_MAX, here
-from tests.simulation.durable_faults import FaultyStore
-from zmqcluster.testing import Simulation, checkers
+from zmqcluster.testing import SimulatedStore, Simulation, checkers
 from zmqcluster.testing.simulation import note
 
 __all__ = ["run_seed"]
@@ -130,9 +129,9 @@ class Campaign:
 def run_seed(seed: int, *, prints: bool = False) -> None:
     """Run one seed. Raises AssertionError if a promise does not hold."""
     chance = random.Random(f"store {seed}")
-    store = chance.choice(["copies", FaultyStore(chance)])
+    store = chance.choice(["copies", SimulatedStore(seed)])
     with simulated(seed, chance.choice(NODES_COUNTS), prints=prints, store=store) as simulation:
-        simulation.trace.add("store", repr(type(store).__name__ if isinstance(store, FaultyStore) else store))
+        simulation.trace.add("store", repr(type(store).__name__ if isinstance(store, SimulatedStore) else store))
         Campaign(simulation).run()
 
 

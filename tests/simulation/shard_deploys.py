@@ -23,15 +23,13 @@ from unittest import mock
 
 import zmqcluster as zc
 from tests.simulation.durable_campaign import JOIN_MS_MAX, here
-from tests.simulation.durable_faults import FaultyStore
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.switch import former_children
 from zmqcluster.cluster.workers.switch.protocol.agreement import LOST_MS
 from zmqcluster.core import current_scheduler
-from zmqcluster.protocol.session.handshake import CLIENT
-from zmqcluster.testing import Conditions, Simulation, checkers
-from zmqcluster.testing.simulation import Machine, note
+from zmqcluster.testing import Conditions, SimulatedStore, Simulation, checkers
+from zmqcluster.testing.simulation import note
 
 __all__ = ["run_seed"]
 
@@ -116,14 +114,6 @@ class Ledger(zc.GenServer, durable=KIND):
 
 
 WORKERS = {shards: zc.Workers(Ledger, shards=shards or None) for shards in COUNTS}
-
-
-class WithClient(Simulation):
-    def _make(self, machine: Machine) -> zc.Node:
-        node = super()._make(machine)
-        if node.name.startswith(WEB):
-            node.capabilities += (CLIENT,)
-        return node
 
 
 class Campaign:
@@ -279,10 +269,12 @@ class Campaign:
 def run_seed(seed: int, *, prints: bool = False) -> None:
     """Run one seed. Raises AssertionError if a promise does not hold."""
     chance = random.Random(f"store {seed}")
-    names = [*"abcd"[: chance.randint(2, 4)], WEB]
+    names = "abcd"[: chance.randint(2, 4)]
     with (
         mock.patch.object(former_children, "ENDING_MAX", chance.choice(ENDING_MAX)),
-        WithClient(seed, names, store=FaultyStore(chance), conditions=chance.choice(CONDITIONS)) as simulation,
+        Simulation(
+            seed, names, clients=[WEB], store=SimulatedStore(seed), conditions=chance.choice(CONDITIONS)
+        ) as simulation,
     ):
         try:
             Campaign(simulation, has_faults=seed % 2 == 1).run()

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import random
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, ClassVar
 
 import zmqcluster as zc
-from tests.simulation.durable_faults import FaultyStore
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.shards.ids import shard_of
-from zmqcluster.testing import Simulation
+from zmqcluster.testing import SimulatedStore, Simulation
 
 KIND = "test/sharded"
 SHARDS = 16
@@ -81,7 +79,7 @@ def join(cluster: Simulation, name: str, workers: Any = meters) -> None:
 def running(workers: Any = meters, seed: int = 1, names: str = "abc", store: Any = None) -> Iterator[Simulation]:
     """Nodes with ``workers``. The node ``d`` can join later."""
     starts.clear()
-    with Simulation(seed, list("abcde"), store=store or FaultyStore(random.Random(seed))) as cluster:
+    with Simulation(seed, list("abcde"), store=store or SimulatedStore(seed)) as cluster:
         for name in names:
             join(cluster, name, workers)
         cluster.run_ms(1_000)

@@ -10,9 +10,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.testing.simulation import Machine, Simulation
+from zmqcluster.testing.simulation import Simulation
 
 pytestmark = both_layouts
 
@@ -50,19 +49,13 @@ async def client() -> None:
 class WithClients(Simulation):
     """The nodes x and y are clients."""
 
-    def _make(self, machine: Machine) -> zc.Node:
-        node = super()._make(machine)
-        if node.name[0] in "xy":
-            node.capabilities += (CLIENT,)
-        return node
-
     def add(self, key: str, amount: int = 1) -> tuple[int, str]:
         return self.run_on("x", partial(tabs[key].add, amount))
 
 
 @pytest.fixture(params=range(2))
 def web(request: pytest.FixtureRequest) -> Iterator[WithClients]:
-    with WithClients(request.param, list("abcxy")) as simulation:
+    with WithClients(request.param, 3, clients=["x", "y"]) as simulation:
         simulation.start("x", client)
         simulation.start("y", client)
         yield simulation

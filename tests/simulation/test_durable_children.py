@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from functools import partial
 from typing import ClassVar
 
 import pytest
 
 import zmqcluster as zc
-from tests.simulation.durable_faults import FaultyStore
 from tests.support.layouts import both_layouts
 from zmqcluster.otp.state_machine import Elapsed, Event, Next, Result, State, Timeout, Told
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key
-from zmqcluster.testing import Simulation
+from zmqcluster.testing import SimulatedStore, Simulation
 
 pytestmark = both_layouts
 
@@ -202,7 +200,7 @@ def test_children_that_are_loading_at_shutdown_start_elsewhere() -> None:
 
 def test_partition_without_the_store_neither_reads_nor_writes() -> None:
     """The other side keeps serving."""
-    store = FaultyStore(random.Random(1))
+    store = SimulatedStore(1)
     with Simulation(1, 3, store=store) as cluster:
         for name in cluster.names:
             cluster.start(name, main)

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -16,8 +15,8 @@ import pytest
 import zmqcluster as zc
 from tests.simulation import durable_bugs
 from tests.simulation.durable_campaign import ACCOUNTS, KEYS, Account, main
-from tests.simulation.durable_faults import FaultyStore, run_seed
-from zmqcluster.testing import Simulation
+from tests.simulation.durable_faults import run_seed
+from zmqcluster.testing import SimulatedStore, Simulation
 
 SEEDS_PER_BUG = 100  # at most
 
@@ -54,7 +53,7 @@ def test_a_planted_bug_is_found_by_one_of_a_few_seeds(
 
 
 @contextmanager
-def three_nodes(store: FaultyStore) -> Iterator[Simulation]:
+def three_nodes(store: SimulatedStore) -> Iterator[Simulation]:
     with Simulation(1, 3, store=store) as simulation:
         for name in simulation.names:
             simulation.start(name, main)
@@ -64,7 +63,7 @@ def three_nodes(store: FaultyStore) -> Iterator[Simulation]:
 
 def errors_on_the_larger_side() -> set[str]:
     """Cut one of three nodes off while the others are called. All reach the store. Return what the callers got."""
-    with three_nodes(FaultyStore(random.Random(1))) as simulation:
+    with three_nodes(SimulatedStore(1)) as simulation:
 
         async def give() -> set[str]:
             errors = set()
@@ -90,7 +89,7 @@ def test_a_side_that_nobody_calls_does_not_disturb_the_other(monkeypatch: pytest
 
 
 def test_callers_on_all_nodes_are_told_why_a_worker_does_not_answer() -> None:
-    store = FaultyStore(random.Random(1))
+    store = SimulatedStore(1)
     with three_nodes(store) as simulation:
 
         async def give() -> list[str]:
@@ -101,6 +100,6 @@ def test_callers_on_all_nodes_are_told_why_a_worker_does_not_answer() -> None:
         store.away = set(simulation.names)
         for problem in ("running", "asleep"):
             for text in simulation.run_on("a", give):
-                assert text.startswith("CallTimeout: ") and "FaultyStore" in text, problem
+                assert text.startswith("CallTimeout: ") and "SimulatedStore" in text, problem
                 assert re.search(r"has failed since \d\d:\d\d:\d\d UTC: the store cannot be reached", text), problem
             simulation.run_ms(5_000)

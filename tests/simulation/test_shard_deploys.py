@@ -13,7 +13,7 @@ from functools import partial
 import pytest
 
 import zmqcluster as zc
-from tests.simulation.shard_deploys import WEB, WithClient, run_seed
+from tests.simulation.shard_deploys import WEB, run_seed
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.switch import former_children
 from zmqcluster.cluster.workers.switch import server as layout_server
@@ -22,6 +22,7 @@ from zmqcluster.cluster.workers.switch.server import LayoutServer
 from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.otp.durable.staleness import SETTLE_S
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.testing import Simulation
 
 KIND = "test switched tills"
 KEYS = [f"till {number}" for number in range(12)]
@@ -44,7 +45,7 @@ class Till(zc.GenServer, durable=KIND):
 tills = zc.Workers(Till)
 
 
-class Shop(WithClient):
+class Shop(Simulation):
     def deploy(self, names: str, shards: int | None) -> None:
         """Start or restart these nodes, one after another."""
         workers = zc.Workers(Till, shards=shards)
@@ -75,7 +76,7 @@ async def _serve(child: object) -> None:
 
 @pytest.fixture
 def shop() -> Iterator[Shop]:
-    with Shop(0, [*"abc", WEB]) as simulation:
+    with Shop(0, 3, clients=[WEB]) as simulation:
         yield simulation
 
 

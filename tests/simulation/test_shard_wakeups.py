@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
 import pytest
 
 import zmqcluster as zc
-from tests.simulation.durable_faults import FaultyStore
 from tests.support.layouts import node_of
 from zmqcluster.cluster.supervisor.protocol.shard_placement import shard_id
 from zmqcluster.cluster.workers import alarm_clock
@@ -23,7 +21,7 @@ from zmqcluster.monitoring import worker_requests
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
-from zmqcluster.testing import Simulation
+from zmqcluster.testing import SimulatedStore, Simulation
 
 KIND, SHARDS = "test kilns", 32
 KEYS = [f"kiln {number}" for number in range(24)]
@@ -208,20 +206,11 @@ def test_the_command_call_reaches_a_worker_in_a_shard(cluster: Simulation) -> No
     assert cluster.run_on("a", kilns["x"].read) == 2
 
 
-class AwayStore(FaultyStore):
-    """The nodes ``away`` cannot list the due alarms either."""
-
-    async def due(self, kind: str, until_ms: int) -> AsyncIterator[str]:
-        await self._travel()
-        async for key in super().due(kind, until_ms):
-            yield key
-
-
 @pytest.mark.parametrize("shards", [None, SHARDS])
 def test_a_stale_idle_instance_ends_for_the_alarms_and_jobs_of_a_later_one(shards: int | None) -> None:
     attempts.clear()
     rung.clear()
-    with Simulation(1, 2, store=AwayStore(random.Random(1))) as cluster:
+    with Simulation(1, 2, store=SimulatedStore(1)) as cluster:
         for name in "ab":
             cluster.start(name, partial(member, zc.Workers(Kiln, shards=shards)))
         cluster.run_ms(1_000)

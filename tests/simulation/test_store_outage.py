@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
@@ -12,7 +11,6 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.simulation.durable_faults import FaultyStore
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from zmqcluster import _core
 from zmqcluster.cluster.supervisor import waiting_starts
@@ -21,7 +19,7 @@ from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.testing import Simulation
+from zmqcluster.testing import SimulatedStore, Simulation
 
 pytestmark = both_layouts
 
@@ -63,7 +61,7 @@ carts = zc.Workers(Cart)
 class World:
     """Two nodes that trust their workers. ``outcomes`` counts how the requests of floods have ended."""
 
-    def __init__(self, cluster: Simulation, store: FaultyStore) -> None:
+    def __init__(self, cluster: Simulation, store: SimulatedStore) -> None:
         self.cluster, self.store = cluster, store
         self.outcomes: Counter[str] = Counter()
         self.errors: dict[str, Exception] = {}
@@ -129,7 +127,7 @@ class World:
 @pytest.fixture
 def world() -> Iterator[World]:
     noted.clear()
-    store = FaultyStore(random.Random(1))
+    store = SimulatedStore(1)
     with Simulation(1, 2, store=store, timing=zc.Timing.lan()) as cluster:
         world = World(cluster, store)
         for name in cluster.names:

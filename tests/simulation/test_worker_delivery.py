@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, ClassVar
@@ -11,14 +10,13 @@ from typing import Any, ClassVar
 import pytest
 
 import zmqcluster as zc
-from tests.simulation.durable_faults import FaultyStore
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from tests.unit.otp.durable.slow_store import saved_fields
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
 from zmqcluster.stores.row_store import Stage
-from zmqcluster.testing import Simulation
+from zmqcluster.testing import SimulatedStore, Simulation
 
 pytestmark = both_layouts
 
@@ -109,7 +107,7 @@ async def member() -> None:
 def running(seed: int = 1, nodes: int = 3, stage: Stage = Stage.UPGRADED) -> Iterator[Simulation]:
     begun.clear()
     rings.clear()
-    with Simulation(seed, nodes, store=FaultyStore(random.Random(seed))) as cluster:
+    with Simulation(seed, nodes, store=SimulatedStore(seed)) as cluster:
         cluster.store.present_stage = stage
         for name in cluster.names:
             cluster.start(name, member)

@@ -15,6 +15,7 @@ MODULE_OF = {
     "RowStoreContract": "zmqcluster.testing.row_store_contract",
     "ServerRowStoreContract": "zmqcluster.testing.server_row_store_contract",
     "ServerStoreContract": "zmqcluster.testing.server_store_contract",
+    "SimulatedStore": "zmqcluster.testing.simulated_store",
     "Simulation": "zmqcluster.testing.simulation",
     "StoreContract": "zmqcluster.testing.store_contract",
     "Trace": "zmqcluster.testing.trace",

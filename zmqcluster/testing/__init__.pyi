@@ -6,6 +6,7 @@ from zmqcluster.testing.row_store_contract import RowStoreContract
 from zmqcluster.testing.seeded_faults import Conditions
 from zmqcluster.testing.server_row_store_contract import ServerRowStoreContract
 from zmqcluster.testing.server_store_contract import ServerStoreContract
+from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.simulation import Simulation, note
 from zmqcluster.testing.store_contract import StoreContract
 from zmqcluster.testing.trace import Trace
@@ -18,6 +19,7 @@ __all__ = [
     "RowStoreContract",
     "ServerRowStoreContract",
     "ServerStoreContract",
+    "SimulatedStore",
     "Simulation",
     "StoreContract",
     "Trace",

@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 from zmqcluster.cluster.workers import Workers
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.process import is_duration
+from zmqcluster.testing.job_boundaries import Boundary
 from zmqcluster.testing.job_run import RESULT, JobRun
 
 __all__ = ["check_jobs"]
@@ -51,16 +52,17 @@ def check_jobs(
     """
     _check_arguments(scenario, children, ignore, within_s)
 
-    def run(kill_at: int | None = None) -> JobRun:
+    def run(kill_at: Boundary | None = None) -> JobRun:
         return JobRun(scenario, children, ignore, kill_at).run(within_s)
 
     expected = run()
-    if not (count := len(expected.store.boundaries)):
+    if not (count := len(expected.jobs.boundaries)):
         raise AssertionError(NO_JOB)
     if differences := _differences(expected, run(), "in the second run", "in the first"):
         raise AssertionError(UNSTABLE.format(differences))
-    runs = map(run, range(count))
-    failed = [(each.killed, _differences(expected, each, "after the kill", "without")) for each in runs]
+    failed = [
+        (each, _differences(expected, run(each), "after the kill", "without")) for each in expected.jobs.boundaries
+    ]
     # A mistake outside of steps also shows at kills inside of them, where the advice would be wrong.
     if failed := sorted((each for each in failed if each[1]), key=lambda each: each[0].is_in_step):
         (first, differences), *others = failed

@@ -11,7 +11,6 @@ from typing import Any
 
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.workers import Workers
-from zmqcluster.core import current_scheduler
 from zmqcluster.otp.durable.functions import states
 from zmqcluster.otp.durable.jobs.listing import jobs_in
 from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
@@ -19,7 +18,8 @@ from zmqcluster.otp.durable.saved_rows import SavedLog, SavedTable
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.stores.store import Key
-from zmqcluster.testing.killing_store import Boundary, KillingStore, name_of
+from zmqcluster.testing.job_boundaries import Boundary, JobBoundaries, name_of
+from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.simulation import START_MS_MAX, Simulation
 
 __all__ = ["RESULT", "JobRun"]
@@ -41,7 +41,7 @@ NOT_ENDED = "not done within {:g} virtual seconds, without long sleeps; unfinish
 
 
 class JobRun:
-    """``kill_at`` is the index of a boundary; with None nothing is killed, and an error of the scenario is raised.
+    """With None for ``kill_at`` nothing is killed, and an error of the scenario is raised.
 
     Attributes:
         outcome: all that is compared, by its name in a message.
@@ -53,24 +53,23 @@ class JobRun:
         scenario: Callable[[], Awaitable[Any]],
         children: Sequence[Any],
         ignore: Collection[str],
-        kill_at: int | None,
+        kill_at: Boundary | None,
     ) -> None:
         self.outcome: dict[str, Any] = {}
         self.problem = ""
-        self.store = KillingStore(kill_at, self._kill)
+        self.jobs = JobBoundaries()
+        self.store = SimulatedStore(latency_s=0.0)
+        self.store.on_commit.append(self.jobs.on_commit)
         self._scenario, self._children, self._ignore, self._kill_at = scenario, children, ignore, kill_at
         self._workers: list[Workers[Any]] = [each for each in children if isinstance(each, Workers)]
         self._simulation = Simulation(0, (CALLER, *HOSTS), timing=TIMING, copy_messages=True, store=self.store)
-
-    @property
-    def killed(self) -> Boundary:
-        reached = self.store.boundaries[self._kill_at :]
-        return reached[0] if reached else Boundary("at a boundary that this run has not reached")
+        if kill_at is not None:
+            self.store.fail_commit(kill_at.failure, when=lambda commit: commit.number == kill_at.commit_number)
 
     def without_ids(self, value: object) -> str | None:
         """Return the repr with names for job ids and step keys; None if it has neither."""
         text = plain = repr(value)
-        for each, name in self.store.names.items():
+        for each, name in self.jobs.names.items():
             text = text.replace(each, name)
         return None if text == plain else text
 
@@ -92,10 +91,6 @@ class JobRun:
             lambda: all(len(each) == len(HOSTS) for each in simulation.peers().values()), START_MS_MAX
         )
         simulation.run_ms(SETTLE_S * 1000)
-
-    def _kill(self) -> None:
-        loop = self._simulation.loop
-        loop.call_soon(self._simulation.crash, current_scheduler().node, context=loop.cell("outside of the nodes"))
 
     def _run_scenario(self, within_s: float) -> None:
         done: asyncio.Future[BaseException | None] = self._simulation.loop.create_future()
@@ -148,7 +143,7 @@ class JobRun:
         while self._unfinished() or any(letter.due_ms == 0 for letter in self.store.mail_table.letters()):
             await self.store.next_commit()
             await asyncio.sleep(SETTLE_S)
-        self.outcome = {**self.store.outcomes, RESULT: copy.deepcopy(result)}  # the next run resets the fakes
+        self.outcome = {**self.jobs.outcomes, RESULT: copy.deepcopy(result)}  # the next run resets the fakes
         for kind in (each.names.scope for each in self._workers):
             async for key, state in states(kind):
                 for attribute in (each for each in state if each not in self._ignore):

@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import math
 import os
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
@@ -38,6 +39,7 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.lifecycle.first_process import run_tree, stop_remaining, wait_for_children
 from zmqcluster.runtime.lifecycle.run_node import stop_node
@@ -45,10 +47,12 @@ from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, begi
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive, scheduler
 from zmqcluster.runtime.process import self as this_process
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Store
 from zmqcluster.testing.seeded_faults import Conditions
 from zmqcluster.testing.simulated_network import SimulatedNetwork, short_name
+from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.trace import Trace
 from zmqcluster.testing.virtual_loop import CELL, VirtualLoop
 
@@ -70,16 +74,24 @@ class Machine:
     """A machine of the simulation, on which one node after another can run."""
 
     full_name: str
+    is_client: bool = False
+    clock_offset_s: float = 0.0
     incarnation: int = 0
     node: Node | None = None  # None: no node runs
     main: Main | None = None
     context: Context | None = None
     programs: list[Pid] = field(default_factory=list)
+    stopped: asyncio.Future[None] | None = None  # during a graceful shutdown
 
     @property
     def cell(self) -> str:
         """The cell of the current node. Each start has a new one, so that a killed node never runs again."""
         return f"{self.full_name}#{self.incarnation}"
+
+    def on_exit(self) -> None:
+        if self.stopped is not None:
+            self.stopped.set_result(None)
+        self.node = self.stopped = None
 
 
 def note(event: str) -> None:
@@ -93,6 +105,10 @@ class Simulation:
     """A cluster. ``nodes`` is a number, for the names a, b, c ..., or a list of short names; none is started yet.
 
     Methods take the short name of a node or its full name, as in ``zc.nodes()`` and pids: ``b@10.0.0.2:7100``.
+
+    Args:
+        clients: short names of further nodes, which are like those of ``zc.client``: they call workers and run none.
+        store: the store of all nodes. A ``SimulatedStore`` can have faults.
     """
 
     def __init__(
@@ -100,13 +116,14 @@ class Simulation:
         seed: int = 0,
         nodes: int | Sequence[str] = 5,
         *,
+        clients: Sequence[str] = (),
         conditions: Conditions | None = None,
         timing: Timing | None = None,
         cookie: bytes = b"simulated",
         copy_messages: bool = False,
         store: Store | str | None = None,
     ) -> None:
-        self._machines = {name: Machine(full_name) for name, full_name in _full_names(nodes).items()}
+        self._machines = _machines(nodes, clients)
         self.seed = seed
         self.loop = VirtualLoop()
         self.trace = Trace(lambda: self.loop.now_ms)
@@ -115,6 +132,8 @@ class Simulation:
         self.on_start: Callable[[Node], object] = lambda _: None  # called with each node, before its programs start
         self._cookie = cookie
         self.store: Store | str = MemoryStore() if store is None else store  # outside of all nodes, as a database is
+        if isinstance(store, SimulatedStore):
+            store.attach(self.trace, lambda name: name in self.running and self.crash(name))
         self._copy_messages = copy_messages
         self._nodes: list[Node] = []  # all that were started, for ``close``
         self._start_errors: list[Exception] = []  # of trees, until ``check_starts`` raises them
@@ -180,7 +199,8 @@ class Simulation:
         """Start the node ``name``, and ``main`` as a process of it; return when both are started.
 
         Args:
-            main: as for ``zc.run``: a function, or a Supervisor or Application class.
+            main: as for ``zc.run``: a function, or a Supervisor or Application class. On a client it starts
+                ``workers.client_spec()`` in place of the ``Workers``.
         """
         machine = self._machine(name)
         if machine.node is not None:
@@ -192,7 +212,9 @@ class Simulation:
         self.trace.add(short_name(name), "start")
         node = machine.node = machine.context.copy().run(self._make, machine)
         self._nodes.append(node)
-        self._finish(machine, node.start(), START_MS_MAX)
+        self._finish(machine, machine.context.copy().run(self.loop.create_task, node.start()), START_MS_MAX)
+        if machine.clock_offset_s:
+            self.at(name, wall_clock).offset_s = machine.clock_offset_s
         node.scheduler.node_local[NOTE] = partial(self.trace.add, short_name(name))
         self._spawn(machine, self._trace_node_events(short_name(name), node))
         self.on_start(node)
@@ -204,18 +226,24 @@ class Simulation:
         """Restart a stopped node with its last ``main``, as the next incarnation."""
         return self.start(name)
 
-    def stop(self, name: str) -> None:
+    def stop(self, name: str, *, wait: bool = True) -> None:
         """Shut the node down gracefully, as SIGTERM does: programs stop, servers run ``terminate``, peers are notified.
 
+        Args:
+            wait: with False, return at once. The node is among ``running`` until it has stopped.
         Raises:
             UsageError: no node runs there, or it is the node of the test that calls this.
         """
         machine = self._machine(name)
         node = self.node(name)
         self._check_caller(machine, "stop")
-        self._finish(machine, _stop(node, machine.programs), STOP_MS_MAX)
-        machine.node = None
-        self.trace.add(short_name(name), "stop")
+        if machine.stopped is None:
+            assert machine.context is not None
+            machine.stopped = self.loop.create_future()
+            task = machine.context.copy().run(self.loop.create_task, _stop(node, machine.programs))
+            task.add_done_callback(partial(self._on_stopped, machine), context=machine.context.copy())
+        if wait:
+            self._finish(machine, machine.stopped, STOP_MS_MAX)
 
     def has_program(self, name: str) -> bool:
         """Return whether a program of the node still runs."""
@@ -233,7 +261,7 @@ class Simulation:
         machine = self._machine(name)
         self._check_caller(machine, "crash")
         self.network.crash(machine.full_name, machine.cell)
-        machine.node = None
+        machine.on_exit()
 
     def stall(self, name: str) -> None:
         """Stop the node until ``resume``, as SIGSTOP does."""
@@ -269,6 +297,24 @@ class Simulation:
         self.network.heal()
 
     # --- time
+
+    def set_clock(self, name: str, offset_s: float) -> None:
+        """Set the wall clock of a node, running or not, ``offset_s`` ahead of virtual time. A restart keeps it.
+
+        ``zc.now()``, alarms, delayed sends and sleeps of jobs use that clock; timeouts do not.
+
+        Raises:
+            ConfigError: the clock would be before 1970, when virtual time begins.
+        """
+        machine = self._machine(name)
+        if not isinstance(offset_s, int | float) or not math.isfinite(offset_s):
+            raise ConfigError(f"offset_s is a number of seconds, not {offset_s!r}")
+        if self.loop.time() + offset_s < 0:
+            raise ConfigError("the clock would be before 1970, when virtual time begins: set the other clocks ahead")
+        machine.clock_offset_s = offset_s
+        self.trace.add(short_name(name), f"clock {offset_s:+g} s")
+        if machine.node is not None:
+            self.at(name, wall_clock).offset_s = offset_s
 
     def run_ms(self, ms: float) -> None:
         """Run the cluster for ``ms`` of virtual time."""
@@ -410,7 +456,7 @@ class Simulation:
         raise UsageError(f"no node {name!r} in this simulation; there are {', '.join(self._machines)}")
 
     def _make(self, machine: Machine) -> Node:
-        return Node(
+        node = Node(
             machine.full_name,
             cookie=self._cookie,
             timing=self.timing,
@@ -421,10 +467,16 @@ class Simulation:
             store=self.store,
             seed=random.Random(f"{machine.cell} {self.seed}").getrandbits(32),
         )
+        if machine.is_client:
+            node.capabilities += (CLIENT,)
+        return node
 
-    def _finish(self, machine: Machine, work: Coroutine[Any, Any, object], within_ms: float) -> None:
-        assert machine.context is not None
-        task = machine.context.copy().run(self.loop.create_task, work)
+    def _on_stopped(self, machine: Machine, task: asyncio.Task[None]) -> None:
+        machine.on_exit()
+        self.trace.add(short_name(machine.full_name), "stop")
+        task.result()
+
+    def _finish(self, machine: Machine, task: asyncio.Future[Any], within_ms: float) -> None:
         if not self.loop.run_for(task, within_ms):
             raise AssertionError(f"{machine.full_name} did not start or stop within {within_ms} virtual ms")
         task.result()
@@ -476,8 +528,13 @@ def _tell_to_end(node: Node, pid: Pid) -> None:
     scheduler.exit(Pid(scheduler.node, scheduler.incarnation, 0), pid, Shutdown("node stopped"))
 
 
-def _full_names(nodes: int | Sequence[str]) -> dict[str, str]:
-    names = LETTERS[:nodes] if isinstance(nodes, int) else nodes
+def _machines(nodes: int | Sequence[str], clients: Sequence[str]) -> dict[str, Machine]:
+    hosts = list(LETTERS[:nodes] if isinstance(nodes, int) else nodes)
     if isinstance(nodes, int) and not 1 <= nodes <= len(LETTERS):
         raise ConfigError(f"a simulation has 1 to {len(LETTERS)} nodes, or give their names; not {nodes}")
-    return {name: f"{name}@10.0.{index // 256}.{index % 256}:7100" for index, name in enumerate(names, 1)}
+    if isinstance(clients, str | int) or set(clients) & set(hosts):
+        raise ConfigError(f'clients is a list of names that no other node has, such as ["web"], not {clients!r}')
+    return {
+        name: Machine(f"{name}@10.0.{index // 256}.{index % 256}:7100", name in clients)
+        for index, name in enumerate([*hosts, *clients], 1)
+    }

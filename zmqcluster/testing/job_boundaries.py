@@ -1,31 +1,32 @@
-"""The store of ``check_jobs``. It sees the steps of jobs in its commits, and kills the writer at one of them.
+"""The step boundaries at which ``check_jobs`` kills a node, as the commits of a run show them.
 
     a step runs ── kill ── the commit of its result ── kill ── ... the job ends ── kill ── the commit of its outcome
 
 A kill anywhere else leaves the same in the store as one of these, and less outside of it. Runs are equal up to their
-kill, so a boundary is identified by its index.
+kill, so a boundary is identified by the number of its commit.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from zmqcluster.core import decode
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
 from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome
-from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key
+from zmqcluster.testing.simulated_store import Commit, Failure
 
-__all__ = ["Boundary", "KillingStore", "name_of"]
+__all__ = ["Boundary", "JobBoundaries", "name_of"]
 
 
 class Boundary(NamedTuple):
     """``place`` completes "a kill ...". After one ``is_in_step``, a step that has run runs again."""
 
+    failure: Failure
+    commit_number: int
     place: str
     is_in_step: bool = False
 
@@ -34,49 +35,41 @@ def name_of(worker: Key, attribute: str) -> str:
     return f"{worker.kind}[{worker.name!r}].{attribute}"
 
 
-class KillingStore(MemoryStore):
-    """Calls ``kill`` on the writer's node at the boundary with the index ``kill_at``, and never answers that request.
+class JobBoundaries:
+    """Observes the commits of a run.
 
     Attributes:
         outcomes: how each job has ended, by its name.
         names: of job ids and step keys, which depend on the time. The names are the same in each run.
     """
 
-    def __init__(self, kill_at: int | None, kill: Callable[[], None]) -> None:
-        super().__init__()
+    def __init__(self) -> None:
         self.boundaries: list[Boundary] = []
         self.outcomes: dict[str, Any] = {}
         self.names: dict[str, str] = {}
-        self._kill_at, self._kill = kill_at, kill
         self._counts: dict[str, int] = {}  # of the jobs of each method of each worker
         self._saved_rows: set[tuple[str, bytes]] = set()  # job and step
 
-    async def save(self, changes: list[Change]) -> list[bool]:
+    def on_commit(self, commit: Commit) -> None:
+        changes = commit.changes
         rows = [change for change in changes if isinstance(change, RowChange)]
         steps = [step for change in changes for step in self._steps(change)]
         ends = [(change.key, job_id, outcome) for change in rows for job_id, outcome in _ends(change)]
         ended = [self.names[job_id] for _, job_id, _ in ends if job_id in self.names]
         if steps:
-            await self._reach(Boundary(f"after {steps[0]} has run, and before it is saved", is_in_step=True))
+            place = f"after {steps[0]} has run, and before it is saved"
+            self.boundaries.append(Boundary("kill before", commit.number, place, is_in_step=True))
+            self.boundaries.append(Boundary("kill after", commit.number, f"after {steps[0]} is saved"))
         elif ended:
-            await self._reach(Boundary(f"after {ended[0]} has ended, and before its outcome is saved"))
-        accepted = await super().save(changes)
-        for change, is_accepted in zip(changes, accepted, strict=True):
+            place = f"after {ended[0]} has ended, and before its outcome is saved"
+            self.boundaries.append(Boundary("kill before", commit.number, place))
+        for change, is_accepted in zip(changes, commit.accepted, strict=True):
             self._saved_rows.update(_rows_of_jobs(change) if is_accepted else ())
             for job_id, record in records_in(change.state).items():
                 self._name(change.key, job_id, record.name)
         for worker, job_id, (method, status, value) in ends:
             details = [decode(value)] if status == "done" else value or []
             self.outcomes[self._name(worker, job_id, method)] = (status, *details)
-        if steps:
-            await self._reach(Boundary(f"after {steps[0]} is saved"))
-        return accepted
-
-    async def _reach(self, boundary: Boundary) -> None:
-        self.boundaries.append(boundary)
-        if len(self.boundaries) - 1 == self._kill_at:
-            self._kill()
-            await asyncio.get_running_loop().create_future()
 
     def _steps(self, change: Change) -> Iterator[str]:
         """Name the steps that this change saves."""
