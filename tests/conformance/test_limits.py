@@ -108,7 +108,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "arguments of one message": [of("constants.STATE_BYTES_MAX") / MIB],
         "items that a [reader": [
-            of("otp.durable.rows.collection.PAGE_ROWS"),
+            of("otp.durable.rows.reader.PAGE_ROWS"),
             of("stores.row_store.PAGE_BYTES_MAX") / MIB,
         ],
         "items of Logs that are pushed": [

@@ -7,9 +7,10 @@ from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import readable_value, shown
+from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of
 from zmqcluster.otp.durable.state_entries import entry_of
-from zmqcluster.stores.row_store import RowRange, RowStore
+from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 
 __all__ = ["ReadableRows"]
@@ -38,15 +39,14 @@ class ReadableRows:
 
     async def overviews(self, store: RowStore, key: Key, life: int) -> dict[str, dict[str, Any]]:
         """Return the summaries with the size and the last items; those of a Table are pairs of key and value."""
-        found = self.summaries()
+        found, reader = self.summaries(), RowReader(store, key, life)
         for name, head in self.attributes.items():
-            wanted = RowRange(key, life, head.collection, *head.key_range, LAST_COUNT, is_reversed=True)
-            (page,) = await store.read_rows([wanted])
+            page = await reader.page(head.collection, *head.key_range, LAST_COUNT, is_reversed=True)
             last = [self.fields_of(head.collection, *row) for row in reversed(page.items)]
             if head.type == LOG:
                 found[name]["last"] = [each.get("value") for each in last]
             else:
-                found[name]["count"] = (await store.count_rows([wanted]))[0]
+                found[name]["count"] = await reader.count(head.collection, *head.key_range)
                 found[name]["last"] = [[each.get("key"), each.get("value")] for each in last]
         return found
 

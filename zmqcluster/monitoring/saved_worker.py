@@ -11,7 +11,6 @@ import heapq
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any, TypeVar
 
 from zmqcluster.core import decode
@@ -20,17 +19,18 @@ from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.native.codec import split_parts
 from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
-from zmqcluster.otp.durable.jobs.listing import JobInfo, jobs_in, records_in, rows_of_job
+from zmqcluster.otp.durable.jobs.listing import JobInfo, job_rows, jobs_in, records_in
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord, StepRecord
 from zmqcluster.otp.durable.mail.body import body_of
 from zmqcluster.otp.durable.mail.descriptions import describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of
 from zmqcluster.otp.durable.state_entries import is_placeholder
 from zmqcluster.otp.durable.state_format import decode_or_keep, noted_entries
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.wall_clock import wall_clock
-from zmqcluster.stores.row_store import Letter, RowRange, RowStore, Stage
+from zmqcluster.stores.row_store import Letter, RowStore, Stage
 from zmqcluster.stores.store import Key, Saved
 
 __all__ = ["load_saved", "saved_worker"]
@@ -59,7 +59,7 @@ async def saved_worker(key: Key, values: ShownValues) -> Fields:
     """
     saved, writer = await load_saved(key), current_writer()
     entries = {} if saved.state is None else noted_entries(saved.state)
-    own = {
+    own: Fields = {
         name: decode_or_keep(entries[name])
         for name in (LIFE, ROWS, ALARMS, REPEATS, *RETRIES.values())
         if name in entries
@@ -79,10 +79,10 @@ async def saved_worker(key: Key, values: ShownValues) -> Fields:
         "has_more_mail": False,
     }
     if isinstance(store := writer.store, RowStore) and writer.stage is not Stage.NO_ROWS:
-        for name, head in heads_of(own).items():
-            found["collections"].append(await _collection(store, key, own.get(LIFE), name, head, values))
-        jobs, records, life = jobs_in(saved.state), records_in(saved.state), own.get(LIFE)
-        found["jobs"] = [await _job(store, key, life, job, records[job.id], values) for job in jobs[:JOBS_SHOWN]]
+        reader = RowReader(store, key, own.get(LIFE, 0), writer.queries.ask)
+        found["collections"] = [await _collection(reader, *each, values) for each in heads_of(own).items()]
+        jobs, records = jobs_in(saved.state), records_in(saved.state)
+        found["jobs"] = [await _job(reader, job, records[job.id], values) for job in jobs[:JOBS_SHOWN]]
         found["jobs_count"] = len(jobs)
         letters = await _query(lambda: _first_letters(store, key))
         found["mail"] = [await _letter(letter, values) for letter in letters[:LISTED_MAX]]
@@ -120,14 +120,14 @@ def _alarms(own: Fields, timeouts: bytes | None) -> list[Fields]:
     ]
 
 
-async def _collection(store: RowStore, key: Key, life: Any, name: str, head: Head, values: ShownValues) -> Fields:
+async def _collection(reader: RowReader, name: str, head: Head, values: ShownValues) -> Fields:
     """Return the size of a Log and its last items, or those of a Table and its first rows."""
-    queries, is_log = current_writer().queries, head.type == LOG
-    wanted = RowRange(key, life, head.collection, *head.key_range, ROWS_SHOWN, is_reversed=is_log)
-    count = head.end - head.start if is_log else await queries.ask(store.count_rows, wanted)
+    is_log = head.type == LOG
+    count = head.end - head.start if is_log else await reader.count(head.collection, *head.key_range)
     rows = []
     if count and not values.hidden_by:
-        for encoded_key, value in sorted((await queries.ask(store.read_rows, wanted)).items):
+        page = await reader.page(head.collection, *head.key_range, ROWS_SHOWN, is_reversed=is_log)
+        for encoded_key, value in sorted(page.items):
             row_key = head.decode_key(encoded_key)
             names = row_key if isinstance(row_key, tuple) else (row_key,)
             shown_key = str(row_key) if is_log else values.key(row_key, name)
@@ -136,12 +136,11 @@ async def _collection(store: RowStore, key: Key, life: Any, name: str, head: Hea
     return {"name": name, "type": "Log" if is_log else "Table", "count": count, "start": head.start, "rows": rows}
 
 
-async def _job(store: RowStore, key: Key, life: Any, job: JobInfo, record: JobRecord, values: ShownValues) -> Fields:
+async def _job(reader: RowReader, job: JobInfo, record: JobRecord, values: ShownValues) -> Fields:
     """Return a job with its last steps. Their rows are ordered by name, so all are read."""
     arguments, steps_count = None, 0
     last: list[tuple[int, str, StepRecord]] = []
-    read = partial(current_writer().queries.ask, store.read_rows)
-    async for name, row in rows_of_job(read, key, life, job.id, record):
+    async for name, row in job_rows(reader, job.id, record):
         if not name:
             arguments = values.arguments(job.name, row)
             continue

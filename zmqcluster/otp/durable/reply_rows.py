@@ -33,9 +33,9 @@ from zmqcluster.otp.durable.kept_replies import (
 from zmqcluster.otp.durable.known_keys import KEYS_MAX, KnownKeys
 from zmqcluster.otp.durable.pending_rows import PendingRows
 from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations, prefix_of
+from zmqcluster.otp.durable.rows.server_rows import reader_of
 from zmqcluster.otp.durable.state_format import REPLIES, decode_or_keep
 from zmqcluster.otp.durable.tracked_state import TrackedState
-from zmqcluster.stores.row_store import RowRange
 
 __all__ = ["ReplyRows", "RowsOfKey"]
 
@@ -55,6 +55,11 @@ def _suffix_of(key: str, method: int) -> bytes:
     return method.to_bytes(4) + b"r" * key.endswith(REFUSED)
 
 
+def _range(generation: int, digest: bytes) -> tuple[bytes, bytes]:
+    start = prefix_of(generation) + digest
+    return start, start + AFTER_ALL
+
+
 class RowsOfKey(dict[bytes, bytes]):
     """The rows of one idempotency key, by the part of their key that follows the digest."""
 
@@ -69,11 +74,15 @@ class RowsOfKey(dict[bytes, bytes]):
 class ReplyRows:
     """The replies of one running server. Its state is settled between a ``keep`` and the next ``read``."""
 
-    __slots__ = ("_clock", "_known", "_may_load", "_prefetched", "_queries_count", "_rows", "_state", "_window_s")
+    __slots__ = (
+        *("_clock", "_known", "_may_load", "_prefetched", "_queries_count"),
+        *("_reader", "_rows", "_state", "_window_s"),
+    )
 
     def __init__(self, state: TrackedState, rows: PendingRows, window_s: float) -> None:
         self._state = state
         self._rows = rows
+        self._reader = reader_of(state)
         self._window_s = window_s
         self._clock = hash64(f"{state.pid.node} {state.pid.incarnation}".encode()) >> 1
         self._known = KnownKeys()
@@ -108,14 +117,8 @@ class ReplyRows:
                 await self._prefetch(digest, numbers)
         found = RowsOfKey()
         if self._prefetched.pop(digest, True):
-            ranges = [self._range(number, digest) for number in numbers]
-            for wanted, page in zip(ranges, await self._ask(self._state.writer.store.read_rows, ranges), strict=True):
-                while True:
-                    found.update((row_key[DIGEST.stop :], value) for row_key, value in page.items)
-                    if not page.may_have_more:
-                        break
-                    rest = wanted._replace(start=page.items[-1][0] + b"\0")
-                    page = await self._rows.query(self._state.writer.store.read_rows, rest)
+            async for row_key, value in self._reader.scan(REPLIES, *[_range(number, digest) for number in numbers]):
+                found[row_key[DIGEST.stop :]] = value
         return found
 
     def keep(self, key: str, record: ReplyRecord, reply: Any) -> None:
@@ -153,7 +156,9 @@ class ReplyRows:
         return self._may_load and self._queries_count * ROWS_PER_QUERY >= count and self._known.has_room_for(count + 1)
 
     async def _load_keys(self, numbers: list[int]) -> None:
-        pages = await self._ask(self._state.writer.store.read_rows, [self._range(number, b"") for number in numbers])
+        pages = await asyncio.gather(
+            *[self._reader.page(REPLIES, *_range(number, b""), KEYS_MAX) for number in numbers]
+        )
         self._queries_count = 0
         self._may_load = not any(page.may_have_more for page in pages)  # else its replies are too large for that
         if self._may_load:
@@ -164,8 +169,8 @@ class ReplyRows:
         wanted = [digest, *map(_digest_of, islice(self._waiting_keys(), PREFETCH_MAX))]
         answers = {each: self._prefetched[each] for each in wanted if each in self._prefetched}
         asked = [each for each in dict.fromkeys(wanted) if each not in answers]
-        ranges = [self._range(number, each) for each in asked for number in numbers]
-        counts = iter(await self._ask(self._state.writer.store.count_rows, ranges))
+        ranges = [_range(number, each) for each in asked for number in numbers]
+        counts = iter(await asyncio.gather(*[self._reader.count(REPLIES, *each) for each in ranges]))
         self._prefetched = answers | {each: sum(islice(counts, len(numbers))) > 0 for each in asked}
 
     def _waiting_keys(self) -> Iterator[str]:
@@ -175,10 +180,3 @@ class ReplyRows:
                     yield key
                 case _:
                     pass
-
-    def _range(self, number: int, digest: bytes) -> RowRange:
-        start = prefix_of(number) + digest
-        return RowRange(self._state.store_key, self._rows.life, REPLIES, start, start + AFTER_ALL, KEYS_MAX)
-
-    async def _ask(self, request: Any, ranges: list[RowRange]) -> list[Any]:
-        return await asyncio.gather(*(self._state.writer.queries.ask(request, each) for each in ranges))

@@ -1,21 +1,19 @@
 """Read-only views of the Logs and Tables in a saved state, for ``zc.states``. They read nothing until they are asked.
 
-A view has the positions of its state, and reads the rows as they are at the time of the read. After each page it checks
-that the rows still belong to the server, so that their removal does not look like their end.
+A view has the positions of its state, and reads the rows as they are at the time of the read.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from typing import Any
+from typing import Any, NoReturn
 
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.collection import PAGE_ROWS
-from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, decode_value, heads_of, position_key
-from zmqcluster.otp.durable.rows.table_keys import prefix_range
-from zmqcluster.otp.durable.state_entries import entry_of
-from zmqcluster.stores.row_store import RowRange, RowStore
+from zmqcluster.otp.durable.rows.collection import RowSource
+from zmqcluster.otp.durable.rows.log import Log
+from zmqcluster.otp.durable.rows.stored_format import LOG, Head, heads_of, saved_heads
+from zmqcluster.otp.durable.rows.table import Table
+from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 
 __all__ = ["SavedLog", "SavedTable", "saved_collections"]
@@ -23,93 +21,57 @@ __all__ = ["SavedLog", "SavedTable", "saved_collections"]
 
 def saved_collections(store: RowStore, key: Key, entries: dict[str, Any]) -> dict[str, SavedLog | SavedTable]:
     """Return a view of each Log and Table in the entries of a state, by the name of its attribute."""
+    life = entries.get(LIFE, 0)
     return {
-        name: (SavedLog if head.type == LOG else SavedTable)(store, key, entries.get(LIFE, 0), name, head)
+        name: (SavedLog._of if head.type == LOG else SavedTable._of)(SavedRows(store, key, life, head), name)
         for name, head in heads_of(entries).items()
     }
 
 
-class SavedRows:
-    """Base class of the views. Reads raise OSError if the store is unreachable, and UsageError if the rows are gone."""
+class SavedRows(RowSource):
+    """The source of one view. Reads raise OSError if the store is unreachable, and UsageError if the rows are gone."""
 
-    def __init__(self, store: RowStore, key: Key, life: int, name: str, head: Head) -> None:
-        self._store, self._key, self._life, self._name, self._head = store, key, life, name, head
+    def __init__(self, store: RowStore, key: Key, life: int, head: Head) -> None:
+        super().__init__(store, key, life)
+        self._head = head
+        self._trimmed_to = head.start
 
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._name} of {self._key.kind} {self._key.name!r}>"
+    def head(self, name: str) -> list[Any]:
+        return list(self._head)
 
-    def _range(self, start: bytes, end: bytes) -> RowRange:
-        return RowRange(self._key, self._life, self._head.collection, start, end, PAGE_ROWS)
+    def place(self, name: str) -> str:
+        return f"{name} of {self.key.kind} {self.key.name!r}"
 
-    async def _read(self, start: bytes, end: bytes) -> AsyncIterator[tuple[bytes, Any]]:
-        while self._life and start < end:
-            (page,) = await self._store.read_rows([self._range(start, end)])
-            await self._check()
-            for key, value in page.items:
-                yield key, decode_value(value)
-            start = page.items[-1][0] + b"\0" if page.may_have_more else end
+    def has_rows(self) -> bool:
+        return self.life != 0
 
-    async def _check(self) -> None:
-        (saved,) = await self._store.load([self._key])
-        heads = heads_of({ROWS: entry_of(saved.state, ROWS) or {}}).values()
-        if entry_of(saved.state, LIFE) != self._life or all(each.collection != self._head.collection for each in heads):
-            raise UsageError(f"{self!r} was cleared, forgotten or replaced since zc.states() read it: read it again")
+    async def confirm(self, name: str) -> None:
+        (saved,) = await self.store.load([self.key])
+        life, heads = saved_heads(saved.state)
+        head = next((each for each in heads.values() if each.collection == self._head.collection), None)  # or renamed
+        if life != self.life or head is None or head.end < self._head.end:  # only a restore takes the end back
+            raise UsageError(
+                f"{self.place(name)} was cleared, forgotten or replaced since zc.states() read it: read it again"
+            )
+        self._trimmed_to = max(self._trimmed_to, head.start)
 
+    def trimmed_to(self, name: str) -> int:
+        return self._trimmed_to
 
-class SavedLog(SavedRows):
-    """The reading methods of ``Log``. Items that were trimmed since the state was read may be missing."""
-
-    @property
-    def start(self) -> int:
-        return self._head.start
-
-    @property
-    def end(self) -> int:
-        return self._head.end
-
-    def __len__(self) -> int:
-        return self.end - self.start
-
-    async def __aiter__(self) -> AsyncIterator[Any]:
-        async for _, item in self._read(*self._head.key_range):
-            yield item
-
-    async def slice(self, start: int = 0, stop: int | None = None) -> list[Any]:
-        """Return the items with ``start <= position < stop`` that exist."""
-        if min(start, stop or 0) < 0:
-            raise UsageError("a position is at least 0: the end of a Log is read with last(count)")
-        start, stop = min(max(start, self.start), self.end), self.end if stop is None else min(stop, self.end)
-        return [item async for _, item in self._read(position_key(start), position_key(stop))]
-
-    async def get(self, position: int, default: Any = None) -> Any:
-        """Return the item at ``position``, or ``default``."""
-        return next(iter(await self.slice(position, position + 1)), default)
-
-    async def last(self, count: int) -> list[Any]:
-        """Return the last ``count`` items, the oldest first."""
-        return await self.slice(max(0, self.end - count))
+    def writable(self, name: str) -> NoReturn:
+        raise UsageError(f"{self.place(name)} is read-only in zc.states(): change it in a handler of its server")
 
 
-class SavedTable(SavedRows):
-    """The reading methods of ``Table``. Entries may be newer than the state."""
+class SavedLog(Log[Any]):
+    """Unlike a Log it allows ``==``, because a program may compare each value of a state."""
 
-    async def get(self, key: Any, default: Any = None) -> Any:
-        """Return the value of ``key``, or ``default``."""
-        start = self._head.encode_key(key)
-        return next(iter([value async for _, value in self._read(start, start + b"\0")]), default)
+    __eq__, __hash__ = object.__eq__, object.__hash__
 
-    async def items(self, *, prefix: Any = None) -> AsyncIterator[tuple[Any, Any]]:
-        """Iterate over the entries by key, or over those with ``prefix``."""
-        async for key, value in self._read(*self._bounds(prefix)):
-            yield self._head.decode_key(key), value
 
-    async def count(self, *, prefix: Any = None) -> int:
-        """Return the number of entries, or of those with ``prefix``."""
-        if not self._life:
-            return 0
-        (count,) = await self._store.count_rows([self._range(*self._bounds(prefix))])
-        await self._check()
-        return count
+class SavedTable(Table[Any, Any]):
+    """Unlike a Table it allows ``==`` and ``if``, because a program may test each value of a state."""
 
-    def _bounds(self, prefix: Any) -> tuple[bytes, bytes]:
-        return self._head.key_range if prefix is None else prefix_range(prefix)
+    __eq__, __hash__ = object.__eq__, object.__hash__
+
+    def __bool__(self) -> bool:
+        return True

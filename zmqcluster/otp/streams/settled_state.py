@@ -1,8 +1,7 @@
 """A durable server's state as its last finished handler has left it, for a stream that runs beside the mailbox.
 
 Attributes are decoded from the bytes that go to the store, so they never show half of a handler's change. A change to
-such a copy would not be saved, and is an error at the next ``yield``. Logs and Tables read through this object, which
-takes the place of the server's SavedState and PendingRows, and has no uncommitted writes.
+such a copy would not be saved, and is an error at the next ``yield``. Logs and Tables have the heads of those bytes.
 """
 
 from __future__ import annotations
@@ -13,6 +12,8 @@ from typing import Any, NamedTuple, NoReturn
 from zmqcluster.core import encode
 from zmqcluster.errors import EncodeError, UsageError
 from zmqcluster.otp.durable.fields import IMMUTABLE
+from zmqcluster.otp.durable.rows.collection import RowId
+from zmqcluster.otp.durable.rows.server_rows import ServerRows
 from zmqcluster.otp.durable.rows.stored_format import ROWS
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import decode_entries
@@ -46,19 +47,20 @@ class SettledState:
         self._entries: dict[str, Any] = {}
         self._copies: dict[str, Copy] = {}
         self._older_copies: deque[Copy] = deque(maxlen=OLDER_COPIES_MAX)
-        self.fields, self.store_key, self.pid, self.writer = state.fields, state.store_key, state.pid, state.writer
-        self.is_current = state.is_current
 
     def read(self, name: str) -> Any:
-        if name in self.fields.collections:
-            return self.fields.collections[name].cls._of(self, name)
+        if (declared := self._state.fields.collections.get(name)) is not None:
+            return declared.cls._of(SettledRows(self._state, self), name)
         return self._watched(name)
 
-    def _watched(self, name: str) -> Any:
+    def entries(self) -> dict[str, Any]:
         if self._encoded is not self._state.encoded:
             self._encoded = self._state.encoded
             self._entries = decode_entries(self._encoded)
-        value, before = self._entries.get(name), self._copies.get(name)
+        return self._entries
+
+    def _watched(self, name: str) -> Any:
+        value, before = self.entries().get(name), self._copies.get(name)
         if type(value) not in IMMUTABLE and (before is None or before.value is not value):
             if before is not None:
                 self._check(before)
@@ -84,30 +86,22 @@ class SettledState:
             "make the change in a @zc.call method, and write `await self.that_method(...)` in the stream"
         )
 
-    # --- for a Collection
 
-    has_crashed = False
-    unsettled = None
-    reads = ()
+class SettledRows(ServerRows):
+    """The source of a stream's Log or Table: that of its server, without what the running handler has written."""
 
-    @property
-    def rows(self) -> SettledState:
-        return self
+    def __init__(self, state: SavedState, settled: SettledState) -> None:
+        super().__init__(state)
+        self._settled = settled
 
-    @property
-    def extra_fields(self) -> dict[str, Any]:
-        self._watched(ROWS)
-        return self._entries
+    def head(self, name: str) -> list[Any]:
+        head: list[Any] | None = self._settled.entries().get(ROWS, {}).get(name)
+        if head is None:
+            raise UsageError(f"{self.place(name)} was dropped or renamed by code_change")
+        return head
 
-    @property
-    def life(self) -> int:
-        return self._state.pending_rows().life
+    def own_writes(self) -> dict[RowId, bytes | None]:
+        return {}
 
-    def is_running_now(self) -> bool:
-        return False
-
-    async def query(self, request: Any, query: Any) -> Any:
-        return await self._state.pending_rows().query(request, query)
-
-    def reserve(self, size_bytes: int, what: str, name: str) -> NoReturn:
-        raise self.refusal(ROWS)
+    def writable(self, name: str) -> NoReturn:
+        raise self._settled.refusal(ROWS)

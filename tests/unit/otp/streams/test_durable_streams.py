@@ -51,6 +51,11 @@ class Meter(zc.GenServer, durable="streamed_meters"):
             await asyncio.sleep(1)
 
     @zc.stream
+    async def entries(self):
+        async for entry in self.table.items():
+            yield entry
+
+    @zc.stream
     async def totals(self):
         yield zc.own_key()
         while True:
@@ -105,6 +110,12 @@ async def test_a_stream_never_sees_half_of_a_handler(meter):
     adding = asyncio.create_task(meter.add(2, pause_s=2.5))
     assert [await anext(stream) for _ in range(3)] == [(1, [1], 1), (1, [1], 1), (3, [1, 2], 2)]
     await adding
+
+
+async def test_a_stream_iterates_over_a_table(meter):
+    await meter.add(1)
+    await meter.add(2)
+    assert [entry async for entry in meter.entries()] == [("1", 1), ("2", 2)]
 
 
 async def test_an_item_waits_for_the_commit_that_it_shows(meter, node):

@@ -1,12 +1,13 @@
-"""Feed: what the readers of one log share on a node: the items that were pushed lately, and their looks at the store.
+"""Feed: what the readers of one log share on a node: the items that were pushed lately, and their reads of the store.
 
     in the store                    │ first                  │ end
     … 38  39  40  41  42  43  44  45│ 46  47  48  49  50  51 │
-          ^ looks at the store             ^ takes these       ^ waits
+          ^ reads the store                ^ takes these       ^ waits
 
-A look gives a cursor the *version* that the feed had when the look was asked for. The version grows whenever the store
+A read gives a cursor the *version* that the feed had when the read was asked for. The version grows whenever the store
 may have items that were not pushed. A reader at the end waits only while its version is the present one, and takes
-pushed items only if it has looked since their instance of the worker began to push: a restore may lie in between.
+pushed items only if it has read the store since their instance of the worker began to push: a restore may lie
+in between.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ from functools import partial
 from typing import NamedTuple
 
 from zmqcluster.cluster.workers.follow.log_pages import Address, Cursor, LogPage
-from zmqcluster.cluster.workers.follow.looks import Looks
-from zmqcluster.otp.durable.rows.collection import PAGE_ROWS
+from zmqcluster.cluster.workers.follow.read_queue import ReadQueue
+from zmqcluster.otp.durable.rows.reader import PAGE_ROWS
 
 __all__ = ["UNCHECKED", "Feed", "Place", "Waiter"]
 
-UNCHECKED = -1  # the version of a cursor that must look at the store next; so is every negative one
+UNCHECKED = -1  # the version of a cursor that must read the store next; so is every negative one
 
 
 class Place(NamedTuple):
@@ -53,27 +54,27 @@ class Feed:
     """``versions`` counts for all feeds of the node, because a slow reader may outlast its feed."""
 
     __slots__ = (
-        *("_address", "_first", "_is_used", "_looking", "_looks", "_source"),
+        *("_address", "_first", "_is_used", "_reading", "_reads", "_source"),
         *("_trusted_from", "_values", "_version", "_versions", "_waiting"),
     )
 
-    def __init__(self, address: Address, looks: Looks, versions: Iterator[int]) -> None:
+    def __init__(self, address: Address, reads: ReadQueue, versions: Iterator[int]) -> None:
         self._address = address
-        self._looks = looks
+        self._reads = reads
         self._versions = versions
         self._version = self._trusted_from = next(versions)
         self._source: tuple[object, int | None] = (None, None)  # of the pushed items: an instance, and the life
         self._first = 0
         self._values: list[bytes] = []
         self._waiting: dict[Place, list[Waiter]] = {}
-        self._looking: dict[Place, None] = {}
+        self._reading: dict[Place, None] = {}
         self._is_used = True
 
     def ask(self, place: Place) -> Waiter:
         """Return the request for the page after ``place``, which may be done already."""
         self._is_used = True
         if place.version < 0:
-            place = Place(place.cursor, -self._looks.round)  # it shares no look that has begun before this moment
+            place = Place(place.cursor, -self._reads.round)  # it shares no read that has begun before this moment
         waiter = Waiter()
         self._serve(place, [waiter])
         return waiter
@@ -89,7 +90,7 @@ class Feed:
         self._serve_all()
 
     def doubt(self, *, is_routine: bool = False) -> None:
-        """A push may have been lost: have each reader look at the store before it waits any longer."""
+        """A push may have been lost: have each reader read the store before it waits any longer."""
         self._version = next(self._versions)
         self._serve_all(is_routine=is_routine)
 
@@ -128,15 +129,15 @@ class Feed:
             return
         if (others := self._waiting.setdefault(place, waiters)) is not waiters:
             others += waiters
-        if (version != self._version or (is_pushed_life and offset < 0)) and place not in self._looking:
-            self._looking[place] = None
-            on_look = partial(self._on_look, place, self._version, self._first + len(self._values))
+        if (version != self._version or (is_pushed_life and offset < 0)) and place not in self._reading:
+            self._reading[place] = None
+            on_read = partial(self._on_read, place, self._version, self._first + len(self._values))
             if version < self._trusted_from:  # a store that has gone back in time may have reached that revision again
                 cursor = cursor._replace(idle_revision=None)
-            self._looks.ask(self._address, cursor, on_look, is_routine=is_routine)
+            self._reads.ask(self._address, cursor, on_read, is_routine=is_routine)
 
-    def _on_look(self, place: Place, version: int, pushed_end: int, page: LogPage) -> None:
-        del self._looking[place]
+    def _on_read(self, place: Place, version: int, pushed_end: int, page: LogPage) -> None:
+        del self._reading[place]
         version = UNCHECKED if page.has_more else version
         if (waiters := self._waiting.pop(place, None)) is None:
             return
@@ -144,7 +145,7 @@ class Feed:
             _finish(waiters, page, version)
             return
         if version >= self._trusted_from and (page.cursor.next or 0) < pushed_end:
-            # The store has lost what was pushed before the look, as by a restore: nobody may take it or look for it.
+            # The store has lost what was pushed before the read, as by a restore: nobody may take it or ask for it.
             self._source, self._first, self._values = (None, None), 0, []
         self._serve(Place(page.cursor, version), waiters)
 

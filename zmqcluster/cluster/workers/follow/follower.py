@@ -10,8 +10,8 @@ from itertools import count
 
 from zmqcluster.cluster.workers.follow.feed import Feed
 from zmqcluster.cluster.workers.follow.log_pages import Address
-from zmqcluster.cluster.workers.follow.looks import Looks
 from zmqcluster.cluster.workers.follow.publisher import FOLLOWER, PUBLISHER, Push, bytes_of, nodes_that_follow, tell
+from zmqcluster.cluster.workers.follow.read_queue import ReadQueue
 from zmqcluster.core import LocalMessage, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import NoMember
@@ -34,11 +34,11 @@ STOPPED = "stopped"  # the problem of a page when the node stops
 
 
 class CheckDue(LocalMessage):
-    """It is time for the periodic look at the store."""
+    """It is time for the periodic check of the store."""
 
 
 class DoubtDue(LocalMessage):
-    """It is time for the second look after a NodeDown."""
+    """It is time for the second check after a NodeDown."""
 
 
 def follower_of(kind: str) -> Follower:
@@ -65,7 +65,7 @@ class Follower:
         self._kind = kind
         self._scheduler = scheduler = current_scheduler()
         self._versions = scheduler.node_local.setdefault(VERSIONS, count())
-        self._looks = Looks(kind)
+        self._reads = ReadQueue(kind)
         self._added: list[Address] = []  # not announced yet
         self._informed: dict[str, None] = {}  # the nodes that were told of all other feeds
         self._pushed_bytes = 0
@@ -73,7 +73,7 @@ class Follower:
 
     def feed(self, address: Address) -> Feed:
         if (feed := self.feeds.get(address)) is None:
-            feed = self.feeds[address] = Feed(address, self._looks, self._versions)
+            feed = self.feeds[address] = Feed(address, self._reads, self._versions)
             if not self._added:
                 self._scheduler.loop.call_soon(self._announce, [], context=self._scheduler.context)
             self._added.append(address)
@@ -82,8 +82,8 @@ class Follower:
     async def _run(self) -> None:
         register(FOLLOWER + self._kind)
         node().monitor_nodes(current_pid(), node_type="all")
-        looks = spawn_link(self._looks.run)
-        register(f"zmqcluster.looks:{looks!r}", looks)  # so a test does not report it as its own leak
+        reads = spawn_link(self._reads.run)
+        register(f"zmqcluster.log_reads:{reads!r}", reads)  # so a test does not report it as its own leak
         self._check_later()
         try:
             while self.feeds:
@@ -93,15 +93,15 @@ class Follower:
             for feed in self.feeds.values():
                 feed.fail(STOPPED, "this node stops")
             self.feeds.clear()
-        unlink(looks)
-        exit(looks, Shutdown("no readers"))
+        unlink(reads)
+        exit(reads, Shutdown("no readers"))
 
     def _on_message(self, message: object) -> None:
         match message:
             case ("items", list(pushes)):
                 self._on_pushes(pushes)
             case ("following", str(host), list(addresses)):  # what it has committed before is in the store
-                self._looks.on_host(host)
+                self._reads.on_host(host)
                 for address in addresses:
                     if (feed := self.feeds.get(address)) is not None:
                         feed.doubt()
@@ -110,8 +110,8 @@ class Follower:
                 self._announce([])
             case NodeDown(node=peer):
                 self._informed.pop(peer, None)
-                if peer in self._looks.hosts:
-                    del self._looks.hosts[peer]
+                if peer in self._reads.hosts:
+                    del self._reads.hosts[peer]
                     self._doubt_all()
                     send_after(LATE_COMMIT_S, self._pid, DoubtDue())
             case DoubtDue():

@@ -7,14 +7,11 @@ from itertools import starmap
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DecodeError
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.collection import PAGE_ROWS
-from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of, position_key
-from zmqcluster.otp.durable.state_format import noted_entries
+from zmqcluster.otp.durable.rows.reader import PAGE_ROWS, RowReader
+from zmqcluster.otp.durable.rows.stored_format import LOG, Head, position_key, saved_heads
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.stores.row_store import RowRange, Stage
+from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.sql_rows import FORGET_STEP
 from zmqcluster.stores.store import Key, Saved
 
@@ -85,7 +82,9 @@ async def _read_page(key: Key, attribute: str, cursor: Cursor, saved: Saved) -> 
         writer.check_stores()
         if writer.stage is Stage.NO_ROWS:
             return _without_rows(cursor)
-        life, head = _head_of(saved, attribute)
+        life, heads = saved_heads(saved.state)
+        if (head := heads.get(attribute)) is None or head.type != LOG:
+            head = Head(LOG, "")
         if (problem := _check(cursor, life_of(life, head.collection), saved.revision, head)) is not None:
             return problem
         if head.end == 0:
@@ -94,14 +93,6 @@ async def _read_page(key: Key, attribute: str, cursor: Cursor, saved: Saved) -> 
         return await _read_rows(key, life, head, cursor, saved.revision)
     except Exception as error:
         return _failed(cursor, error)
-
-
-def _head_of(saved: Saved, attribute: str) -> tuple[int, Head]:
-    """The other attributes are not decoded: their classes may be unknown here."""
-    encoded = {} if saved.state is None else noted_entries(saved.state)
-    entries: dict[str, Any] = {name: decode(encoded[name]) for name in (LIFE, ROWS) if name in encoded}
-    head = heads_of(entries).get(attribute)
-    return entries.get(LIFE, 0), head if head is not None and head.type == LOG else Head(LOG, "")
 
 
 def _check(cursor: Cursor, life: int, revision: int, head: Head) -> LogPage | None:
@@ -120,11 +111,11 @@ def _check(cursor: Cursor, life: int, revision: int, head: Head) -> LogPage | No
 async def _read_rows(key: Key, life: int, head: Head, cursor: Cursor, revision: int) -> LogPage:
     """The item before the cursor is read too, to compare it. A commit may have deleted rows since ``revision``."""
     writer = current_writer()
-    store: Any = writer.store
+    reader = RowReader(writer.store, key, life, writer.queries.ask)
     position = head.start if cursor.next is None else cursor.next
     first = max(head.start, position - (cursor.checksum is not None))
-    wanted = RowRange(key, life, head.collection, position_key(first), position_key(head.end), PAGE_ROWS)
-    found, is_full = await writer.queries.ask(store.read_rows, wanted) if first < head.end else ([], False)
+    keys = position_key(first), position_key(head.end)
+    found, is_full = await reader.page(head.collection, *keys, PAGE_ROWS) if first < head.end else ([], False)
     rows: dict[int, bytes] = {int.from_bytes(row_key): value for row_key, value in found}
     if position - 1 in rows and crc32(rows[position - 1]) != cursor.checksum:
         return LogPage(
@@ -140,7 +131,7 @@ async def _read_rows(key: Key, life: int, head: Head, cursor: Cursor, revision: 
         return LogPage(cursor, values, position + len(values) < head.end)
     if is_full and list(rows) == [position - 1]:  # that item has filled the page
         return LogPage(cursor._replace(checksum=None), [], has_more=True)
-    if (await writer.queries.ask(store.load, key)).revision != revision:
+    if (await writer.queries.ask(writer.store.load, key)).revision != revision:
         return LogPage(cursor, [], has_more=True)
     problem = f"the store lacks the item {position}: was its state copied or restored without its rows?"
     return LogPage(cursor, [], problem=CORRUPT, detail=problem)

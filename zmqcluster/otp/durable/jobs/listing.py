@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
 from zmqcluster.core import message
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord, Status, StepRecord, row_range
 from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.state_entries import entry_of
-from zmqcluster.stores.row_store import Page, RowRange, RowStore
+from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 
 __all__ = [
@@ -18,14 +20,13 @@ __all__ = [
     "StepInfo",
     "infos_of",
     "inline_rows",
+    "job_rows",
     "jobs_in",
     "records_in",
     "rows_of_job",
     "saved_jobs",
     "with_steps",
 ]
-
-PAGE_ROWS = 1_000
 
 
 @message(tag="durable.step")
@@ -85,18 +86,14 @@ def records_in(state: bytes | None) -> dict[str, JobRecord]:
 
 async def saved_jobs(store: RowStore, key: Key, state: bytes | None) -> list[JobInfo]:
     """Return the unfinished jobs of a stored state, with the steps that they have now. Raises DecodeError, OSError."""
-
-    async def read(wanted: RowRange) -> Page[tuple[bytes, bytes]]:
-        return (await store.read_rows([wanted]))[0]
-
-    jobs, life, records = [], entry_of(state, LIFE) or 0, records_in(state)
-    for job in jobs_in(state):
-        jobs.append(with_steps(job, [each async for each in rows_of_job(read, key, life, job.id, records[job.id])]))
-    return jobs
+    reader, records = RowReader(store, key, entry_of(state, LIFE) or 0), records_in(state)
+    return [
+        with_steps(job, [each async for each in job_rows(reader, job.id, records[job.id])]) for job in jobs_in(state)
+    ]
 
 
 def with_steps(job: JobInfo, rows: Iterable[tuple[str, bytes]]) -> JobInfo:
-    """Return a job with the steps in its rows, which are those of ``rows_of_job``."""
+    """Return a job with the steps in its rows, which are those of ``job_rows``."""
     steps: dict[tuple[int, str], StepInfo] = {}
     for name, row in rows:
         if name:
@@ -106,26 +103,20 @@ def with_steps(job: JobInfo, rows: Iterable[tuple[str, bytes]]) -> JobInfo:
 
 
 def inline_rows(record: JobRecord) -> dict[str, bytes]:
-    """Return the rows in a job's record, by the names that ``rows_of_job`` gives them."""
+    """Return the rows in a job's record, by the names that ``job_rows`` gives them."""
     return {name.decode("utf-8", "surrogatepass"): row for name, row in (record.inline or {}).items()}
 
 
-async def rows_of_job(
-    read: Callable[[RowRange], Awaitable[Page[tuple[bytes, bytes]]]],
-    key: Key,
-    life: int,
-    job_id: str,
-    record: JobRecord,
-) -> AsyncIterator[tuple[str, bytes]]:
+async def job_rows(reader: RowReader, job_id: str, record: JobRecord) -> AsyncIterator[tuple[str, bytes]]:
     """Iterate over the names and rows of a job's steps. The row of its arguments has the empty name."""
     for name, row in inline_rows(record).items():
         yield name, row
-    if record.room_bytes >= 0:
-        return
-    prefix, end = row_range(job_id)
-    start = prefix
-    while start < end:
-        page = await read(RowRange(key, life, JOBS, start, end, PAGE_ROWS))
-        for found, row in page.items:
-            yield found[len(prefix) :].decode(errors="surrogatepass"), row
-        start = page.items[-1][0] + b"\0" if page.may_have_more else end
+    if record.room_bytes < 0:
+        prefix, end = row_range(job_id)
+        async for key, row in reader.scan(JOBS, (prefix, end)):
+            yield key[len(prefix) :].decode(errors="surrogatepass"), row
+
+
+def rows_of_job(read: Any, key: Key, life: int, job_id: str, record: JobRecord) -> AsyncIterator[tuple[str, bytes]]:
+    store: Any = current_writer().store
+    return job_rows(RowReader(store, key, life, lambda _, wanted: read(wanted)), job_id, record)

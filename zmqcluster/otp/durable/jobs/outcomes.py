@@ -13,9 +13,10 @@ from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, en
 from zmqcluster.errors import NotSaved, Refusal
 from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome
 from zmqcluster.otp.durable.rows.garbage import delete_later
+from zmqcluster.otp.durable.rows.reader import key_after
+from zmqcluster.otp.durable.rows.server_rows import reader_of
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.process import spawn
-from zmqcluster.stores.row_store import RowRange
 
 __all__ = ["POLL_S", "UNKNOWN", "Outcomes"]
 
@@ -59,10 +60,9 @@ class Outcomes:
             if self._timer is None:
                 scheduler = current_scheduler()
                 self._timer = scheduler.loop.call_later(POLL_S, self._end_poll, context=scheduler.context.copy())
-        elif ENDED in entries and len(job_id) <= ID_LENGTH_MAX and job_id.isascii():
-            spawn(self._reply_from_store, caller(), job_id, entries[ENDED][0])
         else:
-            spawn(self._reply_from_store, caller(), job_id, -1)
+            may_exist = ENDED in entries and len(job_id) <= ID_LENGTH_MAX and job_id.isascii()
+            spawn(self._reply_from_store, caller(), job_id, entries[ENDED][0] if may_exist else -1)
         return NO_REPLY
 
     def close(self) -> None:
@@ -87,12 +87,9 @@ class Outcomes:
 
     async def _read(self, job_id: str, generation: int) -> Any:
         state = self._state
-        for each in (generation, generation - 1):
-            if each >= 0:
-                rows, key = state.pending_rows(), _key(each, job_id)
-                wanted = RowRange(state.store_key, rows.life, ENDED, key, key + b"\0")
-                for _, row in (await rows.query(state.writer.store.read_rows, wanted)).items:
-                    return decode(row)
+        for key in [_key(each, job_id) for each in (generation, generation - 1) if each >= 0]:
+            for _, row in (await reader_of(state).page(ENDED, key, key_after(key), 1)).items:
+                return decode(row)
         if not await state.is_current():  # a later instance may have the job
             raise NotSaved(*state.store_key)
         return UNKNOWN

@@ -13,6 +13,7 @@ from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.native.annotations import Scope, named_by
 from zmqcluster.otp.durable.rows.collection import Collection
 from zmqcluster.otp.durable.rows.log import Log
+from zmqcluster.otp.durable.rows.server_rows import rows_of
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS
 from zmqcluster.otp.durable.rows.table import Table
 
@@ -40,12 +41,13 @@ class CollectionAttribute:
             return self
         if server._durable is None:
             self._refuse_plain(server)
-        return self.cls._of(server._saved, self.name)
+        rows = server._saved.rows
+        return self.cls._of((rows and rows.reads) or rows_of(server._saved), self.name)
 
     def __set__(self, server: Any, value: object) -> None:
         if server._durable is None:
             self._refuse_plain(server)
-        if not (isinstance(value, self.cls) and self._rename(server, value._name)):
+        if not (type(value) is self.cls and self._rename(server, value._name)):
             raise UsageError(
                 f"{type(server).__qualname__}.{self.name} is a {self.cls.__name__}, which is never assigned: it "
                 f"begins empty, {INSTEAD[self.cls]}"
@@ -112,7 +114,7 @@ def install_collections(
 
 
 def _split(hint: Any, scope: Scope, depth: int = 0) -> tuple[Any, list[Any]]:
-    """Return the outer class of an annotation, and its arguments: ``Table`` and ``[str, Note]``."""
+    """Return the outer class of an annotation, and its arguments: ``Table`` and ``[str, Order]``."""
     text = getattr(hint, "__forward_arg__", hint)
     if depth > 8:  # an alias of itself
         return None, []

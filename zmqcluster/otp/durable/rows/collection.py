@@ -1,44 +1,93 @@
-"""Base class of Log and Table: a view of the rows of one attribute. It holds no rows, and caches none.
+"""Base classes of Log and Table, which are views: they hold no rows, cache none, and get them from a source.
 
-A write goes to the write set of the running handler. A read asks the store, which has all settled writes by then, lays
-the handler's own writes over the answer, and checks the revision: if that holds afterwards, no other instance has
-written the rows.
+    used in          source                              has own writes    after each read it checks
+    its server       server_rows.py                      the handler's     the revision
+    a stream         otp/streams/settled_state.py        no                the revision
+    ``zc.states``    otp/durable/saved_rows.py           no                that the stored state still has the rows
+
+A read asks the store, which has all settled writes by then, and lays the source's own writes over the answer.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Coroutine
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self, TypeVar
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.errors import DecodeError, EncodeError, ProcessExit, ServerExited, StateNotEncodable, UsageError
-from zmqcluster.exits import Superseded
+from zmqcluster.errors import DecodeError, EncodeError, StateNotEncodable, UsageError
 from zmqcluster.native.notes import Undecoded
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.handler_reads import StoredInRows, reads_of
+from zmqcluster.otp.durable.rows.reader import Row, RowReader
 from zmqcluster.otp.durable.rows.row_state import RowState
-from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS, decode_value, encode_value
-from zmqcluster.otp.durable.write_set import WriteSet
-from zmqcluster.stores.row_store import Page, RowRange
+from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS, START, decode_value, encode_value
+from zmqcluster.stores.row_store import Page
 
-__all__ = ["PAGE_ROWS", "VALUE_BYTES_MAX", "Collection", "Row"]
+__all__ = ["VALUE_BYTES_MAX", "Collection", "Iteration", "RowId", "RowSource"]
 
 VALUE_BYTES_MAX = 1024 * 1024
-PAGE_ROWS = 256
 
 T = TypeVar("T")
-Row = tuple[bytes, bytes]
+RowId = tuple[str, bytes]  # collection and key
 
 
-class Collection(StoredInRows):
+class RowSource(RowReader, ABC):
+    """The rows that belong to one state. ``name`` is always that of the attribute of a Log or a Table."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def head(self, name: str) -> list[Any]:
+        """Return the fields of its ``Head``."""
+
+    @abstractmethod
+    def place(self, name: str) -> str:
+        """Return what errors call it."""
+
+    @abstractmethod
+    def has_rows(self) -> bool:
+        """Whether this life has written any. If not, the store is not asked."""
+
+    @abstractmethod
+    async def confirm(self, name: str) -> None:
+        """Raise unless the rows that were just read belong to the state: their removal must not look like their end."""
+
+    @abstractmethod
+    def writable(self, name: str) -> RowState:
+        """Return the state that takes a write. Raises UsageError if the caller may not write."""
+
+    def trimmed_to(self, name: str) -> int:
+        """Return the position before which a Log has no items any more, as of the last ``confirm`` or later."""
+        start: int = self.head(name)[START]
+        return start
+
+    def own_writes(self) -> Mapping[RowId, bytes | None]:
+        """Return the writes that a read sees and the store lacks; None is a deletion."""
+        return {}
+
+    def settled_count(self) -> int:
+        """Return a number that grows when own writes pass to the store, which may outdate a page."""
+        return 0
+
+    def key_type(self, name: str) -> type[Any] | None:
+        """Return the type of the keys of a Table, if it is known."""
+        return None
+
+    def expect_await(self, read: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        """Return ``read``, which the program must await."""
+        return read
+
+    def on_read(self, collection: Collection, row: RowId, value: object) -> None:
+        """The program gets ``value``, and must not change it without writing it back."""
+
+
+class Collection:
     """Its head (stored_format.py) is in the extra fields of the state, and is saved and rolled back there."""
 
-    __slots__ = ("_name", "_state")
+    __slots__ = ("_name", "_source")
 
     _TYPE: ClassVar[str]
     _name: str
-    _state: RowState
+    _source: RowSource
 
     def __init__(self, *_: NoReturn) -> None:
         cls = type(self).__name__
@@ -49,11 +98,9 @@ class Collection(StoredInRows):
         )
 
     @classmethod
-    def _of(cls, state: RowState, name: str) -> Self:
+    def _of(cls, source: RowSource, name: str) -> Self:
         made = object.__new__(cls)
-        made._state, made._name = state, name
-        if state.rows is None or state.rows.reads is None:
-            reads_of(state)
+        made._source, made._name = source, name
         return made
 
     @classmethod
@@ -69,7 +116,7 @@ class Collection(StoredInRows):
         raise UsageError(f"{self!r} cannot be copied: its rows are in the store. Copy what you read from it")
 
     def _take_old_value(self, empty: object) -> Any:
-        server = current_scheduler().server_of(self._state.pid)
+        server = current_scheduler().server_of(self._source.writable(self._name).pid)
         old = vars(server).get(self._name, empty)
         if type(old) is Undecoded and old.error is not None:
             raise DecodeError(old.error.offset, f"{old.error.problem}, in {self._place}, whose state stays as it is")
@@ -78,15 +125,7 @@ class Collection(StoredInRows):
 
     @property
     def _place(self) -> str:
-        return f"{self._state.fields.cls.__qualname__}.{self._name}"
-
-    @property
-    def _head(self) -> list[Any]:
-        try:
-            head: list[Any] = self._state.extra_fields[ROWS][self._name]
-        except KeyError:
-            raise UsageError(f"{self!r} was dropped or renamed by code_change") from None
-        return head
+        return self._source.place(self._name)
 
     def _refuse(self, what: str, instead: str) -> NoReturn:
         raise UsageError(f"{what} does not work on {self!r}: {instead}".replace("self.…", f"self.{self._name}"))
@@ -103,70 +142,46 @@ class Collection(StoredInRows):
             raise StateNotEncodable(f"{self._place}[…]", problem)
         return encoded
 
-    def _writes(self, size_bytes: int = 0) -> WriteSet:
-        state = self._state
-        if not state.is_running_now():
-            self._check_other_task()
-        writes: WriteSet = state.rows.reserve(size_bytes, "a write to", self._name)
-        return writes
-
-    def _check_other_task(self) -> None:
-        """A task's write is saved as its change of an attribute is: with the handler, or else by the idle round."""
-        try:
-            asyncio.get_running_loop()
-        except RuntimeError:
-            raise UsageError(f"{self!r} is written by a thread: return the value to the handler instead") from None
-        if self._state.has_crashed or not current_scheduler().is_alive(self._state.pid):
-            raise UsageError(f"{self!r} is written by a task after its server has exited: send the server a message")
-
     def _put(self, collection: str, key: bytes, value: object, encoded: bytes | None) -> None:
-        self._writes(len(key) + len(encoded or b"")).put(collection, key, encoded)
-        reads = self._state.rows.reads
-        if reads.values:
-            reads.on_written((collection, key), value)
+        rows = self._source.writable(self._name).rows
+        rows.reserve(len(key) + len(encoded or b""), "a write to", self._name).put(collection, key, encoded)
+        if rows.reads.values:
+            rows.reads.on_written((collection, key), value)
 
     # --- reads
-
-    def _read(self, read: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-        if self._state.is_running_now():
-            self._state.rows.reads.expect_await(read)
-        return read
 
     def _decoded(self, collection: str, key: bytes, encoded: bytes, *, is_watched: bool = True) -> Any:
         try:
             value = decode_value(encoded)
         except DecodeError as error:
-            place = f"a row of {self._place} of {self._state.store_key.name!r}"
+            place = f"a row of {self._place} of {self._source.key.name!r}"
             raise DecodeError(error.offset, f"{error.problem}, in {place}, which stays as it is") from None
-        if is_watched and self._state.is_running_now():
-            self._state.rows.reads.on_read(self, (collection, key), value)
+        if is_watched:
+            self._source.on_read(self, (collection, key), value)
         return value
 
-    def _own_writes(self, collection: str, start: bytes, end: bytes) -> dict[bytes, bytes | None]:
-        writes = self._state.rows.unsettled
-        if writes is None:
-            return {}
-        return {key: value for (of, key), value in writes.written.items() if of == collection and start <= key < end}
-
-    def _range(self, collection: str, start: bytes, end: bytes, count_max: int = 1) -> RowRange:
-        return RowRange(self._state.store_key, self._state.rows.life, collection, start, end, count_max)
-
-    async def _stored(self, wanted: RowRange) -> Page[Row]:
-        """Return the first rows of a range as they are without the running handler's writes."""
-        state = self._state
-        if LIFE not in state.extra_fields or wanted.start >= wanted.end:
+    async def _stored(
+        self, collection: str, start: bytes, end: bytes, count_max: int, is_reversed: bool = False
+    ) -> Page[Row]:
+        """Return the first rows of a range as they are without the source's own writes."""
+        if not self._source.has_rows():
             return Page([], False)
-        page: Page[Row] = await state.rows.query(state.writer.store.read_rows, wanted)
-        await self._check_revision()
+        page = await self._source.page(collection, start, end, count_max, is_reversed)
+        await self._source.confirm(self._name)
         return page
-
-    async def _check_revision(self) -> None:
-        state = self._state
-        if not await state.is_current():
-            reason = Superseded(*state.store_key)
-            raise ProcessExit(reason) if state.is_running_now() else ServerExited(state.pid, reason)
 
     if not TYPE_CHECKING:  # type checkers reject these without them
 
         def __await__(self):
             self._refuse("await", "await one of its methods, or use `async for`")
+
+
+class Iteration(AsyncIterator[T]):
+    """Base class of their iterators. These are no generators, which ``break`` leaves to a finalizer task."""
+
+    if not TYPE_CHECKING:  # type checkers reject these without them
+
+        def __iter__(self):
+            raise UsageError("rows are read from the store, page by page: write `async for`, or `[x async for x in …]`")
+
+        __await__ = __bool__ = __iter__

@@ -13,10 +13,11 @@ from typing import Any
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
-from zmqcluster.otp.durable.rows.handler_reads import reads_of
+from zmqcluster.otp.durable.rows.reader import Row, unread_range
 from zmqcluster.otp.durable.rows.row_state import RowState
+from zmqcluster.otp.durable.rows.server_rows import reader_of, rows_of
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, Head
-from zmqcluster.stores.row_store import Page, RowRange
+from zmqcluster.stores.row_store import Page
 
 __all__ = ["DELETED_ROWS_MAX", "collect_garbage", "delete_later", "drop"]
 
@@ -48,32 +49,30 @@ def collect_garbage(state: RowState) -> None:
     if GARBAGE in state.extra_fields and not rows.is_collecting and _server_of(state) is not None:
         rows.is_collecting = True
         collection, (start, end) = next(iter(state.extra_fields[GARBAGE].items()))
-        wanted = RowRange(state.store_key, rows.life, collection, start, end, DELETED_ROWS_MAX)
-        answer = state.writer.queries.ask(state.writer.store.read_rows, wanted)
-        answer.add_done_callback(partial(_on_answer, state, wanted))
+        answer = asyncio.ensure_future(reader_of(state).page(collection, start, end, DELETED_ROWS_MAX))
+        answer.add_done_callback(partial(_on_answer, state, collection, start, end))
 
 
-def _on_answer(state: RowState, wanted: RowRange, answer: asyncio.Future[Page[tuple[bytes, bytes]]]) -> None:
-    state.rows.is_collecting = False
+def _on_answer(state: RowState, collection: str, start: bytes, end: bytes, answer: asyncio.Future[Page[Row]]) -> None:
+    state.pending_rows().is_collecting = False
     if answer.cancelled() or answer.exception() is not None or _server_of(state) is None:
         return  # the writer has logged an error, and the idle round retries
-    page = answer.result()
-    step = partial(_delete, state, wanted, page.items[-1][0] + b"\0" if page.may_have_more else wanted.end)
+    step = partial(_delete, state, collection, start, unread_range(answer.result(), start, end)[0])
     if current_scheduler().coroutine_at(state.pid) is None:
         step()
     else:
-        reads_of(state).after_handler = step
+        rows_of(state).after_handler = step
 
 
-def _delete(state: RowState, wanted: RowRange, end: bytes) -> None:
-    """Delete the rows of ``wanted`` that are before ``end``."""
+def _delete(state: RowState, collection: str, start: bytes, end: bytes) -> None:
+    """Delete a range, if the garbage of its collection still begins with it."""
     server = _server_of(state)
-    start, garbage_end = state.extra_fields.get(GARBAGE, {}).get(wanted.collection, (None, None))
-    if server is None or state.is_in_once or start != wanted.start:
+    garbage_start, garbage_end = state.extra_fields.get(GARBAGE, {}).get(collection, (None, None))
+    if server is None or state.is_in_once or start != garbage_start:
         return
-    state.put(GARBAGE, wanted.collection, [end, garbage_end] if end < garbage_end else None)
-    writes = state.rows.writes()
-    writes.delete_range(wanted.collection, start, end)
+    state.put(GARBAGE, collection, [end, garbage_end] if end < garbage_end else None)
+    writes = state.pending_rows().writes()
+    writes.delete_range(collection, start, end)
     writes.callbacks.append(partial(_collect_soon, state))
     with suppress(ClusterError):  # it cannot be saved: the server's own settle raises this error too
         state.take_state(server)

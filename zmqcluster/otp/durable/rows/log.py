@@ -11,18 +11,17 @@ from collections.abc import AsyncIterator, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from zmqcluster.errors import DecodeError, UsageError
-from zmqcluster.otp.durable.rows.collection import PAGE_ROWS, Collection, Row
+from zmqcluster.otp.durable.rows.collection import Collection, Iteration
 from zmqcluster.otp.durable.rows.garbage import DELETED_ROWS_MAX, delete_later
-from zmqcluster.otp.durable.rows.handler_reads import WATCHED_MAX
-from zmqcluster.otp.durable.rows.iteration import Iteration
 from zmqcluster.otp.durable.rows.position import Position
-from zmqcluster.otp.durable.rows.stored_format import LOG, position_key
+from zmqcluster.otp.durable.rows.reader import PAGE_ROWS, Row
+from zmqcluster.otp.durable.rows.server_rows import WATCHED_MAX
+from zmqcluster.otp.durable.rows.stored_format import COLLECTION, END, LOG, START, position_key
 
 __all__ = ["Log"]
 
 T = TypeVar("T")
 D = TypeVar("D")
-COLLECTION, START, END = 1, 2, 3  # in the head
 
 
 class Log(Collection, Generic[T]):
@@ -38,13 +37,13 @@ class Log(Collection, Generic[T]):
     @property
     def start(self) -> int:
         """The position of the first item that is not trimmed."""
-        start: int = self._head[START]
+        start: int = self._source.head(self._name)[START]
         return start
 
     @property
     def end(self) -> int:
         """The position that the next item gets."""
-        end: int = self._head[END]
+        end: int = self._source.head(self._name)[END]
         return end
 
     def __len__(self) -> int:
@@ -56,7 +55,7 @@ class Log(Collection, Generic[T]):
         Raises:
             StateNotEncodable, CommitTooLarge: it cannot be encoded, or is too large. The log is unchanged.
         """
-        encoded, head = self._encoded(item), self._head
+        encoded, head = self._encoded(item), self._source.head(self._name)
         position: int = head[END]
         self._put(head[COLLECTION], position_key(position), item, encoded)
         head[END] = position + 1
@@ -69,15 +68,16 @@ class Log(Collection, Generic[T]):
 
     def trim(self, *, keep: int) -> None:
         """Remove all but the last ``keep`` items. Many are deleted from the store in steps, after the commit."""
-        head = self._head
+        head = self._source.head(self._name)
         start, new_start = head[START], head[END] - _checked("keep", keep)
         if new_start <= start:
             return
-        writes = self._writes()
+        state = self._source.writable(self._name)
+        writes = state.pending_rows().reserve(0, "a write to", self._name)
         if new_start - start <= DELETED_ROWS_MAX:
             writes.delete_range(head[COLLECTION], position_key(start), position_key(new_start))
         else:
-            delete_later(self._state, head[COLLECTION], position_key(start), position_key(new_start))
+            delete_later(state, head[COLLECTION], position_key(start), position_key(new_start))
         head[START] = new_start
 
     @overload
@@ -86,16 +86,16 @@ class Log(Collection, Generic[T]):
     def get(self, position: int, default: D) -> Coroutine[Any, Any, T | D]: ...
     def get(self, position: int, default: object = None) -> Coroutine[Any, Any, object]:
         """Return the item at ``position``, or ``default`` if it is trimmed or not yet there."""
-        return self._read(self._get(_checked("a position", position), default))
+        return self._source.expect_await(self._get(_checked("a position", position), default))
 
     def slice(self, start: int = 0, stop: int | None = None) -> Coroutine[Any, Any, list[T]]:
         """Return the items with ``start <= position < stop`` that exist."""
         stop = self.end if stop is None else min(self.end, _checked("stop", stop))
-        return self._read(self._slice(_checked("start", start), stop))
+        return self._source.expect_await(self._slice(_checked("start", start), stop))
 
     def last(self, count: int) -> Coroutine[Any, Any, list[T]]:
         """Return the last ``count`` items, or all if there are fewer; the oldest first."""
-        return self._read(self._last(_checked("count", count)))
+        return self._source.expect_await(self._last(_checked("count", count)))
 
     def __aiter__(self) -> AsyncIterator[T]:
         """Iterate over the items that the log has now, except those that are trimmed before their turn."""
@@ -132,7 +132,7 @@ class Log(Collection, Generic[T]):
 
     async def _slice(self, start: int, stop: int) -> list[T]:
         items: list[T] = []
-        collection = self._head[COLLECTION]
+        collection = self._source.head(self._name)[COLLECTION]
         while rows := await self._page(start, stop):
             watched_from = position_key(max(0, stop - WATCHED_MAX))
             items += [self._decoded(collection, key, value, is_watched=key >= watched_from) for key, value in rows]
@@ -141,21 +141,22 @@ class Log(Collection, Generic[T]):
 
     async def _page(self, start: int, stop: int) -> list[Row]:
         """Return the first rows that exist between two positions; none only if there are none."""
-        while (start := max(start, self.start)) < stop:
-            collection, keys = self._head[COLLECTION], [*map(position_key, range(start, min(stop, start + PAGE_ROWS)))]
-            writes = self._state.rows.unsettled
-            own = [] if writes is None else [(key, value) for key in keys if (value := writes.get(collection, key))]
+        source, name = self._source, self._name
+        while start < stop and (start := max(start, source.trimmed_to(name))) < stop:
+            collection, written = source.head(name)[COLLECTION], source.own_writes()
+            keys = [*map(position_key, range(start, min(stop, start + PAGE_ROWS)))]
+            own = [(key, value) for key in keys if (value := written.get((collection, key)))] if written else []
             count = len(keys) - len(own)  # the handler's own items are the last ones
             if count == 0:
                 return own
-            page = await self._stored(self._range(collection, keys[0], position_key(start + count), count))
+            page = await self._stored(collection, keys[0], position_key(start + count), count)
             found = len(page.items)
             if found == count:
                 return page.items + own
             if page.may_have_more and page.items[-1][0] == keys[found - 1]:
                 return page.items
-            if self.start <= start:  # else a handler has trimmed them while a task was reading
-                problem = f"the store lacks items of {self._place} of {self._state.store_key.name!r} after {start}"
+            if source.trimmed_to(name) <= start:  # else a handler has trimmed them meanwhile
+                problem = f"the store lacks items of {self._place} of {source.key.name!r} after {start}"
                 raise DecodeError(0, f"{problem}: was its state copied or restored without its rows?")
         return []
 
@@ -199,8 +200,9 @@ class _Items(Iteration[T]):
                 raise StopAsyncIteration
             key, value = self._rows.popleft()
             self._position = int.from_bytes(key) + 1
-            if self._position > log.start:
-                item: T = log._decoded(log._head[COLLECTION], key, value)
+            head = log._source.head(log._name)
+            if self._position > head[START]:
+                item: T = log._decoded(head[COLLECTION], key, value)
                 return item
 
 

@@ -2,8 +2,8 @@
 
     in the state   "zc.life": 7                                                see stores/row_store.py
                    "zc.rows": {"turns": ["log", "turns", 40, 52],              type, collection, start, end
-                               "notes": ["table", "notes#1", 0, 0]}
-                   "zc.garbage": {"notes": [first key, key after the last]}    rows that are being deleted
+                               "users": ["table", "users#1", 0, 0]}
+                   "zc.garbage": {"users": [first key, key after the last]}    rows that are being deleted
     a Log's row    the position as 8 bytes, big-endian  ->  the item           for start <= position < end
     a Table's row  the key, see table_keys.py           ->  the value
 
@@ -18,25 +18,32 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import decode
 from zmqcluster.native.codec import encode_noted
-from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, decode_table_key, encode_table_key
+from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, decode_table_key
+from zmqcluster.otp.durable.state_format import noted_entries
 
 __all__ = [
+    "COLLECTION",
     "DROPPED",
+    "END",
     "GARBAGE",
     "LOG",
     "ROWS",
+    "START",
     "TABLE",
     "Head",
     "decode_value",
     "encode_value",
     "heads_of",
     "position_key",
+    "saved_heads",
 ]
 
 ROWS = "zc.rows"
 GARBAGE = "zc.garbage"
 DROPPED = "zc.rows.dropped"  # how many collections this life has given up; new ones have it in their name
 LOG, TABLE = "log", "table"
+COLLECTION, START, END = 1, 2, 3  # in the list of a head
 
 
 class Head(NamedTuple):
@@ -52,18 +59,21 @@ class Head(NamedTuple):
         """The first key, and the key after the last, of the rows in ``collection`` that count."""
         return (position_key(self.start), position_key(self.end)) if self.type == LOG else (b"", AFTER_ALL_KEYS)
 
-    def encode_key(self, key: Any) -> bytes:
-        """Return the key of the row of a position, or of a key of a Table."""
-        return position_key(key) if self.type == LOG else encode_table_key(key)
-
     def decode_key(self, key: bytes) -> Any:
-        """Return what ``encode_key`` was given."""
+        """Return the position, or the key of a Table, that the key of a row stands for."""
         return int.from_bytes(key) if self.type == LOG else decode_table_key(key)
 
 
 def heads_of(entries: Mapping[str, Any]) -> dict[str, Head]:
     """Return the Logs and Tables in the entries of a state, by the name of their attribute."""
     return {name: Head(*head[:4]) for name, head in entries.get(ROWS, {}).items()}
+
+
+def saved_heads(state: bytes | None) -> tuple[int, dict[str, Head]]:
+    """Return the life of a stored state, or 0, and its heads. It decodes no attribute. Raises DecodeError."""
+    encoded = {} if state is None else noted_entries(state)
+    entries: dict[str, Any] = {name: decode(encoded[name]) for name in (LIFE, ROWS) if name in encoded}
+    return entries.get(LIFE, 0), heads_of(entries)
 
 
 def position_key(position: int) -> bytes:

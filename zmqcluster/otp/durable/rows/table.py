@@ -8,11 +8,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mappin
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.collection import PAGE_ROWS, Collection, Row
+from zmqcluster.otp.durable.rows.collection import Collection, Iteration
 from zmqcluster.otp.durable.rows.garbage import drop
-from zmqcluster.otp.durable.rows.iteration import Iteration
-from zmqcluster.otp.durable.rows.stored_format import TABLE
+from zmqcluster.otp.durable.rows.reader import PAGE_ROWS, Row, key_after, unread_range
+from zmqcluster.otp.durable.rows.stored_format import COLLECTION, TABLE
 from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, decode_table_key, encode_table_key, prefix_range
 
 __all__ = ["Table"]
@@ -22,11 +21,10 @@ V = TypeVar("V")
 D = TypeVar("D")
 T = TypeVar("T")
 Prefix = str | bytes | tuple[Any, ...]
-COLLECTION = 1  # in the head
 
 
 class Table(Collection, Generic[K, V]):
-    """A dict that is ordered by key, as an attribute of a durable server: ``notes: zc.Table[str, Note]``.
+    """A dict that is ordered by key, as an attribute of a durable server: ``orders: zc.Table[str, Order]``.
 
     A key is a str, int, bytes, UUID, date or datetime, or a tuple of these. Writes are not awaited, and are committed
     together with the other attributes. Reads are awaited, and return copies.
@@ -37,11 +35,11 @@ class Table(Collection, Generic[K, V]):
 
     def __setitem__(self, key: K, value: V) -> None:
         """Save ``value`` as it is now. Raises StateNotEncodable if it cannot be encoded, or is too large."""
-        self._put(self._head[COLLECTION], encode_table_key(key), value, self._encoded(value))
+        self._put(self._source.head(self._name)[COLLECTION], encode_table_key(key), value, self._encoded(value))
 
     def __delitem__(self, key: K) -> None:
         """Delete the entry, if there is one."""
-        self._put(self._head[COLLECTION], encode_table_key(key), None, None)
+        self._put(self._source.head(self._name)[COLLECTION], encode_table_key(key), None, None)
 
     def update(self, entries: Mapping[K, V] | Iterable[tuple[K, V]]) -> None:
         """Set each of ``entries``."""
@@ -50,9 +48,10 @@ class Table(Collection, Generic[K, V]):
 
     def clear(self) -> None:
         """Remove all entries. They are deleted from the store in steps, after the commit."""
-        self._writes()
-        drop(self._state, self._name)
-        self._create(self._state.extra_fields, self._name)
+        state = self._source.writable(self._name)
+        state.pending_rows().reserve(0, "a write to", self._name)
+        drop(state, self._name)
+        self._create(state.extra_fields, self._name)
 
     @overload
     def get(self, key: K) -> Coroutine[Any, Any, V | None]: ...
@@ -62,15 +61,15 @@ class Table(Collection, Generic[K, V]):
     def get(self, key: K, default: D) -> Coroutine[Any, Any, V | D]: ...
     def get(self, key: K, default: object = None) -> Coroutine[Any, Any, object]:
         """Return the value of ``key``, or ``default``."""
-        return self._read(self._get(encode_table_key(key), default))
+        return self._source.expect_await(self._get(encode_table_key(key), default))
 
     def contains(self, key: K) -> Coroutine[Any, Any, bool]:
         """Return whether ``key`` has a value."""
-        return self._read(self._contains(encode_table_key(key)))
+        return self._source.expect_await(self._contains(encode_table_key(key)))
 
     def count(self, *, prefix: Prefix | None = None) -> Coroutine[Any, Any, int]:
         """Return the number of entries, or of those with ``prefix``. The store counts them, one by one."""
-        return self._read(self._count(*self._bounds(prefix, None, None)))
+        return self._source.expect_await(self._count(*self._bounds(prefix, None, None)))
 
     def items(
         self, *, prefix: Prefix | None = None, start: K | None = None, stop: K | None = None, reverse: bool = False
@@ -102,7 +101,7 @@ class Table(Collection, Generic[K, V]):
     def take_old_value(self) -> Any:
         """In ``code_change``: return the dict that an older version has saved under this name, and remove it.
 
-        ``self.notes.update(self.notes.take_old_value())`` moves it into the table. It is empty if there is none.
+        ``self.orders.update(self.orders.take_old_value())`` moves it into the table. It is empty if there is none.
         """
         return self._take_old_value({})
 
@@ -113,12 +112,11 @@ class Table(Collection, Generic[K, V]):
         return decode_table_key(key), self._decoded(collection, key, value)
 
     def _bounds(self, prefix: object, start: object, stop: object) -> tuple[bytes, bytes]:
-        declared = self._state.fields.collections.get(self._name)
-        if declared is not None and declared.key_type is not None:
+        if (key_type := self._source.key_type(self._name)) is not None:
             for name, bound in (("prefix", prefix), ("start", start), ("stop", stop)):
-                if bound is not None and not isinstance(bound, declared.key_type):
-                    kind = declared.key_type.__name__.removesuffix("s")
-                    example = f": write {name}=({bound!r:.40},)" if declared.key_type is tuple else ""
+                if bound is not None and not isinstance(bound, key_type):
+                    kind = key_type.__name__.removesuffix("s")
+                    example = f": write {name}=({bound!r:.40},)" if key_type is tuple else ""
                     raise UsageError(f"{name} is {bound!r:.40}, but the keys of {self!r} are {kind}s{example}")
         first, end = (b"", AFTER_ALL_KEYS) if prefix is None else prefix_range(prefix)
         return (
@@ -127,45 +125,39 @@ class Table(Collection, Generic[K, V]):
         )
 
     async def _get(self, key: bytes, default: object) -> object:
-        collection = self._head[COLLECTION]
+        collection = self._source.head(self._name)[COLLECTION]
         value = await self._value(collection, key)
         return default if value is None else self._decoded(collection, key, value)
 
     async def _contains(self, key: bytes) -> bool:
-        return await self._value(self._head[COLLECTION], key) is not None
+        return await self._value(self._source.head(self._name)[COLLECTION], key) is not None
 
     async def _value(self, collection: str, key: bytes) -> bytes | None:
-        writes = self._state.rows.unsettled
-        if writes is not None and (collection, key) in writes.written:
-            value: bytes | None = writes.get(collection, key)
-            return value
-        page = await self._stored(self._range(collection, key, key + b"\0"))
+        if (collection, key) in (written := self._source.own_writes()):
+            return written[collection, key]
+        page = await self._stored(collection, key, key_after(key), 1)
         return page.items[0][1] if page.items else None
 
+    def _own_writes(self, collection: str, start: bytes, end: bytes) -> dict[bytes, bytes | None]:
+        written = self._source.own_writes().items()
+        return {key: value for (of, key), value in written if of == collection and start <= key < end}
+
     async def _count(self, start: bytes, end: bytes) -> int:
-        state, collection = self._state, self._head[COLLECTION]
-        if LIFE not in state.extra_fields:
+        source, collection = self._source, self._source.head(self._name)[COLLECTION]
+        if not source.has_rows():
             return 0
         own = self._own_writes(collection, start, end)
-        ranges = [self._range(collection, start, end), *(self._range(collection, key, key + b"\0") for key in own)]
-        asked = [
-            state.writer.queries.ask(state.writer.store.count_rows, each) for each in ranges
-        ]  # between two commits
-        stored, *overwritten = await asyncio.gather(*asked)
-        await self._check_revision()
-        return int(stored - sum(overwritten) + sum(value is not None for value in own.values()))
+        ranges = [(start, end), *((key, key_after(key)) for key in own)]  # asked together, so between two commits
+        stored, *overwritten = await asyncio.gather(*[source.count(collection, *each) for each in ranges])
+        await source.confirm(self._name)
+        return stored - sum(overwritten) + sum(value is not None for value in own.values())
 
     async def _page(self, start: bytes, end: bytes, is_reversed: bool) -> tuple[list[Row], bytes, bytes]:
         """Return the first rows of a range, which may be none, and the range that is left."""
-        collection = self._head[COLLECTION]
+        collection = self._source.head(self._name)[COLLECTION]
         own = self._own_writes(collection, start, end)
-        page = await self._stored(self._range(collection, start, end, PAGE_ROWS)._replace(is_reversed=is_reversed))
-        if not page.may_have_more:
-            start = end
-        elif is_reversed:
-            end = page.items[-1][0]
-        else:
-            start = page.items[-1][0] + b"\0"
+        page = await self._stored(collection, start, end, PAGE_ROWS, is_reversed)
+        start, end = unread_range(page, start, end, is_reversed)
         rows = dict(page.items) | {key: value for key, value in own.items() if not start <= key < end}
         found = sorted(((key, value) for key, value in rows.items() if value is not None), reverse=is_reversed)
         return found, start, end
@@ -203,26 +195,23 @@ class _Entries(Iteration[T]):
         self._make = make
         self._unseen = self._unread = bounds  # after the last entry that was returned; after the page
         self._rows: deque[Row] = deque()
-        self._read_at: tuple[str, int] | None = None
-
-    def _now(self) -> tuple[str, int]:
-        return self._table._head[COLLECTION], self._table._state.rows.settled_count
+        self._read_at = ("", 0)
 
     async def __anext__(self) -> T:
-        if self._read_at != self._now():
+        source, name = self._table._source, self._table._name
+        if self._read_at != (source.head(name)[COLLECTION], source.settled_count()):
             self._rows.clear()
             self._unread = self._unseen
         while self._rows or self._unread[0] < self._unread[1]:
             if not self._rows:
                 rows, start, end = await self._table._page(*self._unread, self._is_reversed)
                 self._rows.extend(rows)
-                self._unread, self._read_at = (start, end), self._now()
+                self._unread, self._read_at = (start, end), (source.head(name)[COLLECTION], source.settled_count())
                 continue
             key, stored = self._rows.popleft()
             self._unseen = (self._unseen[0], key) if self._is_reversed else (key + b"\0", self._unseen[1])
-            collection, writes = self._table._head[COLLECTION], self._table._state.rows.unsettled
-            value = stored if writes is None else writes.written.get((collection, key), stored)
-            if value is not None:
+            collection = self._read_at[0]
+            if (value := source.own_writes().get((collection, key), stored)) is not None:
                 return self._make(collection, key, value)
         self._unseen = self._unread
         raise StopAsyncIteration

@@ -18,9 +18,9 @@ from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import Collection
 from zmqcluster.otp.durable.rows.garbage import drop
-from zmqcluster.otp.durable.rows.handler_reads import HandlerReads, reads_of
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.row_state import RowState
+from zmqcluster.otp.durable.rows.server_rows import rows_of
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.rows.table import Table
 from zmqcluster.otp.durable.write_set import WriteSet
@@ -64,9 +64,10 @@ def changing_code(server: Any) -> Generator[None]:
         yield
         _check_moved(state, fields, vars(server))
         _drop_deleted(server, undeclared)
-        reads_of(state).check(None)
+        rows_of(state).check(None)
     except BaseException:
-        rows.unsettled, rows.reads = earlier, HandlerReads()
+        rows.unsettled = earlier
+        rows_of(state).discard_reads()
         for name, entry in before.items():
             if entry is None:
                 state.extra_fields.pop(name, None)
@@ -114,7 +115,7 @@ def _show_undeclared(server: Any) -> list[str]:
     heads = {
         name: head for name, head in heads_of(state.extra_fields).items() if name not in server._durable.collections
     }
-    vars(server).update((name, CLASSES[head.type]._of(state, name)) for name, head in heads.items())
+    vars(server).update((name, CLASSES[head.type]._of(rows_of(state), name)) for name, head in heads.items())
     return list(heads)
 
 

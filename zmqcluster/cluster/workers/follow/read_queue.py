@@ -1,4 +1,4 @@
-"""Looks: the reads of a node's readers of one kind, a batch at a time. A node without a store asks one that has it."""
+"""Read queue: a node's reads of the Logs of one kind, a batch at a time. A node without a store asks a host."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ClusterError
 from zmqcluster.runtime.current_node import node
 
-__all__ = ["Looks"]
+__all__ = ["ReadQueue"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
-BATCH_MAX = 256  # of the urgent looks, and of the routine ones
+BATCH_MAX = 256  # of the urgent reads, and of the routine ones
 RETRY_S = 0.25
 NO_HOST = "readers of the Logs of %r wait: this node has no store, and no node that runs these Workers answers"
 
 
-class Look(NamedTuple):
+class PageRead(NamedTuple):
     address: Address
     cursor: Cursor
     on_page: Callable[[LogPage], None]
 
 
-class Looks:
-    """``run`` is their process.
+class ReadQueue:
+    """``run`` is its process.
 
     Attributes:
         round: the number of the batch that is collected now.
@@ -44,14 +44,14 @@ class Looks:
         self.round = 1
         self.hosts: dict[str, None] = {}
         self._kind = kind
-        self._urgent: deque[Look] = deque()
-        self._routine: deque[Look] = deque()  # a reader who has something to read does not wait behind these
+        self._urgent: deque[PageRead] = deque()
+        self._routine: deque[PageRead] = deque()  # a reader who has something to read does not wait behind these
         self._has_work = asyncio.Event()
         self._has_new_host = asyncio.Event()
         self._host = ""  # that has answered last
 
     def ask(self, address: Address, cursor: Cursor, on_page: Callable[[LogPage], None], *, is_routine: bool) -> None:
-        (self._routine if is_routine else self._urgent).append(Look(address, cursor, on_page))
+        (self._routine if is_routine else self._urgent).append(PageRead(address, cursor, on_page))
         self._has_work.set()
 
     def on_host(self, name: str) -> None:
@@ -67,11 +67,11 @@ class Looks:
             self.round += 1
             queues = (self._urgent, self._routine)
             batch = [queue.popleft() for queue in queues for _ in range(min(len(queue), BATCH_MAX))]
-            wanted = [(look.address, look.cursor) for look in batch]
+            wanted = [(read.address, read.cursor) for read in batch]
             pages = await (self._ask_hosts(wanted) if node().store is None else read_pages(self._kind, wanted))
             self._urgent.extendleft(reversed(batch[len(pages) :]))
-            for look, page in zip(batch, pages, strict=False):
-                look.on_page(page)
+            for read, page in zip(batch, pages, strict=False):
+                read.on_page(page)
 
     async def _ask_hosts(self, wanted: list[tuple[Address, Cursor]]) -> list[LogPage]:
         """Return the pages of the first cursors. Each node has its own order of hosts, which spreads the load."""
