@@ -1,0 +1,79 @@
+"""A job resumes, and repeats only its unfinished step: docs/guides/jobs.md, "Failures".
+
+Seen: each run of its first step, and then its result. Nobody waits for that earlier, which would wake the worker.
+"""
+
+import zmqcluster as zc
+from tests.life_events.promises import BOTH, NOTHING, Between, Fate, Outcome
+from tests.life_events.row import Release, Row
+
+DELETED = ["first", zc.NoSuchJob]
+
+
+class Jobs(Row):
+    is_retried = True
+    promises = {
+        Fate.UNHARMED | Fate.STOPPED | Fate.IMPORTED | Fate.LOST: Outcome(BOTH, 1, BOTH),
+        Fate.STOPPED_IN_COMMIT | Fate.LOST_IN_COMMIT: Outcome(BOTH, 1, BOTH),
+        Fate.MOVED_IN_HANDLER | Fate.STOPPED_IN_HANDLER: Outcome(BOTH, 2, BOTH),
+        Fate.LOST_IN_HANDLER | Fate.RESTORED: Outcome(BOTH, 2, BOTH),
+        Fate.DOUBLED | Fate.DOUBLED_IN_HANDLER: Outcome(BOTH, Between(1, 3), BOTH),
+        Fate.CONTESTED: Outcome(BOTH, Between(1, 12), BOTH),
+        Fate.FORGOTTEN | Fate.FORGOTTEN_UNREACHABLE | Fate.FORGOTTEN_BY_COMMAND: Outcome(NOTHING, 0, DELETED),
+        Fate.FORGOTTEN_IN_HANDLER: Outcome(NOTHING, 1, DELETED),
+        Fate.METHOD_MISSING | Fate.METHOD_CHANGED: Outcome(BOTH, 1, BOTH),
+        Fate.RAISED: Outcome(BOTH, 4, BOTH),
+        Fate.KILLED_ITS_NODE: Outcome(BOTH, Between(3, 13), BOTH),
+    }
+
+    def define(self, release: Release) -> type[zc.GenServer]:
+        life, run_first, run_second = self.life, self.run_first, self.run_second
+
+        class Worker(life.Owner, durable=self.kind):
+            items: list[str] = []
+
+            @zc.call
+            def plan(self) -> str:
+                return self.add_both.start(life.left_s)
+
+            if release is Release.CURRENT:
+
+                @zc.job
+                async def add_both(worker, delay_s: float) -> str:
+                    await zc.step("first", run_first, worker)
+                    await zc.sleep("until due", delay_s)
+                    await zc.step("second", run_second, retries=3)
+                    return await zc.step("save", worker.add, "second")
+
+            if release is Release.CHANGED:
+
+                @zc.job
+                async def add_both(worker, delay_s: float, note: str) -> None: ...
+
+            @zc.call
+            def add(self, item: str) -> str:
+                self.items.append(item)
+                return item
+
+            @zc.call(read_only=True)
+            def read(self) -> list[str]:
+                return self.items
+
+        return Worker
+
+    async def run_first(self, worker) -> None:
+        self.seen.append(await worker.add("first"))
+
+    async def run_second(self) -> None:
+        self.step_keys.add(zc.step_key())
+        await self.life.work()
+
+    async def begin(self) -> None:
+        self.step_keys: set[str] = set()
+        self.job_id = await self.life.worker.plan()
+
+    async def observe(self) -> object:
+        assert len(self.step_keys) <= 1
+        assert await self.life.worker.add_both.list() == [], "the job is unfinished"
+        await self.record(self.life.worker.add_both.result(self.job_id))
+        return self.seen
