@@ -1,6 +1,6 @@
 """Test kit: a cluster in virtual time, with partitions, crashes and stalls. See ``Simulation`` and ``plugin``.
 
-``check_jobs`` kills a node at each step boundary of your jobs.
+``check_faults`` runs your program under faults. ``check_jobs`` kills a node at each step boundary of your jobs.
 ``StoreContract``, ``RowStoreContract`` and their variants for servers are the tests for a store of your own.
 
 The modules are imported at their first use, because pytest imports the plugin in every run.
@@ -11,6 +11,7 @@ from zmqcluster.lazy_imports import import_name
 MODULE_OF = {
     "Conditions": "zmqcluster.testing.seeded_faults",
     "Deadlock": "zmqcluster.testing.virtual_loop",
+    "FaultRun": "zmqcluster.testing.fault_run",
     "Livelock": "zmqcluster.testing.virtual_loop",
     "RowStoreContract": "zmqcluster.testing.row_store_contract",
     "ServerRowStoreContract": "zmqcluster.testing.server_row_store_contract",
@@ -20,6 +21,7 @@ MODULE_OF = {
     "StoreContract": "zmqcluster.testing.store_contract",
     "Trace": "zmqcluster.testing.trace",
     "VirtualLoop": "zmqcluster.testing.virtual_loop",
+    "check_faults": "zmqcluster.testing.fault_check",
     "check_jobs": "zmqcluster.testing.job_check",
     "checkers": "zmqcluster.testing",
     "note": "zmqcluster.testing.simulation",

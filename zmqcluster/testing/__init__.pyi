@@ -1,6 +1,8 @@
 """Types of the public names, see ``__init__.py``."""
 
 from zmqcluster.testing import checkers
+from zmqcluster.testing.fault_check import check_faults
+from zmqcluster.testing.fault_run import FaultRun
 from zmqcluster.testing.job_check import check_jobs
 from zmqcluster.testing.row_store_contract import RowStoreContract
 from zmqcluster.testing.seeded_faults import Conditions
@@ -15,6 +17,7 @@ from zmqcluster.testing.virtual_loop import Deadlock, Livelock, VirtualLoop
 __all__ = [
     "Conditions",
     "Deadlock",
+    "FaultRun",
     "Livelock",
     "RowStoreContract",
     "ServerRowStoreContract",
@@ -24,6 +27,7 @@ __all__ = [
     "StoreContract",
     "Trace",
     "VirtualLoop",
+    "check_faults",
     "check_jobs",
     "checkers",
     "note",

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import reprlib
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Any, TypeVar, cast
 
-from zmqcluster.cluster.workers import Workers
-from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.runtime.process import is_duration
+from zmqcluster.errors import ConfigError
 from zmqcluster.testing.job_boundaries import Boundary
 from zmqcluster.testing.job_run import RESULT, JobRun
+from zmqcluster.testing.scenario_run import check_scenario
 
 __all__ = ["check_jobs"]
 
@@ -50,10 +48,12 @@ def check_jobs(
     Raises:
         AssertionError: a run differs; the message names the boundary and the difference.
     """
-    _check_arguments(scenario, children, ignore, within_s)
+    check_scenario("check_jobs", scenario, children, within_s)
+    if isinstance(ignore, str):
+        raise ConfigError(f"ignore is a list of attributes: write ignore=[{ignore!r}]")
 
     def run(kill_at: Boundary | None = None) -> JobRun:
-        return JobRun(scenario, children, ignore, kill_at).run(within_s)
+        return JobRun(scenario, children, ignore, kill_at, within_s).run()
 
     expected = run()
     if not (count := len(expected.jobs.boundaries)):
@@ -72,22 +72,6 @@ def check_jobs(
             lines += [f"  {boundary.place}" for boundary, _ in others[:SHOWN_MAX]]
         raise AssertionError("\n".join(lines))
     return cast("T", expected.outcome[RESULT])
-
-
-def _check_arguments(scenario: object, children: tuple[Any, ...], ignore: Collection[str], within_s: float) -> None:
-    if asyncio.iscoroutine(scenario):
-        scenario.close()
-    if not callable(scenario) or not any(isinstance(each, Workers) for each in children):
-        raise ConfigError("check_jobs takes an async function and the Workers that it uses: check_jobs(buy, orders)")
-    if isinstance(ignore, str):
-        raise ConfigError(f"ignore is a list of attributes: write ignore=[{ignore!r}]")
-    if not is_duration(within_s):
-        raise ConfigError(f"within_s is a number of seconds, not {within_s!r}")
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return
-    raise UsageError("check_jobs runs clusters of its own: call it in a plain `def` test")
 
 
 def _differences(expected: JobRun, found: JobRun, found_in: str, expected_in: str) -> str:

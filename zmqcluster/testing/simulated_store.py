@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import Literal, NoReturn, TypeVar, get_args
+from typing import Any, Literal, NoReturn, TypeVar, get_args
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.process import is_duration
@@ -51,6 +51,7 @@ class CommitFault:
     failure: Failure
     when: Callable[[Commit], object] | None
     delay_s: float
+    reconnect_s: float
     commit: Commit | None = None
     is_cancelled: bool = False
 
@@ -77,42 +78,56 @@ class SimulatedStore(MemoryStore):
         self.on_commit: list[Callable[[Commit], object]] = []
         self._chance = random.Random(f"store {seed}")
         self._faults: list[CommitFault] = []
+        self._reconnects_s: dict[str, float] = {}  # by node
         self._commit_numbers = count()
         self._last_commits: dict[tuple[Key, str], int] = {}  # by key and writer
         self._trace: Trace | None = None
         self._kill: Callable[[str], object] | None = None
+
+    def __repr__(self) -> str:
+        return "SimulatedStore()"
 
     def attach(self, trace: Trace, kill: Callable[[str], object]) -> None:
         """Called by the simulation that uses this store."""
         self._trace, self._kill = trace, kill
 
     def fail_commit(
-        self, failure: Failure, *, when: Callable[[Commit], object] | None = None, delay_s: float = 0.0
+        self,
+        failure: Failure,
+        *,
+        when: Callable[[Commit], object] | None = None,
+        delay_s: float = 0.0,
+        reconnect_s: float = 0.0,
     ) -> CommitFault:
         """Let one commit fail: the next one to arrive, or the next one for which ``when`` is true.
 
         Args:
             failure: "kill before" and "kill after" kill its node. With "lost answer" it is applied, and its node gets
                 an error after ``delay_s``. With "late" its node gets an error, and it is applied after ``delay_s``.
+            reconnect_s: the next commit of that node takes so much longer to arrive.
         """
         if failure not in get_args(Failure):
             raise ConfigError(f"a commit fails with one of {get_args(Failure)}, not {failure!r}")
         if when is not None and not callable(when):
             raise ConfigError(f"when is a function that takes a commit, not {when!r}")
         _check_seconds("delay_s", delay_s)
+        _check_seconds("reconnect_s", reconnect_s)
         if self._kill is None:
             raise UsageError("pass this store to a simulation first: Simulation(store=store)")
-        self._faults.append(CommitFault(failure, when, delay_s))
+        self._faults.append(CommitFault(failure, when, delay_s, reconnect_s))
         return self._faults[-1]
 
     # --- commits
 
     async def save(self, changes: list[Change]) -> list[bool]:
         commit = Commit(next(self._commit_numbers), _caller(), changes)
+        if reconnect_s := self._reconnects_s.pop(commit.node, 0.0):
+            await asyncio.sleep(reconnect_s)
         await self._travel()
         fault = self._fault_of(commit)
         if fault is None:
             return await self._answer("commit", partial(self._apply, commit))
+        self._reconnects_s[commit.node] = fault.reconnect_s
         if fault.failure == "late":
             self._execute_late("commit", partial(self._apply, commit), fault.delay_s)
         if fault.failure != "kill before":
@@ -205,7 +220,7 @@ class SimulatedStore(MemoryStore):
 
     # --- the way to the store and back
 
-    async def _request(self, request: partial[Awaitable[T]]) -> T:
+    async def _request(self, request: partial[Coroutine[Any, Any, T]]) -> T:
         await self._travel()
         return await self._answer(request.func.__name__, request)
 

@@ -56,7 +56,7 @@ from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.trace import Trace
 from zmqcluster.testing.virtual_loop import CELL, VirtualLoop
 
-__all__ = ["Main", "Simulation", "note"]
+__all__ = ["Main", "Simulation", "note", "replay_line"]
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -75,6 +75,7 @@ class Machine:
 
     full_name: str
     is_client: bool = False
+    is_paused: bool = False
     clock_offset_s: float = 0.0
     incarnation: int = 0
     node: Node | None = None  # None: no node runs
@@ -92,6 +93,7 @@ class Machine:
         if self.stopped is not None:
             self.stopped.set_result(None)
         self.node = self.stopped = None
+        self.is_paused = False
 
 
 def note(event: str) -> None:
@@ -99,6 +101,14 @@ def note(event: str) -> None:
     add = scheduler().node_local.get(NOTE)
     if add is not None:
         add(event)
+
+
+def replay_line(seed: int) -> str:
+    """Return the command that runs the current test with this seed."""
+    file, _, test = os.environ.get("PYTEST_CURRENT_TEST", "").partition("::")
+    name = test.split("[")[0].split(" ")[0].split("::")[-1]
+    what = f"python -m pytest {file} -k {name}" if test else "run it again"
+    return f"replay: ZMQCLUSTER_SEED={seed} {what}"
 
 
 class Simulation:
@@ -133,7 +143,7 @@ class Simulation:
         self._cookie = cookie
         self.store: Store | str = MemoryStore() if store is None else store  # outside of all nodes, as a database is
         if isinstance(store, SimulatedStore):
-            store.attach(self.trace, lambda name: name in self.running and self.crash(name))
+            store.attach(self.trace, lambda name: self.crash(name) if name in self.running else None)
         self._copy_messages = copy_messages
         self._nodes: list[Node] = []  # all that were started, for ``close``
         self._start_errors: list[Exception] = []  # of trees, until ``check_starts`` raises them
@@ -152,6 +162,17 @@ class Simulation:
     def running(self) -> tuple[str, ...]:
         """The short names of the running nodes."""
         return tuple(name for name, machine in self._machines.items() if machine.node is not None)
+
+    @property
+    def responsive(self) -> tuple[str, ...]:
+        """The short names of the running nodes that are not stalled, blocked or stopping."""
+        machines = self._machines.items()
+        return tuple(name for name, each in machines if each.node and not each.is_paused and each.stopped is None)
+
+    @property
+    def clocks(self) -> dict[str, float]:
+        """The seconds by which the clock of each node is ahead; see ``set_clock``."""
+        return {name: machine.clock_offset_s for name, machine in self._machines.items()}
 
     def node(self, name: str) -> Node:
         """Return the running node ``name``.
@@ -266,16 +287,19 @@ class Simulation:
     def stall(self, name: str) -> None:
         """Stop the node until ``resume``, as SIGSTOP does."""
         machine = self._machine(name)
+        machine.is_paused = machine.node is not None
         self.network.stall(machine.full_name, machine.cell)
 
     def block(self, name: str) -> None:
         """Block the event loop of the node until ``resume``; its heartbeats continue."""
         machine = self._machine(name)
+        machine.is_paused = machine.node is not None
         self.network.block(machine.full_name, machine.cell)
 
     def resume(self, name: str) -> None:
         """End a stall or a block."""
         machine = self._machine(name)
+        machine.is_paused = False
         self.network.resume(machine.full_name, machine.cell)
 
     # --- network
@@ -407,9 +431,7 @@ class Simulation:
     @property
     def replay(self) -> str:
         """The command that replays this seed."""
-        file, _, test = os.environ.get("PYTEST_CURRENT_TEST", "").partition("::")
-        what = f"python -m pytest {file} -k {test.split('[')[0].split(' ')[0]}" if test else "run it again"
-        return f"replay: ZMQCLUSTER_SEED={self.seed} {what}"
+        return replay_line(self.seed)
 
     def failure_note(self) -> str:
         """Return the text for a failure: trees that could not start, the end of the trace, and how to replay it."""

@@ -1,0 +1,173 @@
+"""Fault test of a user's program: ``check_faults`` runs it under the faults of many seeds, and shrinks a failure."""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from string import ascii_lowercase
+from textwrap import indent
+from typing import Any, NoReturn, TypeVar, cast
+
+from zmqcluster.errors import ConfigError
+from zmqcluster.testing.fault_plan import Fault, faults_of, kill_seeds
+from zmqcluster.testing.fault_run import FaultRun, FaultTest, without_logs
+from zmqcluster.testing.scenario_run import check_scenario
+from zmqcluster.testing.simulation import replay_line
+
+__all__ = ["check_faults"]
+
+T = TypeVar("T")
+
+NO_COMMIT = "the scenario has changed no worker, so there is nothing to check"
+NO_FAULT = "no fault has met the scenario, so nothing was checked: use more seeds"
+NOT_RESET = (
+    "a run without faults has passed at first, and fails now:\n{}\n"
+    "Something outlasts a run. Let the scenario reset your fakes first, as in sent.clear()."
+)
+NOT_REPEATED = "The same run has passed when it was repeated: it depends on real time, on uuid4(), or on earlier runs."
+INTERRUPTED = (
+    "faults have ended the scenario early in {} of {} runs, whose invariant was not checked:\n{}\n"
+    "Let the scenario catch that error, or call without a timeout."
+)
+AFTER_ALARM = "It was checked after {}. To check it before, name that alarm in ignore_alarms=."
+
+
+def check_faults(
+    scenario: Callable[[], Awaitable[T]],
+    /,
+    *children: Any,
+    invariant: Callable[..., object] | None = None,
+    seeds: int | Iterable[int] = 30,
+    always: Callable[..., object] | None = None,
+    setup: Callable[..., object] | None = None,
+    ignore_alarms: Collection[str] = (),
+    retry_calls: bool = True,
+    kill_at_commits: bool = True,
+    nodes: int = 3,
+    within_s: float = 600.0,
+) -> T:
+    """Run ``scenario`` in a simulated cluster: without faults, with a kill around each commit, and with random faults.
+
+    Call it in a plain ``def`` test, without the fixtures ``node`` and ``cluster``.
+
+    Args:
+        scenario: an async function that resets your fakes and calls workers. It gets an empty store, and runs on a
+            client that is never killed.
+        children: the ``Workers`` that it uses, or their Supervisor class, and other children that each node runs.
+        invariant: a function, async or not, that asserts or returns a bool. It may take the scenario's result. It runs
+            when the faults are over, and casts, letters, jobs and alarms that do not repeat have been handled.
+        seeds: the number of runs with random faults, or their seeds.
+        always: a plain function that is checked after each commit. It may take ``states[kind][key][attribute]``.
+        setup: is called before the nodes of each run start. It may take the ``FaultRun``, and return a context manager.
+        ignore_alarms: the names of alarms that the invariant does not wait for.
+        retry_calls: the scenario's calls wait out faults, and count once. With False they fail as in production.
+        kill_at_commits: with False, only the seeds run.
+        nodes: the number of nodes that host workers.
+        within_s: the virtual time in which a run must end. Long sleeps are skipped.
+    Returns:
+        The result of the run without faults. An exception of that run is raised.
+    Raises:
+        AssertionError: a run has failed; the message has the faults that it needs, and the command that replays it.
+    """
+    __tracebackhide__ = True
+    check_scenario("check_faults", scenario, children, within_s)
+    if type(nodes) is not int or not 2 <= nodes <= len(ascii_lowercase):
+        raise ConfigError(f"nodes is a number from 2 to {len(ascii_lowercase)}, not {nodes!r}")
+    hosts = list(ascii_lowercase[:nodes])
+    test = FaultTest(scenario, children, hosts, invariant, always, setup, ignore_alarms, retry_calls, within_s)
+    _check_arguments(test)
+    chosen, replayed = _seeds_of(seeds), _replayed_seeds()
+    plain = FaultRun(test, 0, []).run()
+    if plain.error is not None:
+        plain.error.add_note(f"check_faults: {plain.culprit} fails without any fault.")
+        if plain.awaited_alarms and plain.culprit == "the invariant":
+            plain.error.add_note(AFTER_ALARM.format(plain.awaited_alarms[-1]))
+        raise plain.error
+    if not plain.commits_count:
+        raise AssertionError(NO_COMMIT)
+    kills = kill_seeds(plain.commits_count) if kill_at_commits else []
+    _search(test, replayed or kills + chosen, plain.commits_count)
+    return cast("T", plain.result)
+
+
+def _search(test: FaultTest, seeds: Sequence[int], commits_count: int) -> None:
+    __tracebackhide__ = True
+    interruptions, faults_count = [], 0
+    for seed in seeds:
+        run = _run_quietly(test, seed, faults_of(seed, test.hosts, commits_count))
+        if run.error is not None:
+            _report(test, seed, run)
+        faults_count += len(run.faults.begun)
+        if run.interruption is not None:
+            interruptions.append(_describe(run.interruption))
+    if not faults_count:
+        raise AssertionError(NO_FAULT)
+    if 2 * len(interruptions) > len(seeds):
+        raise AssertionError(INTERRUPTED.format(len(interruptions), len(seeds), interruptions[0]))
+
+
+def _run_quietly(test: FaultTest, seed: int, faults: Sequence[Fault]) -> FaultRun:
+    """The logs of a hundred runs would bury those of the one that fails. Single kills have the timing of seed 0."""
+    with without_logs():
+        return FaultRun(test, max(seed, 0), faults).run()
+
+
+def _shrink(test: FaultTest, seed: int, failed: FaultRun) -> FaultRun:
+    """Return a run that fails in the same way, and does not without any one of its faults."""
+    faults = failed.faults.planned
+    for index in range(len(faults)):
+        run = _run_quietly(test, seed, [*faults[:index], *faults[index + 1 :]])
+        if (run.culprit, type(run.error)) == (failed.culprit, type(failed.error)):
+            return _shrink(test, seed, run)
+    return failed
+
+
+def _report(test: FaultTest, seed: int, failed: FaultRun) -> NoReturn:
+    __tracebackhide__ = True
+    failed = _shrink(test, seed, failed)
+    if not failed.faults.planned and (error := _run_quietly(test, 0, []).error) is not None:
+        raise AssertionError(NOT_RESET.format(_describe(error))) from error
+    lines = [f"{failed.culprit} fails:", _describe(failed.error)]
+    lines += ["after these faults:" if failed.faults.begun else "without any fault, with the timing of this seed"]
+    lines += [f"  {text}" for _, text in failed.faults.begun]
+    if FaultRun(test, max(seed, 0), failed.faults.planned).run().error is None:  # this time with its logs
+        lines.append(NOT_REPEATED)
+    raise AssertionError("\n".join([*lines, replay_line(seed)])) from failed.error
+
+
+def _describe(error: BaseException | None) -> str:
+    is_plain = isinstance(error, AssertionError) and str(error)
+    return indent(str(error) if is_plain else f"{type(error).__name__}: {error}".removesuffix(": "), "  ")
+
+
+def _check_arguments(test: FaultTest) -> None:
+    if test.invariant is None and test.always is None:
+        raise ConfigError("check_faults needs something to check: check_faults(buy, orders, invariant=is_paid_once)")
+    for name in ("invariant", "always", "setup"):
+        function = getattr(test, name)
+        if inspect.iscoroutine(function):
+            function.close()
+        if function is not None and not callable(function):
+            raise ConfigError(f"{name} is a function, not {function!r}: pass it without calling it")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise ConfigError(f"{name} is a generator function, whose body would not run")
+        if name != "invariant" and inspect.iscoroutinefunction(function):
+            raise ConfigError(f"{name} is a plain function: it cannot await")
+    if isinstance(test.ignore_alarms, str) or not isinstance(test.ignore_alarms, Collection):
+        raise ConfigError(f"ignore_alarms is a list of names, not {test.ignore_alarms!r}")
+
+
+def _seeds_of(seeds: object) -> list[int]:
+    chosen = list(range(seeds) if type(seeds) is int else seeds if isinstance(seeds, Iterable) else ())
+    if not chosen or any(type(each) is not int for each in chosen):
+        raise ConfigError(f"seeds is a number of at least 1, or integers such as range(100, 200), not {seeds!r}")
+    return chosen
+
+
+def _replayed_seeds() -> list[int]:
+    text = os.environ.get("ZMQCLUSTER_SEED")
+    try:
+        return [int(text)] if text else []
+    except ValueError:
+        raise ConfigError(f"ZMQCLUSTER_SEED is an integer, not {text!r}") from None

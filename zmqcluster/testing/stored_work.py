@@ -1,0 +1,102 @@
+"""The alarms, letters and jobs in the store of a run: what the run waits for, and how much time it may skip."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
+from typing import NamedTuple
+
+from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, TIMEOUTS
+from zmqcluster.otp.durable.jobs.listing import jobs_in
+from zmqcluster.otp.durable.state_format import decode_entries
+from zmqcluster.stores.store import Key
+from zmqcluster.testing.job_boundaries import name_of
+from zmqcluster.testing.simulated_store import Commit, SimulatedStore
+
+__all__ = ["StoredWork"]
+
+RINGS_MAX = 50  # of one alarm; after that, time is skipped over it, and it misses rings as in a downtime
+
+
+class Timer(NamedTuple):
+    """An alarm, the timeout of a state machine, or the time at which the jobs of a worker are due."""
+
+    name: str
+    due_ms: int
+    is_alarm: bool
+    repeats: bool = False
+
+
+class StoredWork:
+    """Observes the commits for the workers of ``kinds``. ``now_ms`` returns the time of the clock that is most ahead.
+
+    Attributes:
+        changes_count: of accepted changes, without those of an alarm that has rung and is set again.
+        rings_count: of those, up to RINGS_MAX for each alarm.
+    """
+
+    def __init__(self, store: SimulatedStore, kinds: Collection[str], now_ms: Callable[[], float]) -> None:
+        self.changes_count = self.rings_count = 0
+        self._store, self._kinds, self._now_ms = store, kinds, now_ms
+        self._timers: dict[Key, list[Timer]] = {}
+        self._rings: Counter[tuple[Key, str]] = Counter()
+        store.on_commit.append(self._on_commit)
+
+    def due_times_ms(self) -> Iterator[int]:
+        """Yield the times that must not be skipped. A running job has one that has passed."""
+        for key, timers in self._timers.items():
+            yield from (each.due_ms for each in timers if self._rings[key, each.name] < RINGS_MAX)
+        for letter in self._store.mail_table.letters():
+            if letter.due_ms is not None and letter.to.kind in self._kinds:
+                yield letter.due_ms
+
+    def jobs(self) -> dict[object, str]:
+        """Return a description of each unfinished job, by its id."""
+        return {
+            job.id: f"{name_of(key, job.name)} ({job.problem or job.status})"
+            for key, (_, saved) in self._store.rows.items()
+            for job in jobs_in(saved.state)
+        }
+
+    def letters(self) -> dict[object, str]:
+        """Return a description of each letter that is not parked."""
+        return {
+            (each.to, each.id): f"a letter to {each.to.kind}[{each.to.name!r}]"
+            + ("" if each.to.kind in self._kinds else ", whose Workers are not among the children")
+            for each in self._store.mail_table.letters()
+            if each.due_ms is not None
+        }
+
+    def alarms(self, ignored: Collection[str]) -> dict[object, str]:
+        """Return a description of each alarm and timeout that does not repeat."""
+        return {
+            (key, each): f"the alarm {each.name!r} of {key.kind}[{key.name!r}]"
+            for key, timers in self._timers.items()
+            for each in timers
+            if not each.repeats and each.name not in ignored and not each.name.startswith("zc.")
+        }
+
+    def _on_commit(self, commit: Commit) -> None:
+        for change, is_accepted in zip(commit.changes, commit.accepted, strict=True):
+            if is_accepted:
+                self._on_change(change.key)
+
+    def _on_change(self, key: Key) -> None:
+        before, after = self._timers.pop(key, []), []
+        if key in self._store.alarms and key.kind in self._kinds and (state := self._store.rows[key][1].state):
+            after = self._timers[key] = _timers_in(state)
+        due = {each.name for each in before if each.is_alarm and each.due_ms <= self._now_ms() + 1}
+        self.changes_count += not any(each.name in due for each in after)
+        for each in after:
+            if each.name in due and each not in before and self._rings[key, each.name] < RINGS_MAX:
+                self._rings[key, each.name] += 1
+                self.rings_count += 1
+
+
+def _timers_in(state: bytes) -> list[Timer]:
+    entries = decode_entries(state)
+    repeating = entries.get(REPEATS, ())
+    return [
+        *(Timer(name, due_ms, True, name in repeating) for name, due_ms in entries.get(ALARMS, {}).items()),
+        *(Timer(str(name), due_ms, False) for name, (due_ms, _) in entries.get(TIMEOUTS, {}).items()),
+    ]
