@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import os
 from collections.abc import Iterator
@@ -32,6 +33,21 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.CRITICAL)
     yield
     logging.disable(logging.NOTSET)
+
+
+@pytest.fixture
+def few_collections() -> Iterator[None]:
+    """Collect garbage about once for each run of a campaign, whose objects nearly all live until its end."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(100_000)
+    yield
+    gc.set_threshold(*thresholds)
+
+
+@pytest.fixture
+def unshrunk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let ``check_faults`` report the first failure as it is, which saves several runs for each planted bug."""
+    monkeypatch.setattr("zmqcluster.testing.fault_check._shrink", lambda test, seed, failed: failed)
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

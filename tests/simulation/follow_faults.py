@@ -1,4 +1,4 @@
-"""Readers of the bank's audit logs under the faults of bank_faults.py: ``run_seed``. A fourth node has no store.
+"""Readers of the bank's audit logs under the faults of ``check_faults``. A fourth node has no store.
 
 At every item: it is the next one of the committed log, so what a reader has seen is always a prefix of the final log.
 A reader whose node is lost resumes on another one with the text of its last position, as a browser does.
@@ -10,25 +10,22 @@ After the last heal every reader has the whole log, and when they have ended no 
 from __future__ import annotations
 
 import asyncio
-import random
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 
 import zmqcluster as zc
-from tests.simulation.bank_faults import KEYS, BankCampaign, BankStore
-from tests.simulation.campaigns import run_command, simulated
-from tests.simulation.durable_campaign import TIMING
-from tests.support import bank
+from tests.simulation.bank_faults import KEYS, Bank
+from tests.simulation.campaigns import run_command
 from tests.support.bank import ACCOUNTS, KIND, Entry
 from zmqcluster.cluster.workers.follow.follower import CHECK_S, FOLLOWERS
 from zmqcluster.core import STATE_WRITER
-from zmqcluster.testing import Simulation
+from zmqcluster.testing import FaultRun
 
-__all__ = ["run_seed"]
+__all__ = ["Followers"]
 
-CLIENT = "d"
+STORELESS = "d"
 READERS_COUNT = 8
 DELAYS_S = (0.0, 0.0, 0.01, 0.7)  # that a reader takes for each item
-CHECK_MS = CHECK_S * 1000
 
 
 @dataclass
@@ -44,30 +41,28 @@ class Browser:
     scheduler: object = None  # of the node on which it was started
 
 
-async def client() -> None:
-    zc.node().store = None
-    await zc.forever()
+class Followers(Bank):
+    nodes = 4
 
-
-class FollowCampaign(BankCampaign):
-    """The run of one seed."""
-
-    def __init__(self, simulation: Simulation, store: BankStore) -> None:
-        super().__init__(simulation, store)
-        self.survivor = self.chance.choice(simulation.names[:-1])
+    def __init__(self, run: FaultRun, stack: ExitStack) -> None:
+        super().__init__(run, stack)
+        run.children[STORELESS] = []
         self.fates.pop("poison", None)
         self.browsers = [Browser(self.chance.choice(KEYS), self.chance.choice(DELAYS_S)) for _ in range(READERS_COUNT)]
 
-    def run(self) -> None:
-        self.run_faults({name: client if name == CLIENT else bank.main for name in self.simulation.names})
+    def on_start(self, node: zc.Node) -> None:
+        super().on_start(node)
+        if node.name == self.simulation.full_name(STORELESS):
+            node.store = None
+
+    async def invariant(self) -> None:
         self.reconnect(1.0)
-        self.settle()
-        slowest_ms = max(1000 * each.delay_s * len(self.store.books[each.key].entries) for each in self.browsers)
-        self.simulation.holds(self._behind, 2 * CHECK_MS + slowest_ms, step_ms=250)
+        await self.settle()
+        slowest_s = max(each.delay_s * len(self.books[each.key].entries) for each in self.browsers)
+        await self.wait_for_none(self._behind, 2 * CHECK_S + slowest_s)
         for browser in self.browsers:
             self._disconnect(browser)
-        self.simulation.holds(self._left_behind, 2 * CHECK_MS + 1_000, step_ms=1_000)
-        self.check()
+        await self.wait_for_none(self._left_behind, 2 * CHECK_S + 1)
 
     def call_some(self) -> None:
         super().call_some()
@@ -98,7 +93,7 @@ class FollowCampaign(BankCampaign):
                 if browser.pid != me:
                     return
                 self.simulation.trace.add(browser.node, f"reads {position} of {key}")
-                if list(self.store.books[key].entries[: position + 1]) != [*browser.seen, entry]:
+                if list(self.books[key].entries[: position + 1]) != [*browser.seen, entry]:
                     self.problems.append(f"{key}: {entry} at {position} is not the next item of the committed log")
                 browser.seen.append(entry)
                 browser.last_event_id = str(position)
@@ -110,8 +105,7 @@ class FollowCampaign(BankCampaign):
             self.problems.append(f"a reader of {key} fails: {error!r}")
 
     def _behind(self) -> list[str]:
-        self.check()
-        behind = [each for each in self.browsers if each.seen != list(self.store.books[each.key].entries)]
+        behind = [each for each in self.browsers if each.seen != list(self.books[each.key].entries)]
         return [f"a reader of {each.key} on {each.node} is behind, with {len(each.seen)} items" for each in behind]
 
     def _left_behind(self) -> list[str]:
@@ -123,14 +117,5 @@ class FollowCampaign(BankCampaign):
         ]
 
 
-def run_seed(seed: int, *, prints: bool = False) -> int:
-    """Run one seed; return how many items were read. Raises AssertionError if a promise does not hold."""
-    store = BankStore(random.Random(f"store {seed}"))
-    with simulated(seed, 4, prints=prints, store=store, timing=TIMING) as simulation:
-        campaign = FollowCampaign(simulation, store)
-        campaign.run()
-    return sum(len(browser.seen) for browser in campaign.browsers)
-
-
 if __name__ == "__main__":
-    run_command(run_seed)
+    run_command(Followers.run_seed)

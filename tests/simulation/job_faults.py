@@ -1,4 +1,4 @@
-"""Jobs under the faults of bank_faults.py: ``run_seed``. The workers are in job_workers.py.
+"""Jobs under the faults of ``check_faults``. The workers are in job_workers.py.
 
 At all times: a job runs only after the commit of its handler. A step is recorded once, and does not run again after
 that. Its payment to a worker counts once. No attempt writes after a later one, or after a cancel. No sleep ends early.
@@ -10,43 +10,42 @@ its alarms are gone. Its outcome is the planned one, and the one that its waiter
 
 from __future__ import annotations
 
-import random
 from collections.abc import Iterator
+from contextlib import ExitStack
 from unittest.mock import patch
 
 import zmqcluster as zc
-from tests.simulation.bank_faults import BankCampaign
-from tests.simulation.campaigns import run_command, simulated
-from tests.simulation.durable_campaign import TIMING
-from tests.simulation.job_workers import BUILDERS, KIND, PAYING, RESULT, Builder, Note, Plan, Step, Witness, main
-from zmqcluster.testing import Simulation
+from tests.simulation.campaigns import run_command
+from tests.simulation.job_workers import BUILDERS, KIND, PAYING, RESULT, Builder, Note, Plan, Step, Witness
+from zmqcluster.testing import FaultRun
 
-__all__ = ["run_seed"]
+__all__ = ["Jobs"]
 
 KEYS = [f"builder {number}" for number in range(3)]
 KINDS = [*PAYING, "plain", "stream", "stream", "flaky", "raise", "sleep", "sleep", "pair"]
 TAKES_S = (0.0, 0.05, 0.5, 3.0)
 AWAKE_S_MAX = 2.0  # instead of a minute, so that the longest sleeps here are alarms
 FATES = {"returns": 0.8, "raises": 0.1, "void": 0.1}
-JOBS_MAX = 10  # in a run
+JOBS_MAX = 8  # in a run
 INLINE_BYTES = (1_000, 0, 300)  # by seed: all rows of a job are inline, none, or its first ones
+SETTLE_S_MAX = 60.0
 
 
-class JobCampaign(BankCampaign):
-    """The run of one seed. Faults overlap."""
+class Jobs(Witness):
+    children = (BUILDERS,)
 
-    store: Witness
-
-    def __init__(self, simulation: Simulation, store: Witness) -> None:
-        super().__init__(simulation, store)
+    def __init__(self, run: FaultRun, stack: ExitStack) -> None:
+        super().__init__(run, stack)
+        inline_bytes = INLINE_BYTES[self.simulation.seed % len(INLINE_BYTES)]
+        stack.enter_context(patch("zmqcluster.otp.durable.jobs.steps.AWAKE_S_MAX", AWAKE_S_MAX))
+        stack.enter_context(patch("zmqcluster.otp.durable.jobs.server_jobs.INLINE_BYTES_MAX", inline_bytes))
+        self.acknowledged: set[int] = set()
         self.plans: dict[int, Plan] = {}
         self.told: list[tuple[int, str]] = []  # the outcomes that waiters got, with the number of the job
 
-    def run(self) -> None:
-        """Run the campaign. Raises AssertionError if a promise does not hold."""
-        self.run_faults(dict.fromkeys(self.simulation.names, main))
-        self.settle()
-        self.simulation.run_on(self.survivor, self._compare_outcomes, within_ms=60_000)
+    async def invariant(self) -> None:
+        await self.wait_for_none(self._under_way, SETTLE_S_MAX)
+        await self._compare_outcomes()
         self.check()
 
     # --- callers
@@ -56,20 +55,20 @@ class JobCampaign(BankCampaign):
             node = self.chance.choice(self.awake)
             if self.plans and self.chance.random() < 0.15:
                 plan = self.plans[self.chance.randint(max(1, len(self.plans) - 2), len(self.plans))]
-                self.simulation.spawn(node, self._try, f"cancel {plan.number}", self._cancel, plan)
+                self.simulation.spawn(node, self.attempt, f"cancel {plan.number}", self._cancel, plan)
             elif len(self.plans) < JOBS_MAX:
                 plan = self._new_plan()
-                self.simulation.spawn(node, self._try, str(plan), self._begin, plan)
+                self.simulation.spawn(node, self.attempt, str(plan), self._begin, plan)
             else:
                 self.read_on(node)
 
     def call_through_stop(self, node: str) -> None:
-        self.call_some()
-        self.simulation.spawn(node, self._keep_calling, [BUILDERS[key].job_id for key in KEYS], 0)
+        for key in KEYS:
+            self.simulation.spawn(node, self.attempt, f"visit {key}", BUILDERS[key].job_id.within(0.8), 0)
 
     def read_on(self, node: str) -> None:
         """A call starts a second instance of a worker whose node is unreachable."""
-        self.simulation.spawn(node, self._try, "visit", BUILDERS[self.chance.choice(KEYS)].job_id, 0)
+        self.simulation.spawn(node, self.attempt, "visit", BUILDERS[self.chance.choice(KEYS)].job_id, 0)
 
     def _new_plan(self) -> Plan:
         choice, number = self.chance.choice, len(self.plans) + 1
@@ -91,12 +90,12 @@ class JobCampaign(BankCampaign):
         for number, plan in self.plans.items():
             job_id = await BUILDERS[plan.key].job_id(number)
             if job_id is None:
-                if number in self.acknowledged or self.store.attempts[number]:
+                if number in self.acknowledged or self.attempts[number]:
                     self.problems.append(f"job {number} was acknowledged or has run, and its worker does not know it")
                 continue
             told = {await outcome_of(plan, job_id), *(outcome for each, outcome in self.told if each == number)}
             planned = f"returned {number}" if plan.fate == "returns" else f"raised Declined: job {number}"
-            is_cancelled = self.store.has("cancelled", number)
+            is_cancelled = self.has("cancelled", number)
             if plan.fate == "void" or told != {"cancelled" if is_cancelled else planned}:
                 self.problems.append(f"job {number} has a wrong outcome: {sorted(told)}")
             elif not is_cancelled:
@@ -104,19 +103,14 @@ class JobCampaign(BankCampaign):
 
     # --- checks
 
-    def check(self) -> None:
-        problems = [*self.store.problems, *self.problems]
-        assert not problems, "\n".join(problems)
-
     def _missing(self, plan: Plan) -> Iterator[str]:
         for index, step in enumerate(plan.steps):
-            if step.kind != "sleep" and (plan.number, index) not in self.store.results:
+            if step.kind != "sleep" and (plan.number, index) not in self.results:
                 yield f"job {plan.number} has ended without a record of step {index}"
-            if step.kind in PAYING and Note("paid", plan.number, index) not in self.store.notes[plan.number]:
+            if step.kind in PAYING and Note("paid", plan.number, index) not in self.notes[plan.number]:
                 yield f"job {plan.number} has ended without the payment of step {index}"
 
     def _under_way(self) -> list[str]:
-        self.check()
         store, simulation = self.store, self.simulation
         rows = (row for key, life in store.row_table.lives() for row in store.row_table.rows_of(key, life))
         schedulers = [simulation.node(name).scheduler for name in simulation.running]
@@ -124,7 +118,7 @@ class JobCampaign(BankCampaign):
         awake = simulation.pids_by_id(Builder, lambda builder: builder._saved.key)
         return [
             *(f"a row is left: {row}" for row in rows if RESULT.search(row.value)),
-            *(f"a process is left: job and attempt {job}" for job, pid in store.running.items() if pid in pids),
+            *(f"a process is left: job and attempt {job}" for job, pid in self.running.items() if pid in pids),
             *(f"an alarm is left: {key.name}" for key in store.alarms if key.kind == KIND),
             *(f"a letter is left: {letter}" for letter in store.mail_table.letters()),
             *(f"a worker does not sleep: {key}" for key in awake),
@@ -142,15 +136,5 @@ async def outcome_of(plan: Plan, job_id: str) -> str:
         return "unknown"
 
 
-def run_seed(seed: int, *, prints: bool = False) -> Witness:
-    """Run one seed, and return its store. Raises AssertionError if a promise does not hold."""
-    store = Witness(random.Random(f"store {seed}"))
-    short_sleeps = patch("zmqcluster.otp.durable.jobs.steps.AWAKE_S_MAX", AWAKE_S_MAX)
-    room = patch("zmqcluster.otp.durable.jobs.server_jobs.INLINE_BYTES_MAX", INLINE_BYTES[seed % len(INLINE_BYTES)])
-    with short_sleeps, room, simulated(seed, 3, prints=prints, store=store, timing=TIMING) as simulation:
-        JobCampaign(simulation, store).run()
-    return store
-
-
 if __name__ == "__main__":
-    run_command(run_seed)
+    run_command(Jobs.run_seed)

@@ -7,21 +7,23 @@ their text, and so does not depend on how jobs are stored.
 from __future__ import annotations
 
 import asyncio
-import random
 import re
 from collections import defaultdict
+from contextlib import ExitStack
 from dataclasses import dataclass
 from itertools import count
 from typing import ClassVar, NamedTuple
 
 import zmqcluster as zc
-from tests.simulation.bank_faults import BankStore
 from tests.simulation.durable_campaign import here
-from tests.support.bank import CLOCK_ERROR_S, now_s
+from tests.simulation.workload import Workload
+from tests.support.bank import CLOCK_ERROR_S
 from zmqcluster.stores.row_store import RowChange
-from zmqcluster.stores.store import Change
+from zmqcluster.stores.store import Change, Key
+from zmqcluster.testing import FaultRun
+from zmqcluster.testing.simulated_store import Commit
 
-__all__ = ["BUILDERS", "KIND", "PAYING", "Builder", "Note", "Plan", "Step", "Witness", "main"]
+__all__ = ["BUILDERS", "KIND", "PAYING", "Builder", "Note", "Plan", "Step", "Witness"]
 
 KIND = "test builders"
 RESULT = re.compile(rb"execution (\d+) of job (\d+), step (\d+), attempt (\d+);")
@@ -64,11 +66,15 @@ class Note(NamedTuple):
         return f"note {self.what} of job {self.number}, step {self.step}, attempt {self.attempt};"
 
 
-class Witness(BankStore):
-    """A faulty store that also checks what the jobs report, at that moment."""
+class Witness(Workload):
+    """Checks each commit, and what the jobs report at that moment."""
 
-    def __init__(self, chance: random.Random) -> None:
-        super().__init__(chance)
+    current: ClassVar[Witness]
+
+    def __init__(self, run: FaultRun, stack: ExitStack) -> None:
+        super().__init__(run, stack)
+        Witness.current = self
+        self._revisions: dict[Key, int] = {}
         self.notes: defaultdict[int, list[Note]] = defaultdict(list)  # by job, in the order of their commits
         self.results: dict[tuple[int, int], str] = {}  # the committed ones, by job and step
         self.attempts: defaultdict[int, list[int]] = defaultdict(list)  # that have begun, by job
@@ -77,11 +83,8 @@ class Witness(BankStore):
         self._asleep_s: dict[tuple[int, int], float] = {}
         self._executions = count(1)
 
-    def audit(self) -> None:
-        """The checks are in ``_save_rows``."""
-
     def fail(self, problem: str) -> None:
-        self.note("witness", problem)
+        self.simulation.trace.add("witness", problem)
         self.problems.append(problem)
 
     def has(self, what: str, number: int) -> bool:
@@ -89,30 +92,35 @@ class Witness(BankStore):
 
     # --- commits
 
-    def _save(self, change: Change) -> bool:
-        is_accepted = super()._save(change)
-        if not is_accepted and change.key.kind == KIND:
-            self._count("refused", f": {change.key.name} of {change.writer}")
-        for found in RESULT.finditer(change.state or b"") if is_accepted else ():
+    def on_commit(self, commit: Commit) -> None:
+        for change, is_accepted in zip(commit.changes, commit.accepted, strict=True):
+            if change.key.kind != KIND:
+                continue
+            if not is_accepted:
+                self.count("refused", f": {change.key.name} of {change.writer}")
+            elif (revision := self.store.rows[change.key][1].revision) != self._revisions.get(change.key):
+                self._revisions[change.key] = revision  # the retry of a change with rows is accepted, and not applied
+                if isinstance(change, RowChange):
+                    self._on_rows(change)
+                self._on_state(change)
+
+    def _on_state(self, change: Change) -> None:
+        for found in RESULT.finditer(change.state or b""):
             step, result = (int(found[2]), int(found[3])), found[0].decode()
             if self.results.get(step) != result:  # each commit repeats the inline ones
-                self._count("inline", f": {result}")
+                self.count("inline", f": {result}")
                 self._on_result(step, result)
-        return is_accepted
 
-    def _save_rows(self, change: RowChange) -> bool:
-        if not super()._save_rows(change):
-            return False
+    def _on_rows(self, change: RowChange) -> None:
         for collection, _, value in change.rows.written:
             if collection == "notes" and (found := NOTE.search(value or b"")):
                 self._on_note(Note(found[1].decode(), *map(int, found.groups()[1:])))
             elif found := RESULT.search(value or b""):
-                self._count("in a row", f": {found[0].decode()}")
+                self.count("in a row", f": {found[0].decode()}")
                 self._on_result((int(found[2]), int(found[3])), found[0].decode())
-        return True
 
     def _on_note(self, note: Note) -> None:
-        self._count(note.what, f": {note}")
+        self.count(note.what, f": {note}")
         earlier = self.notes[note.number]
         if not note.attempt:
             if note in earlier and note.what != "cancelled":
@@ -124,7 +132,7 @@ class Witness(BankStore):
         earlier.append(note)
 
     def _on_result(self, step: tuple[int, int], result: str) -> None:
-        self._count("recorded", f": {result}")
+        self.count("recorded", f": {result}")
         if step in self.results:
             self.fail(f"a step is recorded twice: {self.results[step]} {result}")
         self.results[step] = result
@@ -132,7 +140,7 @@ class Witness(BankStore):
     # --- reports of the jobs
 
     def on_attempt(self, number: int, attempt: int) -> None:
-        self._count("resumed" if attempt > 1 else "started", f": job {number}, attempt {attempt} on {here()}")
+        self.count("resumed" if attempt > 1 else "started", f": job {number}, attempt {attempt} on {here()}")
         if not self.has("begun", number):
             self.fail(f"job {number} runs, and its handler has not committed")
         if attempt in self.attempts[number]:
@@ -144,7 +152,7 @@ class Witness(BankStore):
         """Return the result of this execution. A stale attempt cannot know what a later one has committed."""
         attempt = zc.current_job().attempt
         result = f"execution {next(self._executions)} of job {number}, step {step}, attempt {attempt};"
-        self._count("repeated" if (number, step) in self._step_keys else "executed", f": {result}")
+        self.count("repeated" if (number, step) in self._step_keys else "executed", f": {result}")
         if (saved := RESULT.search(self.results.get((number, step), "").encode())) and int(saved[4]) <= attempt:
             self.fail(f"a step runs again after its commit: {result}")
         key = self._step_keys.setdefault((number, step), zc.step_key())
@@ -157,18 +165,12 @@ class Witness(BankStore):
             self.fail(f"a job continues with a result that is not committed: {result}")
 
     def on_sleep(self, number: int, step: int) -> None:
-        self._asleep_s.setdefault((number, step), now_s())
+        self._asleep_s.setdefault((number, step), self.simulation.loop.time())
 
     def on_wake(self, number: int, step: int, sleep_s: float) -> None:
-        self._count("woken")
-        if now_s() + CLOCK_ERROR_S < self._asleep_s[number, step] + sleep_s:
+        self.count("woken")
+        if self.simulation.loop.time() + CLOCK_ERROR_S + self.skew_s < self._asleep_s[number, step] + sleep_s:
             self.fail(f"the sleep of job {number}, step {step} is cut short")
-
-
-def witness() -> Witness:
-    store = zc.node().store
-    assert isinstance(store, Witness)
-    return store
 
 
 class Builder(zc.GenServer, durable=KIND):
@@ -205,11 +207,11 @@ class Builder(zc.GenServer, durable=KIND):
 
     @zc.job
     async def build(builder: Builder, plan: Plan) -> int:
-        number, attempt = plan.number, zc.current_job().attempt
-        witness().on_attempt(number, attempt)
+        witness, number, attempt = Witness.current, plan.number, zc.current_job().attempt
+        witness.on_attempt(number, attempt)
 
         async def execute(index: int, step: Step) -> str:
-            result = witness().on_execution(number, index)
+            result = witness.on_execution(number, index)
             await perform(builder, step, Note("paid", number, index), result)
             return result
 
@@ -218,13 +220,13 @@ class Builder(zc.GenServer, durable=KIND):
                 result = await zc.step(f"step {index}", execute, index, step, retries=int(step.kind == "flaky"))
             except Declined as error:
                 result = str(error)
-            witness().on_step_end(number, index, result)
+            witness.on_step_end(number, index, result)
 
         for index, step in enumerate(plan.steps):
             if step.kind == "sleep":
-                witness().on_sleep(number, index)
+                witness.on_sleep(number, index)
                 await zc.sleep(f"step {index}", step.takes_s)
-                witness().on_wake(number, index, step.takes_s)
+                witness.on_wake(number, index, step.takes_s)
             elif step.kind == "pair":
                 await asyncio.gather(run_step(index, step), run_step(100 + index, step))
             else:
@@ -252,9 +254,3 @@ async def perform(builder: Builder, step: Step, payment: Note, result: str) -> N
         raise Declined(result)
     if step.kind == "flaky" and not zc.current_job().retry:
         raise ConnectionError("the first try fails")
-
-
-async def main() -> None:
-    """Run the workers; the main function of a node."""
-    await zc.Supervisor.start_link([BUILDERS])
-    await zc.forever()

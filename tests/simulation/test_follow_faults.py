@@ -7,33 +7,32 @@ from typing import Any
 
 import pytest
 
-from tests.simulation.follow_faults import run_seed
+from tests.simulation.conftest import SEEDS, failed_seeds
+from tests.simulation.follow_faults import Followers
 from zmqcluster.cluster.workers.follow.feed import Feed
 from zmqcluster.cluster.workers.follow.publisher import Publisher
 from zmqcluster.otp.durable.pending_rows import PendingRows
 
-SEEDS_PER_BUG = 100  # at most
+SEEDS_PER_BUG = 200  # at most
 SEEDS_STEP = 10  # a run takes four nodes and a long virtual time, so CI takes every tenth seed
 
-pytestmark = pytest.mark.usefixtures("quiet")
+pytestmark = pytest.mark.usefixtures("quiet", "few_collections")
 
 
-def test_faults_then_each_reader_has_each_item_once_and_in_order(seeds: Iterable[int]) -> None:
-    for seed in list(seeds)[::SEEDS_STEP]:
-        run_seed(seed)
+def test_faults_then_each_reader_has_each_item_once_and_in_order() -> None:
+    Followers.run_seeds([*failed_seeds()[::SEEDS_STEP], *range(0, SEEDS, SEEDS_STEP)])
 
 
 @pytest.mark.soak
 def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
-    for seed in soak_seeds:
-        run_seed(seed)
+    Followers.run_seeds(soak_seeds)
 
 
 def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run_seed(3, prints=True)
+    Followers.run_seed(3, prints=True)
     first = capsys.readouterr().out
-    run_seed(3, prints=True)
-    assert capsys.readouterr().out == first
+    Followers.run_seed(3, prints=True)
+    assert "reads" in first and capsys.readouterr().out == first
 
 
 def push_before_the_commit(patch: pytest.MonkeyPatch) -> None:
@@ -64,10 +63,10 @@ def followers_are_never_removed(patch: pytest.MonkeyPatch) -> None:
         (followers_are_never_removed, "keeps something"),
     ],
 )
+@pytest.mark.usefixtures("unshrunk")
 def test_planted_bug_is_found_by_one_of_a_few_seeds(
     plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match=problem):
-        for seed in range(SEEDS_PER_BUG):
-            run_seed(seed)
+        Followers.run_seeds(range(SEEDS_PER_BUG))

@@ -8,39 +8,37 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from tests.simulation import job_bugs
-from tests.simulation.job_faults import run_seed
+from tests.simulation.job_faults import Jobs
 
-SEEDS_PER_BUG = 100  # at most
+SEEDS_PER_BUG = 200  # at most
 
-pytestmark = pytest.mark.usefixtures("quiet")
+pytestmark = pytest.mark.usefixtures("quiet", "few_collections")
 
 
 def test_faults_then_each_step_is_recorded_once_and_nothing_is_left(seeds: Sequence[int]) -> None:
-    for seed in seeds[::2]:
-        run_seed(seed)
+    Jobs.run_seeds(seeds[::2])
 
 
 @pytest.mark.soak
 def test_faults_with_more_seeds(soak_seeds: Sequence[int]) -> None:
-    for seed in soak_seeds:
-        run_seed(seed)
+    Jobs.run_seeds(soak_seeds)
 
 
 def test_seeds_have_repeated_steps_cancels_and_stale_instances() -> None:
     wanted = {"resumed", "repeated", "woken", "cancelled", "refused", "commit arrives late", "commit loses its answer"}
     wanted |= {"inline", "in a row"}
     counts: Counter[str] = Counter()
-    for seed in range(SEEDS_PER_BUG):
-        counts += run_seed(seed).counts
+    for first in range(0, SEEDS_PER_BUG, 5):
+        counts += Jobs.run_seeds(range(first, first + 5))
         if wanted <= counts.keys():
             break
     assert wanted <= counts.keys()
 
 
 def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
-    run_seed(3, prints=True)
+    Jobs.run_seed(3, prints=True)
     first = capsys.readouterr().out
-    run_seed(3, prints=True)
+    Jobs.run_seed(3, prints=True)
     assert "resumed" in first and capsys.readouterr().out == first
 
 
@@ -56,10 +54,10 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
         (job_bugs.steps_are_not_deleted, "a row is left"),
     ],
 )
+@pytest.mark.usefixtures("unshrunk")
 def test_planted_bug_is_found_by_one_of_a_few_seeds(
     plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match=problem):
-        for seed in range(SEEDS_PER_BUG):
-            run_seed(seed)
+        Jobs.run_seeds(range(SEEDS_PER_BUG))

@@ -195,8 +195,11 @@ def unbalanced(books: Mapping[str, Book], mail: Iterable[bytes]) -> Iterator[str
             yield f"{key}: the balance is {book.balance}, and the audit log says {audited}"
 
 
-def wrong(books: Mapping[str, Book], orders: Mapping[int, Order]) -> Iterator[str]:
-    """Yield the entries that are repeated, early, out of order, or against the fate of their order."""
+def wrong(books: Mapping[str, Book], orders: Mapping[int, Order], skew_s: float = 0.0) -> Iterator[str]:
+    """Yield the entries that are repeated, early, out of order, or against the fate of their order.
+
+    A cheque is due by its payee's clock. That of a refund is the payer's, which may differ by ``skew_s``.
+    """
     counts = Counter((entry.number, entry.what == "paid") for book in books.values() for entry in book.entries)
     for (number, is_paid), count in counts.items():
         if count > 1:
@@ -218,7 +221,8 @@ def wrong(books: Mapping[str, Book], orders: Mapping[int, Order]) -> Iterator[st
             outcome = ("received", order.payee) if order.fate == "accepted" else ("refunded", payer)
             if entry.what != "paid" and (entry.what, key) != outcome:
                 yield f"{key}: {entry} is not the outcome of {order}"
-            if entry.what != "paid" and entry.at_s < paid_s + order.delay_s - CLOCK_ERROR_S:
+            error_s = CLOCK_ERROR_S + (0.0 if entry.what == "received" and order.delay_s else skew_s)
+            if entry.what != "paid" and entry.at_s < paid_s + order.delay_s - error_s:
                 yield f"{key}: {entry} is early for {order}, which was paid at {paid_s}"
             if entry.what == "received" and not order.delay_s:
                 if position < last.get(payer, 0):
