@@ -81,8 +81,8 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.rows.table_keys.KEY_BYTES_MAX"),
         ],
         "one transaction": [
-            of("otp.durable.state_writer.ROWS_MAX"),
-            of("otp.durable.state_writer.SAVED_BYTES_MAX") / MIB,
+            of("otp.durable.committer.ROWS_MAX"),
+            of("otp.durable.committer.SAVED_BYTES_MAX") / MIB,
         ],
         "requests to start": [
             of("cluster.supervisor.waiting_starts.LATE_MAX"),
@@ -117,11 +117,11 @@ def figures() -> dict[str, list[float]]:
         ],
         "senders whose first message": [of("otp.durable.mail.inbox.HELD_SENDERS_MAX")],
         "hints that an inbox": [
-            of("cluster.workers.mail.bell.HINTS_MAX"),
-            of("cluster.workers.mail.bell.STARTS_MAX"),
-            of("cluster.workers.mail.bell.TIMERS_MAX"),
-            of("cluster.workers.mail.bell.TIMER_S_MAX"),
-            of("cluster.workers.alarm_clock.ALARM_CHECK_S"),
+            of("cluster.workers.waker.HINTS_MAX"),
+            of("cluster.workers.WOKEN_MAX"),
+            of("cluster.workers.waker.TIMERS_MAX"),
+            of("cluster.workers.waker.TIMER_S_MAX"),
+            of("cluster.workers.due_scan.SCAN_S"),
         ],
         "unfinished [jobs]": [of("otp.durable.jobs.server_jobs.JOBS_MAX")],
         "jobs that run": [of("otp.durable.jobs.node_jobs.RUNNING_MAX"), of("otp.durable.jobs.node_jobs.QUEUED_MAX")],

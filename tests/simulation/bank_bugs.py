@@ -17,7 +17,7 @@ from zmqcluster.otp.durable.forgetting import delete_state
 from zmqcluster.otp.durable.mail.body import Body, with_body
 from zmqcluster.otp.durable.mail.delivery import Delivery
 from zmqcluster.otp.durable.mail.inbox import Inbox
-from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.server_state import ServerState
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Letter, RowChange
@@ -114,7 +114,7 @@ def self_deletion_is_not_fenced(patch: pytest.MonkeyPatch) -> None:
 
 def lost_answer_is_forgotten_at_a_stop(patch: pytest.MonkeyPatch) -> None:
     """A node that stops repeats an interrupted request as if it were the first, and its servers wait for that."""
-    save, on_exit = ChangeBatch._save, SavedState.on_exit
+    save, on_exit = ChangeBatch._save, ServerState.on_exit
 
     async def save_without_memory(batch: ChangeBatch, changes: Any) -> Any:
         try:
@@ -123,10 +123,10 @@ def lost_answer_is_forgotten_at_a_stop(patch: pytest.MonkeyPatch) -> None:
             batch.has_failed = batch.has_lost_answer = False
             raise
 
-    def keep_replies(state: SavedState) -> None:
+    def keep_replies(state: ServerState) -> None:
         with patch.context() as inner:
-            inner.setattr(SavedState, "has_unsaved", lambda state: False)
+            inner.setattr(ServerState, "has_unsaved", lambda state: False)
             on_exit(state)
 
     patch.setattr(ChangeBatch, "_save", save_without_memory)
-    patch.setattr(SavedState, "on_exit", keep_replies)
+    patch.setattr(ServerState, "on_exit", keep_replies)

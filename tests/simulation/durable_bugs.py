@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from zmqcluster.cluster.workers.route import WorkerRoute
-from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.server_state import ServerState
 from zmqcluster.otp.durable.staleness import Staleness
-from zmqcluster.otp.durable.state_writer import StateWriter
+from zmqcluster.otp.durable.sweeper import Sweeper
 from zmqcluster.stores.copies.protocol.copy_membership import CopyMembership
 from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum
 from zmqcluster.stores.memory import MemoryStore
@@ -31,12 +31,12 @@ __all__ = [
 
 
 def reply_before_commit(patch: pytest.MonkeyPatch) -> None:
-    settle = SavedState.settle
+    settle = ServerState.settle
 
-    def reply_at_once(state: SavedState, server: Any, call: Any, reply: Any) -> bool:
+    def reply_at_once(state: ServerState, server: Any, call: Any, reply: Any) -> bool:
         return settle(state, server, None, None)
 
-    patch.setattr(SavedState, "settle", reply_at_once)
+    patch.setattr(ServerState, "settle", reply_at_once)
 
 
 def save_without_condition(patch: pytest.MonkeyPatch) -> None:
@@ -45,23 +45,23 @@ def save_without_condition(patch: pytest.MonkeyPatch) -> None:
 
 def take_row_at_load(patch: pytest.MonkeyPatch) -> None:
     """A copy writes the row when it starts, so that others cannot, as fencing tokens are mostly shown."""
-    begin = SavedState.begin
+    begin = ServerState.begin
 
-    def begin_and_take(state: SavedState, server: Any) -> None:
+    def begin_and_take(state: ServerState, server: Any) -> None:
         begin(state, server)
         state.start_from(state.last_change(Change).loaded, b"")
         state.take_state(server)
 
-    patch.setattr(SavedState, "begin", begin_and_take)
+    patch.setattr(ServerState, "begin", begin_and_take)
 
 
 def no_check(patch: pytest.MonkeyPatch) -> None:
     """Nobody asks whether a later copy has overtaken the servers of a node."""
 
-    async def check(writer: StateWriter) -> None:
+    async def check(sweeper: Sweeper) -> None:
         pass
 
-    patch.setattr(StateWriter, "_check", check)
+    patch.setattr(Sweeper, "run", check)
 
 
 def no_check_before_reads(patch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ import pytest
 from tests.simulation.job_workers import BUILDERS
 from zmqcluster.otp.durable.jobs import method
 from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.listing import inline_rows, rows_of_job
+from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import Steps
@@ -20,11 +20,11 @@ from zmqcluster.otp.durable.write_set import WriteSet
 
 def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
     async def only_arguments(*arguments: Any) -> AsyncIterator[tuple[str, bytes]]:
-        async for name, row in rows_of_job(*arguments):
+        async for name, row in job_rows(*arguments):
             if not name:
                 yield name, row
 
-    patch.setattr(method, "rows_of_job", only_arguments)
+    patch.setattr(method, "job_rows", only_arguments)
 
 
 def inline_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:

@@ -10,8 +10,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.cluster.workers import alarm_clock
-from zmqcluster.cluster.workers.mail import bell, enqueuer, inbox_scan
+from zmqcluster.cluster.workers import due_scan, waker
+from zmqcluster.cluster.workers.mail import enqueuer, inbox_scan
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
@@ -49,7 +49,7 @@ async def member() -> None:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
     """The nodes a, b and c run the workers, and d does not."""
-    monkeypatch.setattr(alarm_clock, "ALARM_CHECK_S", 1e6)
+    monkeypatch.setattr(due_scan, "SCAN_S", 1e6)
     monkeypatch.setattr(inbox_scan, "STALE_S", 1e6)
     handled.clear()
     with Simulation(1, 4, store=MemoryStore(delay_s=0.002)) as simulation:
@@ -109,7 +109,7 @@ def test_letters_are_handled_soon_after_the_node_of_their_worker_ends(cluster: S
 
 def test_one_node_wakes_each_inbox_whose_hint_is_lost(cluster: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
     hinted: list[str] = []
-    monkeypatch.setattr(bell.Bell, "hint", lambda _, name, due_ms=0: hinted.append(name))
+    monkeypatch.setattr(waker.Waker, "hint", lambda _, name, due_ms=0: hinted.append(name))
     enqueue(cluster, "d", 1)
     cluster.run_ms(100)
     hinted.clear()

@@ -13,7 +13,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import node_of
 from zmqcluster.cluster.supervisor.protocol.shard_placement import shard_id
-from zmqcluster.cluster.workers import alarm_clock
+from zmqcluster.cluster.workers import due_scan
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.mail import inbox_scan
 from zmqcluster.cluster.workers.starter import WorkerStarter
@@ -78,15 +78,15 @@ async def member(workers: zc.Workers[Kiln] = kilns) -> None:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
     """The nodes a and b run, and c does not. No node polls."""
-    monkeypatch.setattr(alarm_clock.AlarmClock, "_check_in", lambda *_: None)
-    monkeypatch.setattr(alarm_clock.AlarmClock, "_plan_check", lambda *_: None)
+    monkeypatch.setattr(due_scan, "_on_schedule", lambda *_: float("inf"))
+    monkeypatch.setattr(due_scan.DueScan, "_next_s", lambda *_: float("inf"))
     monkeypatch.setattr(inbox_scan, "STALE_S", 1e6)
     for each in (attempts, rung, inits):
         each.clear()
     with Simulation(1, 3, store=MemoryStore(delay_s=0.002)) as simulation:
         for name in "ab":
             simulation.start(name, member)
-        simulation.run_ms(alarm_clock.ALARM_CHECK_S * 1000 + 100)
+        simulation.run_ms(due_scan.SCAN_S * 1000 + 100)
         yield simulation
 
 
@@ -173,13 +173,13 @@ def test_only_the_node_of_a_shard_wakes_its_workers(cluster: Simulation, monkeyp
     cluster.run_ms(SOON_MS)
     call_all(cluster, "light")
     cluster.run_ms(200)
-    woken, start_many = [], WorkerStarter.start_many
+    woken, start = [], WorkerStarter.start
 
-    async def noted_start(starter: WorkerStarter, keys: list[str]) -> None:
-        woken.extend((key, zc.node().name) for key in keys)
-        await start_many(starter, keys)
+    async def noted_start(starter: WorkerStarter, key: str) -> None:
+        woken.append((key, zc.node().name))
+        await start(starter, key)
 
-    monkeypatch.setattr(WorkerStarter, "start_many", noted_start)
+    monkeypatch.setattr(WorkerStarter, "start", noted_start)
     cluster.crash("b")
     cluster.eventually(partial(all_jobs_run, cluster), SOON_MS)
     assert woken and len(set(woken)) == len(woken) and set(woken) <= homes(cluster).items()
@@ -193,7 +193,7 @@ def test_shards_that_do_not_run_start_for_their_alarms_jobs_and_letters(cluster:
         cluster.crash(name)
     for name in "abc":
         cluster.start(name, member)
-    cluster.run_ms(alarm_clock.ALARM_CHECK_S * 1000 + SOON_MS)
+    cluster.run_ms(due_scan.SCAN_S * 1000 + SOON_MS)
     assert (attempts["job"][0], rung, cluster.store.mail_table.letters()) == (2, ["alarm"], [])
 
 
@@ -227,6 +227,6 @@ def test_a_stale_idle_instance_ends_for_the_alarms_and_jobs_of_a_later_one(shard
         cluster.run_ms(100)
         cluster.crash("b")
         cluster.store.away = set()
-        cluster.run_ms(3_000 + 2 * alarm_clock.ALARM_CHECK_S * 1000)
+        cluster.run_ms(3_000 + 2 * due_scan.SCAN_S * 1000)
         assert (rung, attempts[other]) == ([one], (2, cluster.full_name("a")))
         assert cluster.at("a", lambda: node_jobs().running.total()) == 1

@@ -25,7 +25,7 @@ from zmqcluster import constants
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.server import SupervisorServer
-from zmqcluster.cluster.workers.mail.bell import BELLS, Bell
+from zmqcluster.cluster.workers.waker import WAKERS, Waker
 from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, THREAD_POOL, PeerConnection
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
@@ -213,12 +213,12 @@ def _of_workers(name: str, help: str, read: Callable[[KindCounts], int | None]) 
 # --- letters
 
 
-def _per_kind(name: str, help: str, read: Callable[[Bell], int | None]) -> Metric:
+def _per_kind(name: str, help: str, read: Callable[[Waker], int | None]) -> Metric:
     """Return a metric of the letters to each kind of worker; ``read`` returns None if this node does not know it."""
 
     def samples(node: Node) -> Iterable[Sample]:
-        bells = node.scheduler.node_local.get(BELLS, {}).copy()
-        values = [(kind, read(bells[kind])) for kind in sorted(bells)]
+        wakers = node.scheduler.node_local.get(WAKERS, {}).copy()
+        values = [(kind, read(wakers[kind])) for kind in sorted(wakers)]
         return [Sample((kind,), value) for kind, value in values if value is not None]
 
     return Metric(name, _kind(name), ("kind",), help, samples)
@@ -375,17 +375,17 @@ METRICS: tuple[Metric, ...] = (
     _per_kind(
         "zmqcluster_letters_sent_total",
         "Messages of on_commit and enqueue that this node has committed, by the kind of their receiver.",
-        lambda bell: bell.sent_count,
+        lambda waker: waker.sent_count,
     ),
     _per_kind(
         "zmqcluster_letters_waiting",
         "Messages in the store that were due and unhandled at the last scan. All nodes report the same: take the max.",
-        lambda bell: None if bell.host is None else bell.scan.waiting_count,
+        lambda waker: None if waker.starter is None else waker.inboxes.waiting_count,
     ),
     _per_kind(
         "zmqcluster_letters_parked_total",
         "Messages that workers of this node have parked: they wait for an operator.",
-        lambda bell: bell.parked_count,
+        lambda waker: waker.parked_count,
     ),
     Metric("zmqcluster_jobs_running", "gauge", ("kind",), "Jobs that run on this node.", _running_jobs),
     Metric("zmqcluster_jobs_queued", "gauge", (), "Jobs that wait for a place on this node.", _queued_jobs),

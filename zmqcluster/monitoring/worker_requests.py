@@ -18,12 +18,14 @@ from dataclasses import asdict
 from inspect import signature
 from typing import Any
 
+from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.workers.call import WorkerCall
-from zmqcluster.cluster.workers.mail.bell import BELLS, Host
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
+from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.switch.layout import SwitchingLayout
 from zmqcluster.cluster.workers.via import Layout, WorkerVia
+from zmqcluster.cluster.workers.waker import WAKERS
 from zmqcluster.core import STATE_WRITER, CallMethod, CastMethod, current_scheduler
 from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError
 from zmqcluster.monitoring.masking import masked_text
@@ -54,7 +56,7 @@ async def answer(request: tuple[Any, ...]) -> Fields:
         case ("saved", str(kind), str(key)):
             return await _read(lambda: _saved(Key(kind, key)))
         case ("find", str(text)):
-            return await _read(lambda: _find(text)) if _hosts() else {"found": []}
+            return await _read(lambda: _find(text)) if _starters() else {"found": []}
         case (
             "call",
             str(kind),
@@ -73,9 +75,9 @@ async def answer(request: tuple[Any, ...]) -> Fields:
     return {"problem": f"{node().name} does not know this request"}
 
 
-def _hosts() -> dict[str, Host]:
-    bells = current_scheduler().node_local.get(BELLS, {})
-    return {kind: bell.host for kind, bell in sorted(bells.items()) if bell.host is not None}
+def _starters() -> dict[str, WorkerStarter]:
+    wakers = current_scheduler().node_local.get(WAKERS, {})
+    return {kind: waker.starter for kind, waker in sorted(wakers.items()) if waker.starter is not None}
 
 
 def _writer() -> StateWriter | None:
@@ -84,7 +86,7 @@ def _writer() -> StateWriter | None:
 
 
 def _store() -> Fields:
-    hosts = _hosts()
+    hosts = _starters()
     kinds = [each._asdict() for each in kind_counts(current_scheduler()) if each.kind in hosts]
     if (writer := _writer()) is None:
         return {"kinds": kinds, "store": None}
@@ -100,8 +102,8 @@ def _store() -> Fields:
 
 
 def _server_class(key: Key) -> type[Any] | None:
-    if (host := _hosts().get(key.kind)) is not None:
-        return host.starter.server
+    if (starter := _starters().get(key.kind)) is not None:
+        return starter.server
     state = None if (writer := _writer()) is None else writer.instance_of(key)
     server = None if state is None else current_scheduler().server_of(state.pid)
     return None if server is None else type(server)
@@ -109,17 +111,17 @@ def _server_class(key: Key) -> type[Any] | None:
 
 def _instance(key: Key) -> Fields:
     """``found_on`` is from the registry, which also knows the workers on nodes that do not answer."""
-    scheduler, server, host = current_scheduler(), _server_class(key), _hosts().get(key.kind)
+    scheduler, server, starter = current_scheduler(), _server_class(key), _starters().get(key.kind)
     state = None if (writer := _writer()) is None else writer.instance_of(key)
     process = None if state is None else scheduler.describe(state.pid)
     events = scheduler.node_local.get(RECENT_EVENTS)
     crash = None if events is None else events.last_crash(key)
-    pid = None if host is None else host.names.whereis(key.name)
+    pid = None if starter is None else ClusterRegistry(key.kind).whereis(key.name)
     return {
         "server": None if server is None else server.__name__,
         "allows_values": node().inspect_values,
         "found_on": None if pid is None else str(pid.node),
-        "shard": None if host is None else _shard(host.starter.layout, key.name),
+        "shard": None if starter is None else _shard(starter.layout, key.name),
         "process": process and {name: process[name] for name in ("status", "queued", "current")},
         "crash": crash and asdict(crash),
     }
@@ -161,7 +163,7 @@ async def _saved(key: Key) -> Fields:
 async def _find(text: str) -> Fields:
     """KIND/KEY is found even without a state, because mail may wait for it."""
     found = []
-    for kind in _hosts():
+    for kind in _starters():
         if text.startswith(f"{kind}/") and (name := text.removeprefix(f"{kind}/")):
             found.append([kind, name])
         if (await load_saved(Key(kind, text))).state is not None:
@@ -173,9 +175,9 @@ async def _call(
     key: Key, name: str, arguments: tuple[Any, ...], keywords: Fields, is_cast: bool, limit_s: float
 ) -> Fields:
     """The reply is encoded with its notes, so that a caller without its classes can read it."""
-    if (host := _hosts().get(key.kind)) is None:
+    if (starter := _starters().get(key.kind)) is None:
         raise NoProcessError(f"{key.kind}/{key.name}")
-    starter, via = host.starter, WorkerVia(*key)
+    via = WorkerVia(*key)
     method = getattr(starter.server, name, None)
     if not isinstance(method, CallMethod | CastMethod):
         raise NoSuchMethod(starter.server.__name__, "call or cast", name)

@@ -1,4 +1,4 @@
-"""TimerFailed: the exit reason of a durable server whose alarm or timeout has raised, and will be retried."""
+"""TimerFailed: the exit reason of a durable server whose alarm, timeout or letter has raised, and will be retried."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["TimerFailed"]
 class TimerFailed(Crashed):
     """A crash that supervisors neither log nor count in ``max_restarts``. Other nodes get it as ``Crashed``.
 
-    The server has logged it, and has saved a pause before the next attempt: see otp/durable/alarm_retries.py.
+    The server has logged it, and has saved a pause before the next attempt: see otp/durable/agenda.py.
     """
 
 

@@ -29,7 +29,6 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp.durable.annotations_in_init import warn_of_annotations_in_init
 from zmqcluster.otp.durable.field_defaults import OF_HANDLES
 from zmqcluster.otp.durable.fields import DurableFields, durable_fields
-from zmqcluster.otp.durable.mail.inbox import find_inbox
 from zmqcluster.otp.durable.mail.undelivered import Undelivered
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
@@ -51,7 +50,7 @@ __all__ = ["GenServer", "call", "caller", "cast", "reply", "stop"]
 _log = logging.getLogger("zmqcluster.gen_server")
 
 if TYPE_CHECKING:
-    from zmqcluster.otp.durable.saved_state import SavedState
+    from zmqcluster.otp.durable.server_state import ServerState
     from zmqcluster.otp.server.start_types import Starter  # pyright: ignore[reportMissingModuleSource]
 else:
     Starter = Addressed
@@ -108,7 +107,7 @@ class GenServer(Starter):
     _has_jobs: ClassVar[bool] = False  # set by ``@job``
     _on_action = staticmethod(apply_action)  # (server, message, action), after a handler returned one
     _on_exception = staticmethod(end_with_error)  # (server, message, error), after a handler raised
-    _saved: SavedState  # only in a durable server
+    _saved: ServerState  # only in a durable server
 
     if not TYPE_CHECKING:  # mypy checks the arguments itself
 
@@ -195,15 +194,15 @@ class GenServer(Starter):
 
     def _may_sleep(self) -> bool:
         """Whether an idle durable server may stop until its next call; false while it has letters, jobs or events."""
-        inbox, jobs = find_inbox(self._saved), self._saved.jobs
-        return (inbox is None or not inbox.is_busy) and (jobs is None or not jobs.is_busy)
+        return not self._saved.is_busy
+
+    def _handles_info(self) -> bool:
+        """Whether an alarm would reach a handler."""
+        return getattr(self.handle_info, "__func__", None) is not GenServer.handle_info
 
     def _count_postponed_casts(self) -> int:
         """Return how many casts a StateMachine has received and not handled. They are lost when it exits."""
         return 0
-
-    def _restart_timeouts(self, pid: Pid) -> None:
-        """Restart the timers of the durable StateMachine ``pid`` after a jump of the wall clock."""
 
     # --- clients
     if not TYPE_CHECKING:  # type checkers know them from Starter

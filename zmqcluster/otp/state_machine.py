@@ -33,8 +33,7 @@ from typing import Any, ClassVar
 
 from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop
 from zmqcluster.errors import ConfigError, Refusal, UsageError
-from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.alarm_timers import Alarm, alarms_of
+from zmqcluster.otp.durable.alarm_timers import Alarm, Alarms
 from zmqcluster.otp.durable.saved_timers import SavedTimers
 from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.otp.postponed_events import PostponedEvents
@@ -131,7 +130,7 @@ class StateMachine(GenServer):
         self.__queue: deque[Event | TimeoutFired] = deque()
         self.__postponed = PostponedEvents(type(self).__name__)
         self.__event: Event | None = None  # the event being handled
-        self.__timers = StateTimers() if self._durable is None else SavedTimers(self._saved)
+        self.__timers = StateTimers() if self._durable is None else self._saved.feature(SavedTimers)
         if not callable(self.initial):
             name = type(self).__name__
             raise ConfigError(f"{name}.initial is {self.initial!r}: write def initial(self): return self.<first state>")
@@ -172,9 +171,6 @@ class StateMachine(GenServer):
     def _count_postponed_casts(self) -> int:
         return sum(isinstance(event, Told) for event in self.__postponed.events)
 
-    def _restart_timeouts(self, pid: Pid) -> None:
-        self.__timers.restart(pid)
-
     @property
     def __has_methods(self) -> bool:
         """Whether states are methods."""
@@ -202,7 +198,7 @@ class StateMachine(GenServer):
 
     async def handle_info(self, message: Any) -> Stop | None:
         if self._durable is not None and isinstance(message, Alarm):
-            alarms_of(self._saved).hold(message)
+            self._saved.feature(Alarms).postpone(message)
         return await self.__enqueue(message if isinstance(message, TimeoutFired) else Received(message))
 
     async def __enqueue(self, event: Event | TimeoutFired) -> Stop | None:
@@ -212,7 +208,7 @@ class StateMachine(GenServer):
 
     async def __run(self) -> Stop | None:
         """Handle events until the queue is empty. An alarm stays saved until then, and while it is postponed."""
-        count, stop = 0, None
+        count, stop, timers = 0, None, self.__timers
         handled_alarms: list[Alarm] = []
         while self.__queue and stop is None:
             count += 1
@@ -222,6 +218,8 @@ class StateMachine(GenServer):
             timer = event.name if isinstance(event, TimeoutFired) else None
             found = self.__timers.find(event) if isinstance(event, TimeoutFired) else event
             if found is None:
+                continue
+            if timer is not None and isinstance(timers, SavedTimers) and not await timers.admit(self, timer):
                 continue
             if timer != "event":
                 self.__timers.cancel("event")
@@ -234,7 +232,7 @@ class StateMachine(GenServer):
             stop = await self.__apply(found, result)
         if self._durable is not None:
             for alarm in handled_alarms:
-                alarms_of(self._saved).release(alarm)
+                self._saved.feature(Alarms).release(alarm)
         if stop is None:
             self.__event = None
         return stop

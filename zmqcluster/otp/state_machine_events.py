@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from zmqcluster.core import Call, ServerAction, Stop, UndroppableMessage
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError
-from zmqcluster.ids import Pid, Ref
+from zmqcluster.ids import Ref
 from zmqcluster.runtime.process import cancel_timer, is_duration, send_after
 
 __all__ = [
@@ -244,9 +244,6 @@ class StateTimers:
     def resume(self) -> list[TimeoutFired]:
         """Start the timers of an earlier process; see ``SavedTimers``."""
         return []
-
-    def restart(self, machine: Pid) -> None:
-        """Restart the timers that follow the wall clock; see ``SavedTimers``. Another process may call it."""
 
     def find(self, fired: TimeoutFired) -> Elapsed | None:
         """Return the event of a timer; None if it was cancelled or replaced. The timer is cancelled after the event."""

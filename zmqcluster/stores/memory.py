@@ -125,6 +125,11 @@ class MemoryStore:
         """Return when the first server of a kind is due."""
         return min((wake_ms for key, wake_ms in self.alarms.items() if key.kind == kind), default=None)
 
+    def first_due_ms(self, kind: str) -> int | None:
+        """Return when the first server or letter of a kind is due."""
+        times = [self.first_wake_ms(kind), *(each.due_ms for each in self.mail_table.letters() if each.to.kind == kind)]
+        return min((each for each in times if each is not None), default=None)
+
     def _on_commit(self) -> None:
         self.commits_count += 1
         watchers, self._watchers = self._watchers, []

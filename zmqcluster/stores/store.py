@@ -14,6 +14,16 @@ of change are always accepted:
 A store of your own needs the methods of ``Store``. They raise OSError or TimeoutError while the store is
 unreachable, and are then retried. A store that detects a restored backup raises RevisionsWentBack. Any other error
 terminates the servers that wait for the request, and so does a TimeoutError that recurs while other commits succeed.
+
+Our stores declare what else they can do by optional attributes, so that nobody asks for their class:
+
+    forget_step                  makes a deletion a compare-and-swap: otp/durable/fenced_deletion.py
+    batch_count                  the best size of a transaction
+    has_last_commit              an empty check detects a restore: last_commit.py
+    unconfirmed_s                after how long an instance may have missed its tombstone: otp/durable/change_batch.py
+    is_in_cluster                it is the memory of the nodes, which no other cluster or later release can open
+    load_each, check_reachable   a single state may be unreachable
+    next_commit, first_due_ms    a node in virtual time need not poll it
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import StateUnreachable
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.fields import DurableFields
-from zmqcluster.otp.durable.saved_state import LoadedState
+from zmqcluster.otp.durable.server_state import LoadedState
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.store import Key, Saved

@@ -17,17 +17,15 @@ from inspect import signature
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
 
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
-from zmqcluster.cluster.workers.alarm_clock import AlarmClock
 from zmqcluster.cluster.workers.follow.publisher import publisher_specs
 from zmqcluster.cluster.workers.handle import handle_template
-from zmqcluster.cluster.workers.mail.bell import Host
-from zmqcluster.cluster.workers.mail.bell_server import BellServer
 from zmqcluster.cluster.workers.mail.relay import PREFIX
 from zmqcluster.cluster.workers.shards.options import check_shards
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
 from zmqcluster.cluster.workers.switch.server import LayoutServer
 from zmqcluster.cluster.workers.via import WorkerNames
+from zmqcluster.cluster.workers.waker_server import WakerServer
 from zmqcluster.core import HandleSource
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
@@ -37,7 +35,7 @@ __all__ = ["Workers"]
 
 S = TypeVar("S", bound=GenServer)
 
-WOKEN_MAX = 1_000  # maximum number of workers that the alarm clock starts in one batch
+WOKEN_MAX = 1_000  # workers that the waker starts at the same time
 CLASS_SETTINGS = ("sleep_after_s", "once_window_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
 
 
@@ -89,11 +87,10 @@ class Workers(HandleSource, Generic[S]):
         super().__init__(handle_template(self._starter))
 
     def child_spec(self) -> ChildSpec:
-        host = Host(self.names, self.supervisor, self._starter)
-        bell = ChildSpec("BellServer", BellServer, (host,), name=PREFIX + self.names.scope)
+        waker = ChildSpec("WakerServer", WakerServer, (self._starter, WOKEN_MAX), name=PREFIX + self.names.scope)
         replica = self.supervisor.child_spec(revives=True)
         replica = replace(replica, server=LayoutServer, args=(*replica.args, self.names.scope))
-        children = [self.names, replica, (AlarmClock, self, WOKEN_MAX), bell]
+        children = [self.names, replica, waker]
         return self._spec(children + publisher_specs(self.server))
 
     def client_spec(self) -> ChildSpec:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from zmqcluster.cluster.workers.call_retries import CallRetries
@@ -9,8 +10,10 @@ from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import BoundCall, WorkerRequest, request_of, speed_up_calls
-from zmqcluster.errors import ClusterError, Overloaded
+from zmqcluster.errors import ClusterError, DecodeError, NoSuchMethod, Overloaded
 from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.steps import STEPS
+from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.stores.store import Key
 
 __all__ = ["WorkerCall"]
@@ -62,9 +65,23 @@ async def call_worker(request: WorkerRequest) -> Any:
         except ClusterError as error:
             if retries is None and type(error) is Overloaded:  # in a flood, as little as possible is done for it
                 raise
+            if (steps := STEPS.get()) is not None and not steps.attempt.is_over and _is_other_release(request, error):
+                await steps.hold(f"it calls {request.starter.kind} {request.method.dest.key!r}: {str(error)!r:.300}")
             retries = retries or CallRetries(request)
             if not await retries.may_retry(error):
                 raise
+
+
+def _is_other_release(request: WorkerRequest, error: Exception) -> bool:
+    """Whether the worker's node lacks the method, a parameter or a class that this node has."""
+    name = request.method.name
+    if isinstance(error, NoSuchMethod):
+        return error.method == name
+    if isinstance(error, DecodeError):
+        return error.problem.startswith("unknown tag")
+    if not isinstance(error, TypeError) or not re.search(rf"\b{re.escape(name)}\(\) (got|takes|missing) ", str(error)):
+        return False  # only Python's own text tells that the method has not begun
+    return not misfit(getattr(request.starter.server, name).function, len(request.arguments), *request.keywords or ())
 
 
 call_worker.__qualname__ = "WorkerCall.__call__"  # in warnings, and see running_step.py

@@ -35,6 +35,7 @@ from zmqcluster.exits import Crashed
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.once import TOO_LATE, TRY
+from zmqcluster.otp.durable.retry_rules import spread_backoff_ms
 from zmqcluster.runtime.fairness import let_others_run
 
 __all__ = ["CallRetries"]
@@ -50,7 +51,7 @@ class CallRetries:
 
     __slots__ = (
         *("_arguments", "_began_s", "_ended", "_is_called", "_keywords", "_method", "_number", "_place", "_stamp"),
-        *("_refused_behind_count", "_starter", "_tries_count", "_unsure"),
+        *("_losses_count", "_refused_behind_count", "_starter", "_tries_count", "_unsure"),
     )
 
     def __init__(self, request: WorkerRequest) -> None:
@@ -68,6 +69,7 @@ class CallRetries:
         self._is_called = request.place is not None  # the last try got as far as sending
         self._refused_behind_count = request.refused_behind_count
         self._tries_count = 0  # that have failed
+        self._losses_count = 0  # of these, the ones that were sent to a node which was then lost
         self._ended: Place | None = None  # the instance that did not run the last try
         self._unsure: ClusterError | None = None  # the error of the first try that may have run
 
@@ -103,6 +105,10 @@ class CallRetries:
             self._unsure = unsure or (None if is_not_done else error)
             self._ended = self._place if self._is_called and is_not_done else None
             self._tries_count += 1
+            if timeout_s is None and self._is_called and isinstance(error, NoConnectionError):
+                self._losses_count += 1
+                if self._losses_count > 2:  # it may be what kills them, and nothing else would end that
+                    await asyncio.sleep(spread_backoff_ms(self._losses_count - 1, via.key) / 1000)
             return True
         if not isinstance(error, Overloaded) or self._is_called:
             await let_others_run(scheduler)

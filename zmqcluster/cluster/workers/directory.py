@@ -47,7 +47,7 @@ class Directory(WorkerLookup):
         super().__init__(REGISTRIES[starter.kind], queue.routes, queue.numbers)
         self.starter = starter
         self.shards = shards
-        self.on_new_keys: Callable[[], None] = lambda: None
+        self.on_new_keys: Callable[[], object] = lambda: None
         self._scheduler = current_scheduler()
         self._sharded: dict[int, ShardedLayout] = {}  # by the number of shards
         self.in_use: tuple[int, tuple[int, ...]] = shards, ()

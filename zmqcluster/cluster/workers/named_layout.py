@@ -17,7 +17,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.entries import PID
 from zmqcluster.protocol.replication.keys import encode_key
 from zmqcluster.runtime.current_node import node
-from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.store import Key
 
 __all__ = ["START_S_MAX", "NamedLayout", "check_reachable", "start_each"]
@@ -73,8 +72,8 @@ class NamedLayout:
 
 async def check_reachable(kind: str, key: str, timeout_s: float) -> None:
     """Raise StateUnreachable if the state is in the memory of nodes that cannot be reached."""
-    if isinstance(store := node().store, CopiesStore):
-        await store.check_reachable(Key(kind, key), timeout_s)
+    if (check := getattr(node().store, "check_reachable", None)) is not None:
+        await check(Key(kind, key), timeout_s)
 
 
 async def start_each(start: Callable[[str, float], Awaitable[object]], keys: Iterable[str]) -> None:

@@ -24,10 +24,10 @@ from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.call_starts import start_for_call
 from zmqcluster.cluster.workers.directory import Directory, directory_of
 from zmqcluster.cluster.workers.drain_timeout import DrainTimeout
-from zmqcluster.cluster.workers.mail.bell import BELLS, bell_of
 from zmqcluster.cluster.workers.remote_start import START_FOR_CALL, START_FOR_CLIENT
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.waker import WAKERS, waker_of
 from zmqcluster.core import STATE_WRITER, Stop, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, Overloaded, UsageError
@@ -51,7 +51,7 @@ RUNNING: NodeKey[dict[str, WorkersSupervisor]] = NodeKey("workers.running")
 
 
 class WorkersSupervisor(Supervisor):
-    """Its children are the registry, the cluster supervisor, the alarm clock and the server of the bell."""
+    """Its children are the registry, the cluster supervisor and the server of the waker."""
 
     async def init(  # type: ignore[override]
         self, children: list[Any], starter: WorkerStarter, shards: int
@@ -66,7 +66,7 @@ class WorkersSupervisor(Supervisor):
         if starter.max_awake is not None:
             at_end(current_pid(), AwakeLimit, AwakeLimit(kind, starter.max_awake).close)
         self._has_given_up = False  # whether a wait for its casts has failed already
-        bell_of(kind).has_workers = True  # before the first worker starts
+        waker_of(kind).has_workers = True  # before the first worker starts
         stop = await super().init(children)
         if stop is None:
             queue.closed.discard(kind)
@@ -163,12 +163,12 @@ def _work_here(kinds: Collection[str]) -> int:
 @remote(name=START_FOR_CLIENT)
 async def start_for_client(kind: str, key: str, timeout_s: float | None = None) -> tuple[InUse | None, Pid | None]:
     """Start a worker unless it runs. Return the layouts in use, or None if this node cannot start it, and the pid."""
-    bell = current_scheduler().node_local.get(BELLS, {}).get(kind)
-    if bell is None or (host := bell.host) is None:
+    waker = current_scheduler().node_local.get(WAKERS, {}).get(kind)
+    if waker is None or (starter := waker.starter) is None:
         return None, None
     try:
-        is_shed = timeout_s is not None and not host.starter.layout.shards
-        pid = await (start_for_call(host.starter, key, timeout_s) if is_shed else host.starter.start(key))
+        is_shed = timeout_s is not None and not starter.layout.shards
+        pid = await (start_for_call(starter, key, timeout_s) if is_shed else starter.start(key))
         return directory_of(kind).in_use, pid
     except UsageError:  # the supervisor has stopped meanwhile
         return None, None

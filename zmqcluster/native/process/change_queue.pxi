@@ -1,4 +1,4 @@
-# The queue of durable servers that wait for the next transaction. Its subclass, in otp/durable/state_writer.py, talks
+# The queue of durable servers that wait for the next transaction. Its subclass, in otp/durable/committer.py, talks
 # to the store. See durable_server.pxi for the whole path of a commit.
 
 cdef class ChangeQueue:
@@ -31,6 +31,13 @@ cdef class ChangeQueue:
         if len(self.queue) == 1:             # else the state writer knows that there is something to save
             self.wake()
 
+    def add_change(self, change, Py_ssize_t size_bytes, answer):
+        """Save a change that no server has made. The future ``answer`` is set to whether the store has accepted it."""
+        cdef Submission submission = Submission.__new__(Submission)
+        submission.change, submission.size_bytes, submission.waiter = change, size_bytes, answer
+        submission.store_key, submission.writer = change.key, self
+        self.save(submission)
+
     def take_changes(self, Py_ssize_t count_max, Py_ssize_t bytes_max, change_type):
         """Remove the next servers from the queue. Return their states and a ``change_type`` of each to be saved, then
         the same of those that are only to be checked.
@@ -49,12 +56,16 @@ cdef class ChangeQueue:
                 checks.append(CommitTracker.last_change(state, change_type))
                 continue
             states.append(state)
-            change = CommitTracker.last_change(state, change_type)
+            if type(state) is Submission:
+                change = (<Submission>state).change
+                bytes_max -= (<Submission>state).size_bytes
+            else:
+                change = CommitTracker.last_change(state, change_type)
+                bytes_max -= len(state.encoded)
             if state.rows is not None:
                 change = state.rows.attach(change)
                 bytes_max -= state.rows.sent_bytes
             changes.append(change)
-            bytes_max -= len(state.encoded)
             if bytes_max < 0:
                 break
         del self.queue[:len(states) + len(unchanged)]

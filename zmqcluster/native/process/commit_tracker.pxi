@@ -15,7 +15,7 @@ cdef extern from *:
 cdef class CommitTracker(UseEntry):
     """The state of a durable server after its last message, and the replies that wait for its commit.
 
-    The subclass in otp/durable/saved_state.py loads the state, and handles the answers of the store.
+    The subclass in otp/durable/server_state.py loads the state, and stops the server if the store refuses it.
     """
     cdef readonly object fields         # the DurableFields of the server class
     cdef readonly object store_key
@@ -186,6 +186,11 @@ cdef class CommitTracker(UseEntry):
         """Hold the next replies until the store has confirmed this instance."""
         self.check_revision()
 
+    def check_if_old(self):
+        """Ask for the check that a message would cause by now. Replies do not wait for it while the store is late."""
+        self.writer.read_clock()
+        self.check_if_due()
+
     def confirm(self, Call promise not None):
         """Reply to ``promise`` when the store has confirmed this instance; it fails if that is stale."""
         self.check_revision()
@@ -255,6 +260,18 @@ cdef class CommitTracker(UseEntry):
                              self.encoded, self.wake_ms)
         require_named_tuple(change_type)
         return new_named_tuple(change_type, PySequence_Fast_ITEMS(values), len(values))
+
+    def on_answer(self, answer, *, is_unsure=False):
+        """Take the store's answer to the last change or revision check, or a failed periodic check.
+
+        Args:
+            answer: True, False or an error; None if the store refuses the change now, but may have committed it before.
+            is_unsure: the answer to an earlier try was lost, so the same holds for an error.
+        """
+        if answer is None:
+            self.on_answer_lost()
+        elif answer and not isinstance(answer, Exception):
+            self.on_saved()
 
     cpdef on_saved(self):
         """Send the replies that waited for the change ``sent_number``."""
@@ -342,11 +359,30 @@ cdef class CommitTracker(UseEntry):
             call.fail_with(error if self.stored_number <= call.changes_before else partly_saved_error)
 
 
+@cython.final
+@cython.internal
+cdef class Submission(CommitTracker):
+    """A change that no server has made: see ``ChangeQueue.add_change``."""
+    cdef object change
+    cdef Py_ssize_t size_bytes
+
+    def on_answer(self, answer, *, is_unsure=False):
+        if self.waiter.done():                  # the node stops
+            return
+        if isinstance(answer, Exception):
+            self.waiter.set_exception(answer)
+        else:
+            self.waiter.set_result(bool(answer))
+
+
 def on_saved_all(states):
     """Call ``on_saved`` of each server in a committed transaction."""
     cdef CommitTracker state
     for state in states:
-        CommitTracker.on_saved(state)
+        if type(state) is Submission:
+            state.on_answer(True)
+        else:
+            CommitTracker.on_saved(state)
 
 
 def on_confirmed_all(states, double asked_s):

@@ -45,7 +45,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
         call = message
     try:
         if state.rows is not None and state.rows.reads is not None:
-            state.rows.reads.check(value)       # see otp/durable/rows/handler_reads.py
+            state.rows.reads.check(value)       # see otp/durable/rows/server_rows.py
         if call is not None and PySet_Contains(process.behaviour.read_only, call.method):
             is_held = settle_read(process, state, call, value)
         else:

@@ -2,7 +2,7 @@
 #
 #    handle ── WorkerMethod ──> WorkerCall ──> WorkerRequest, in a coroutine of cluster/workers/call.py
 #                                                  ├─> its worker or shard is known, and nothing waits for it ──> Call
-#                                                  └─> else, and after any failure: cluster/workers/attempts.py
+#                                                  └─> else, and after any failure: cluster/workers/call_retries.py
 #
 # No place is remembered between two calls, so a worker that moves, or another layout, needs no invalidation.
 
@@ -62,7 +62,7 @@ cdef class WorkerLookup:
 
     Args:
         names_key: of the kind's registry, in ``node_local``.
-        routes, numbers: those of the node's outbox.
+        routes, numbers: those of the node's send queue.
     """
     cdef object names_key
     cdef object names               # that registry when it was last used; it is replaced when it restarts

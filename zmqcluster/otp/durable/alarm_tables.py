@@ -4,29 +4,23 @@
     TIMEOUTS                   {name: (when it is due, content)}
     REPEATS                    {name: [the time of the schedule that rings next, *Schedule]}
     RETRIES[ALARMS], ...       {name: [when it is retried, the time for which it was set, attempts that have failed]}
+    MARKS[ALARMS], ...         {name: [when it is due, attempts that were lost, whether one has begun]}
 
-Times are Unix times in ms. Older releases know the first two tables, and write the others back unchanged. An entry of
-RETRIES is therefore valid only if the alarm still has its time, and an entry of REPEATS may have lost its alarm.
+Times are Unix times in ms. An older release writes the tables that it does not know back unchanged. An entry of RETRIES
+or MARKS is therefore valid only if the alarm still has its time, and an entry of REPEATS may have lost its alarm.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-__all__ = ["ALARMS", "REPEATS", "RETRIES", "TIMEOUTS", "attempts_of", "next_wake_ms", "stalled_repeats"]
+from zmqcluster.otp.durable.state_format import ALARMS, TIMEOUTS
 
-ALARMS, TIMEOUTS, REPEATS = "zc.alarms", "zc.timeouts", "zc.alarms.repeats"
+__all__ = ["ALARMS", "MARKS", "REPEATS", "RETRIES", "TIMEOUTS", "attempts_of", "stalled_repeats"]
+
+REPEATS = "zc.alarms.repeats"
 RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
-
-
-def next_wake_ms(state: dict[str, Any]) -> int | None:
-    """Return when a server with this state must be started, if it sleeps: for its first alarm or timeout."""
-    first_ms: int | None = min(alarms.values()) if (alarms := state.get(ALARMS)) else None
-    if TIMEOUTS in state:
-        for due_ms, _ in state[TIMEOUTS].values():
-            if first_ms is None or due_ms < first_ms:
-                first_ms = due_ms
-    return first_ms
+MARKS = {ALARMS: "zc.alarms.marks", TIMEOUTS: "zc.timeouts.marks"}
 
 
 def attempts_of(state: dict[str, Any], table: str, name: str, due_ms: int) -> tuple[int, int]:

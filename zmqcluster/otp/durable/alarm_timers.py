@@ -1,36 +1,35 @@
-"""Timers of the alarms of one running server, and the delivery of an alarm to its handler.
+"""Alarms of one running server, and the delivery of one to its handler.
 
-    set ──> saved, and a timer ──AlarmDue──> ring ──> handle_info ──returns──> removed, or moved to its next time
-                                                           └───────raises───> alarm_retries.py
-
-Rule: an alarm stays saved until its handler has returned, so the next instance gets it if the server exits first.
+    set ──> saved ──the agenda's timer──> handle_info ──returns──> removed, or moved to its next time
+                                               └──it raises, or is lost──> durable_timers.py
 """
 
 from __future__ import annotations
 
-import inspect
 import logging
 from dataclasses import dataclass, field
-from typing import Any, cast
+from types import CoroutineType
+from typing import Any
 
 from zmqcluster.constants import STATE_BYTES_MAX
-from zmqcluster.core import UndroppableMessage, hide_from_collector, is_exiting, message
-from zmqcluster.errors import CommitTooLarge, find_process_exit
-from zmqcluster.ids import Ref
-from zmqcluster.otp.durable.alarm_retries import retry_later
+from zmqcluster.core import hide_from_collector, message
+from zmqcluster.errors import CommitTooLarge
+from zmqcluster.otp.durable.agenda import SKEW_MS
 from zmqcluster.otp.durable.alarm_schedule import Schedule
-from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, RETRIES, attempts_of, stalled_repeats
-from zmqcluster.otp.durable.tracked_state import TrackedState
-from zmqcluster.runtime.process import cancel_timer, send_after
+from zmqcluster.otp.durable.alarm_tables import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
+from zmqcluster.otp.durable.durable_timers import DurableTimers
+from zmqcluster.otp.durable.retry_rules import backoff_ms
+from zmqcluster.otp.durable.saved_state import SavedState
 
-__all__ = ["Alarm", "AlarmDue", "Alarms", "alarms_of", "begin_alarms", "ring"]
+__all__ = ["Alarm", "Alarms"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
-LOOP_MS = 1_000  # see ``Alarms.may_loop``
+LOOP_MS = 1_000  # see ``_may_loop`` of the base class
+SEARCHED_MAX = 100  # with more alarms, a change does not search for the first one, so the timer may be early
 ALARM_BYTES = 10  # in the saved state, beside its name
 TOO_MANY = "the alarms of a server are part of its state, which has at most {} bytes"
+HELD = "%s %r: the alarm %r waits for a release in which %s has a method handle_info, or until it is cancelled"
 CONTINUED = "%s %r: the repeating alarm %r continues, after a node of an older release has rung or cancelled it"
 
 
@@ -47,44 +46,30 @@ class Alarm:
     attempt: int = field(default=1, compare=False)
 
 
-@dataclass(frozen=True, slots=True)
-class AlarmDue(UndroppableMessage):
-    """Message of a timer: an alarm rings, unless it was cancelled or moved since."""
+class Alarms(DurableTimers):
+    """None rings before ``init`` has returned."""
 
-    name: str
-    wake_ms: int
+    __slots__ = ("_held", "_loaded", "_postponed", "_restarted_ms", "_ringing", "_size_bytes")
+    table, noun = ALARMS, "alarm"
 
-
-class Alarms:
-    """The alarms of one running server. Their timers start with ``begin``, after ``init``."""
-
-    __slots__ = ("_loaded", "_restarted_ms", "_ringing", "_size_bytes", "_state", "_timers", "last_fired", "may_loop")
-
-    def __init__(self, state: TrackedState) -> None:
-        self._state = state
-        self._timers: dict[str, Ref] = {}  # by alarm; one that has fired stays until its handler returns
+    def __init__(self, state: SavedState) -> None:
+        super().__init__(state)
         self._loaded: set[str] | None = None  # while ``init`` runs: the saved alarms that it has not touched
+        self._held = 0, 0  # how often the class has had no handler, and the time of the next try
+        self._postponed: set[str] | None = None  # see ``postpone``
         self._ringing: str | None = None  # the alarm whose handler runs, until that sets it again
         self._restarted_ms = 0  # when this process began, if that was after a failed attempt
-        self.last_fired: tuple[str, str, int] | None = None  # table, name and time of an alarm or timeout
-        # Whether the restart itself may reset the failing alarm. Then there is no backoff, so max_restarts must apply.
-        self.may_loop = False
         self._size_bytes = sum(map(_bytes_of, self._saved))
+        if state.is_awake:
+            hide_from_collector(self)
+        if not state.has_begun:
+            self._adopt()
 
-    @property
-    def _saved(self) -> dict[str, int]:
-        saved: dict[str, int] = self._state.extra_fields.get(ALARMS, {})
-        return saved
-
-    # --- start and exit of the server
-
-    def adopt(self) -> None:
+    def _adopt(self) -> None:
         """Take over the loaded tables, whose alarms a node of an older release may have rung, moved or cancelled."""
         state, now_ms = self._state, self._state.writer.clock.unix_ms()
-        for name, (retry_ms, *_) in list(state.extra_fields.get(RETRIES[ALARMS], {}).items()):
+        if RETRIES[ALARMS] in state.extra_fields:
             self._restarted_ms = now_ms
-            if self._saved.get(name) != retry_ms:
-                state.put(RETRIES[ALARMS], name, None)
         for name in stalled_repeats(state.extra_fields):
             at_ms, *schedule = state.extra_fields[REPEATS][name]
             if now_ms < at_ms - SKEW_MS:  # it cannot have rung
@@ -96,21 +81,8 @@ class Alarms:
 
     def begin(self) -> None:
         self._loaded = None
-        for name, wake_ms in self._saved.items():
-            self._ring_later(name, wake_ms)
+        super().begin()
         hide_from_collector(self)
-
-    def end(self) -> None:
-        """The server has ended."""
-        for timer in self._timers.values():
-            cancel_timer(timer)
-        self._state.alarms = None  # the garbage collector does not see this cycle
-
-    def restart_timers(self) -> None:
-        """The wall clock has jumped."""
-        for name, timer in list(self._timers.items()):
-            if cancel_timer(timer) is not None:
-                self._ring_later(name, self._saved[name])
 
     # --- called by its handlers
 
@@ -126,7 +98,7 @@ class Alarms:
             if failures or at_ms <= self._state.writer.clock.unix_ms():
                 self._state.put(REPEATS, name, schedule and [at_ms, *schedule])
                 return
-        self.may_loop |= self._restarted_ms > 0 and wake_ms < self._restarted_ms + LOOP_MS
+        self._may_loop |= self._restarted_ms > 0 and wake_ms < self._restarted_ms + LOOP_MS
         self._put(name, wake_ms, schedule)
 
     def cancel(self, name: str) -> None:
@@ -149,105 +121,82 @@ class Alarms:
         return schedule.next_after(max(self._state.writer.clock.unix_ms(), at_ms + schedule.every_ms // 2))
 
     def _put(self, name: str, wake_ms: int | None, schedule: Schedule | None) -> None:
-        if name in self._timers:
-            cancel_timer(self._timers.pop(name))
+        if self._postponed:
+            self._postponed.discard(name)
         if name == self._ringing:
             self._ringing = None
         if self._loaded:
             self._loaded.discard(name)
         self._size_bytes += _bytes_of(name) * ((wake_ms is not None) - (name in self._saved))
-        self._state.put(ALARMS, name, wake_ms)
+        self._reset(name, wake_ms)
         self._state.put(REPEATS, name, schedule and [wake_ms, *schedule])
-        self._state.put(RETRIES[ALARMS], name, None)
-        if wake_ms is not None and self._state.has_begun:
-            self._ring_later(name, wake_ms)
+        if self._state.has_begun and ((is_few := len(self._saved) <= SEARCHED_MAX) or wake_ms is not None):
+            self._state.agenda.plan(None if is_few else wake_ms)
 
-    # --- rings
+    # --- attempts
 
-    def _ring_later(self, name: str, wake_ms: int) -> None:
-        due = AlarmDue(name, wake_ms)
-        hide_from_collector(due)
-        after_s = max(0.0, wake_ms - self._state.writer.clock.unix_ms()) / 1000
-        self._timers[name] = send_after(after_s, self._state.pid, due)
-        hide_from_collector(self._timers)
+    def _waiting(self) -> dict[str, int]:
+        if not self._postponed and self._ringing is None:
+            return self._saved
+        taken = {self._ringing, *(self._postponed or ())}
+        return {name: wake_ms for name, wake_ms in self._saved.items() if name not in taken}
 
-    def take(self, due: AlarmDue) -> Alarm | None:
-        """Return the alarm for the handler; None if it was cancelled or moved, or if its time has not come."""
-        name, wake_ms = due.name, due.wake_ms
-        if name not in self._timers or self._saved.get(name) != wake_ms:
+    def next_due_ms(self) -> int | None:
+        return max(min(waiting.values()), self._held[1]) if (waiting := self._waiting()) else None
+
+    def run_due(self, server: Any, now_ms: int) -> Any:
+        waiting = self._waiting()
+        name = min(waiting, key=waiting.__getitem__)
+        if not server._handles_info():
+            self._held = self._held[0] + 1, now_ms + backoff_ms(self._held[0] + 2)
+            if self._state.writer.may_log((self._state.store_key.kind, HELD)):
+                log.warning(HELD, *self._state.store_key, name, type(server).__qualname__)
             return None
-        if self._state.writer.clock.unix_ms() < wake_ms - SKEW_MS:  # the clock was set back, or one timer is too short
-            self._ring_later(name, wake_ms)
-            return None
-        self._ringing, self.last_fired = name, (ALARMS, name, wake_ms)
-        at_ms, failures = attempts_of(self._state.extra_fields, ALARMS, name, wake_ms)
-        return Alarm(name, at_ms, failures + 1)
+        if self._needs_mark(name) or self._state.may_be_stale():
+            return self._ring_later(server, name, None)
+        result = self._ring(server, name)
+        return self._ring_later(server, name, result) if isinstance(result, CoroutineType) else self._finish(result)
 
-    def finish(self) -> None:
+    async def _ring_later(self, server: Any, name: str, result: Any) -> Any:
+        """``result`` is the coroutine of the handler, or None if that was not called yet."""
+        if result is None and await self._prepare(server, name):
+            result = self._ring(server, name)
+        if isinstance(result, CoroutineType):
+            result = await self._state.agenda.watch(server, result)
+        self._finish(result)
+        if not self._state.is_refused:
+            self._state.agenda.plan()
+        return result
+
+    def _ring(self, server: Any, name: str) -> Any:
+        self._on_attempt(name)
+        self._ringing = name
+        at_ms, failures = attempts_of(self._state.extra_fields, ALARMS, name, self._saved[name])
+        return server.handle_info(Alarm(name, at_ms, failures + 1))
+
+    def _finish(self, result: Any) -> Any:
         """Remove or advance the alarm after its handler has returned, unless the handler has reset or postponed it."""
         name, self._ringing = self._ringing, None
-        if name in self._timers:
-            self._advance(name)
+        if self._postponed and name in self._postponed:
+            self._attempted = None
+            self._state.put(MARKS[ALARMS], name, None)
         elif name is not None:
-            self.last_fired = None
+            self._advance(name)
+        return result
 
-    def hold(self, alarm: Alarm) -> None:
-        """Keep an alarm that rings saved until ``release``, without a timer: a state machine may postpone it."""
+    def postpone(self, alarm: Alarm) -> None:
+        """Keep the ringing alarm saved, and silent, until ``release``: a state machine may handle it later."""
         if alarm.name == self._ringing:
-            del self._timers[alarm.name]
+            self._postponed = {alarm.name, *(self._postponed or ())}
 
     def release(self, alarm: Alarm) -> None:
-        """Remove or advance a held alarm after it was handled, unless it has been set again."""
-        name = alarm.name
-        if name in self._timers or name not in self._saved:
-            return
-        if attempts_of(self._state.extra_fields, ALARMS, name, self._saved[name])[0] == alarm.at_ms:
+        """Remove or advance a postponed alarm after it was handled, unless it has been set again."""
+        name, entries = alarm.name, self._state.extra_fields
+        if name in (self._postponed or ()) and attempts_of(entries, ALARMS, name, self._saved[name])[0] == alarm.at_ms:
             self._advance(name)
 
     def _advance(self, name: str) -> None:
         self._put(name, self._following_ms(name), self._schedule(name))
-
-
-def alarms_of(state: TrackedState) -> Alarms:
-    """Return the alarms of a server. The object is made at its first use, because most servers have none."""
-    if state.alarms is None:
-        state.alarms = Alarms(state)
-        if state.has_begun:
-            state.alarms.begin()
-        else:
-            state.alarms.adopt()
-    return cast(Alarms, state.alarms)
-
-
-def begin_alarms(state: TrackedState) -> None:
-    """Start the timers of the saved alarms. Called after ``init``, before its changes are saved."""
-    tables = state.extra_fields
-    if state.alarms is not None or (tables and (ALARMS in tables or REPEATS in tables or RETRIES[ALARMS] in tables)):
-        alarms_of(state).begin()
-
-
-def ring(server: Any, due: AlarmDue) -> Any:
-    """Pass an alarm to ``handle_info`` and return the result, unless the alarm was cancelled or moved."""
-    alarms = alarms_of(server._saved)
-    alarm = alarms.take(due)
-    if alarm is None:
-        return None
-    result = server.handle_info(alarm)
-    if inspect.iscoroutine(result):
-        return _finish_later(server, alarms, result)
-    alarms.finish()
-    return result
-
-
-async def _finish_later(server: Any, alarms: Alarms, result: Any) -> Any:
-    try:
-        returned = await result
-    except BaseException as error:
-        if (end := find_process_exit(error)) is not None and is_exiting():  # such as the crash of a linked task
-            retry_later(server, end.reason)
-        raise
-    alarms.finish()
-    return returned
 
 
 def _bytes_of(name: object) -> int:

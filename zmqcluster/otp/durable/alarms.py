@@ -8,7 +8,7 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.alarm_schedule import Schedule, time_of, unix_ms_of
-from zmqcluster.otp.durable.alarm_timers import Alarm, alarms_of
+from zmqcluster.otp.durable.alarm_timers import Alarm, Alarms
 from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX, wall_clock
 
@@ -37,7 +37,7 @@ def set_alarm(
         ConfigError: no time is given, or both ``after_s`` and ``at``, or one is invalid. The alarm stays as it was.
         CommitTooLarge: the alarms alone would exceed the limit of a state. This one is not set.
     """
-    alarms, clock = alarms_of(own_state("set_alarm()")), wall_clock()
+    alarms, clock = own_state("set_alarm()").feature(Alarms), wall_clock()
     _check_time(after_s, at, every_s)
     every_ms = None if every_s is None else round(min(every_s, DELAY_S_MAX) * 1000)
     if at is None:
@@ -52,7 +52,7 @@ def set_alarm(
 
 def cancel_alarm(name: str) -> None:
     """Cancel an alarm of the running server, if it is set. A repeating alarm stops repeating."""
-    alarms_of(own_state("cancel_alarm()")).cancel(name)
+    own_state("cancel_alarm()").feature(Alarms).cancel(name)
 
 
 def get_alarm(name: str) -> datetime | None:
@@ -60,7 +60,7 @@ def get_alarm(name: str) -> datetime | None:
 
     In the alarm's own handler, the result is the time after the current ring.
     """
-    wake_ms = alarms_of(own_state("get_alarm()")).next_ms(name)
+    wake_ms = own_state("get_alarm()").feature(Alarms).next_ms(name)
     return None if wake_ms is None else time_of(wake_ms)
 
 

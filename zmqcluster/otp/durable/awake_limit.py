@@ -14,7 +14,7 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.idle_round import IdleRound
-from zmqcluster.otp.durable.tracked_state import TrackedState
+from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["AwakeLimit"]
 
@@ -88,5 +88,5 @@ class AwakeLimit:
         self._step_later(RETRY_S + RETRY_EACH_S * self._servers.count)
 
 
-def _has_had_its_turn(state: TrackedState, now_s: float) -> bool:
+def _has_had_its_turn(state: SavedState, now_s: float) -> bool:
     return state.has_served or now_s - state.used_s >= FIRST_MESSAGE_S

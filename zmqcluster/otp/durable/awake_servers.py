@@ -12,7 +12,7 @@ from typing import Any
 from zmqcluster.core import UseEntry, UseOrder, current_scheduler, hide_from_collector
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.tracked_state import TrackedState
+from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["AWAKE", "AwakeServers", "awake_servers"]
 
@@ -40,7 +40,7 @@ class AwakeServers(UseOrder):
         self.on_added: Callable[[], None] | None = None
         self.falling_asleep: dict[Pid, None] = {}
         self.evicted_count = 0  # by ``max_awake``
-        self.with_garbage: dict[TrackedState, None] = {}
+        self.with_garbage: dict[SavedState, None] = {}
         self.warned: set[str] = set()  # the problems that were logged
         self.recent = self.new_cursor()  # those behind it have had a message since the last idle round
         self.idle = [(idle_s, self.new_cursor()) for idle_s in COMPARED_AFTER_S]
@@ -65,7 +65,7 @@ class AwakeServers(UseOrder):
         """The shortest idle time after which one of them sleeps."""
         return min((each.sleep_after_s for each in self.classes if each.sleep_after_s is not None), default=math.inf)
 
-    def add(self, state: TrackedState) -> None:
+    def add(self, state: SavedState) -> None:
         self.append(state)
         name = state.store_key.name
         self._pids[hash(name) % PARTS][name] = state.pid
@@ -73,7 +73,7 @@ class AwakeServers(UseOrder):
         if self.on_added is not None:
             self.on_added()
 
-    def remove(self, state: TrackedState) -> None:
+    def remove(self, state: SavedState) -> None:
         self.unlink(state)
         if self.falling_asleep or self.with_garbage:
             self.falling_asleep.pop(state.pid, None)
@@ -83,7 +83,7 @@ class AwakeServers(UseOrder):
         if part.get(name) is state.pid:  # rarely two instances have one key
             del part[name]
 
-    def find(self, name: str) -> TrackedState | None:
+    def find(self, name: str) -> SavedState | None:
         """Return the latest instance with this key."""
         pid = self._pids[hash(name) % PARTS].get(name)
         server = None if pid is None else self._scheduler.server_of(pid)
@@ -95,6 +95,6 @@ class AwakeServers(UseOrder):
         self.rewind(cursor)
         return cursor
 
-    def states(self) -> list[TrackedState]:
+    def states(self) -> list[SavedState]:
         """Return them all, the longest idle first."""
         return self.advance(self.new_cursor(), math.inf, self.count)

@@ -10,17 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from zmqcluster.core import find_unconfirmed
-from zmqcluster.otp.durable.tracked_state import TrackedState
-from zmqcluster.stores.copies.protocol.copy_table import TOMBSTONE_MS
-from zmqcluster.stores.copies.store import CopiesStore
+from zmqcluster.core import CommitTracker, find_unconfirmed
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, RevisionsWentBack, Store
 
 __all__ = ["UNCONFIRMED_S", "ChangeBatch"]
 
 UNCONFIRMED_S = 10.0  # two periodic checks. Tombstones last an hour, but by the clocks of other processes
-COPIES_UNCONFIRMED_S = TOMBSTONE_MS / 2000  # copies are also lost with their nodes, and an instance then restores them
 NOBODY, NO_REVISION = "nobody", -1
 
 
@@ -30,7 +26,7 @@ class ChangeBatch:
     __slots__ = ("_now_s", "_store", "changes", "has_failed", "has_lost_answer", "states")
 
     def __init__(
-        self, store: Store, now_s: Callable[[], float], states: list[TrackedState], changes: list[Change]
+        self, store: Store, now_s: Callable[[], float], states: list[CommitTracker], changes: list[Change]
     ) -> None:
         self._store = store
         self._now_s = now_s
@@ -84,7 +80,7 @@ class ChangeBatch:
 
     def _unconfirmed(self, changes: list[Change]) -> list[Change]:
         """Return the changes of the instances that may have missed their tombstone."""
-        age_s = COPIES_UNCONFIRMED_S if isinstance(self._store, CopiesStore) else UNCONFIRMED_S
+        age_s = getattr(self._store, "unconfirmed_s", UNCONFIRMED_S)
         writers = {self.changes[position].writer for position in find_unconfirmed(self.states, self._now_s() - age_s)}
         return [change for change in changes if change.writer in writers] if writers else []
 

@@ -19,7 +19,7 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.steps import STEPS
-from zmqcluster.otp.durable.mail.inbox import find_inbox
+from zmqcluster.otp.durable.mail.inbox import Inbox
 from zmqcluster.otp.durable.row_sweep import names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
@@ -61,7 +61,7 @@ async def forget(kind: str, name: str) -> bool:
     """
     writer, key = current_writer(), Key(kind, name)
     own, is_beside = _identify_caller(key)
-    if own is not None and (inbox := find_inbox(own)) is not None and inbox.running is not None:
+    if own is not None and (inbox := own.find(Inbox)) is not None and inbox.running is not None:
         raise UsageError(IN_LETTER)
     if own is None and (queue := current_scheduler().node_local.get(SEND_QUEUE)) is not None:
         await queue.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
@@ -103,7 +103,7 @@ async def _delete(writer: StateWriter, key: Key, own: SavedState | None, is_besi
     if instance is not None and instance.has_forgotten_itself:
         if own is not None:
             return Saved(0, 0, None)
-    elif isinstance(instance, SavedState) and (own or is_beside or scheduler.coroutine_at(instance.pid) is not None):
+    elif instance is not None and (own or is_beside or scheduler.coroutine_at(instance.pid) is not None):
         if (found := await FencedDeletion(instance).run()) is not None:
             return found
         if own is None:

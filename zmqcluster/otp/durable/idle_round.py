@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
 from types import CellType
-from typing import Any, cast
+from typing import Any
 
 from zmqcluster.core import (
     STATE_WRITER,
@@ -30,10 +30,9 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.awake_servers import AwakeServers
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.garbage import collect_garbage
-from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.rows.stored_format import GARBAGE, ROWS, heads_of
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import decode_entries
-from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.stores.row_store import Stage
 
 __all__ = ["ASLEEP", "IdleRound"]
@@ -76,7 +75,7 @@ class IdleRound:
             servers.rewind(servers.sleepy)
             yield from self._pass(servers.sleepy, self._now_s - sleep_after_s, count_max, self._sleep_if_due)
 
-    def sleep_if_idle(self, state: TrackedState) -> bool:
+    def sleep_if_idle(self, state: SavedState) -> bool:
         """Stop a server unless it has something to do; return whether it stops."""
         pid, scheduler = state.pid, self._scheduler
         if state.has_unsaved() or not scheduler.is_idle(pid) or runs_task(pid) or _has_garbage(state):
@@ -93,7 +92,7 @@ class IdleRound:
         return True
 
     def _pass(
-        self, cursor: UseEntry, until_s: float, count_max: int, visit: Callable[[list[TrackedState]], None]
+        self, cursor: UseEntry, until_s: float, count_max: int, visit: Callable[[list[SavedState]], None]
     ) -> Iterator[None]:
         for _ in range(self._servers.count // count_max + 1):  # busy servers keep moving behind the cursor
             if states := self._servers.advance(cursor, until_s, count_max):
@@ -102,7 +101,7 @@ class IdleRound:
                 return
             yield
 
-    def _compare(self, states: list[TrackedState]) -> None:
+    def _compare(self, states: list[SavedState]) -> None:
         for state in select_unsealed(states):
             self._save_outside_change(state)
             if _has_garbage(state):
@@ -111,15 +110,15 @@ class IdleRound:
     def _retry_garbage(self) -> None:
         self._servers.with_garbage = dict.fromkeys(filter(_has_garbage, self._servers.with_garbage))
         for state in self._servers.with_garbage:
-            collect_garbage(cast("RowState", state))
+            collect_garbage(state)
 
-    def _sleep_if_due(self, states: list[TrackedState]) -> None:
+    def _sleep_if_due(self, states: list[SavedState]) -> None:
         for state in states:
             sleep_after_s = state.fields.sleep_after_s
             if sleep_after_s is not None and state.used_s <= self._now_s - sleep_after_s:
                 self.sleep_if_idle(state)
 
-    def _save_outside_change(self, state: TrackedState) -> None:
+    def _save_outside_change(self, state: SavedState) -> None:
         server, before = self._scheduler.server_of(state.pid), state.encoded
         if server is None or self._scheduler.coroutine_at(state.pid) is not None or state.has_crashed:
             return
@@ -152,5 +151,5 @@ class IdleRound:
         return {dest for dest, message in timers if type(dest) is Pid and not isinstance(message, LocalMessage)}
 
 
-def _has_garbage(state: TrackedState) -> bool:
+def _has_garbage(state: SavedState) -> bool:
     return GARBAGE in state.extra_fields and state.writer.stage is not Stage.NO_ROWS

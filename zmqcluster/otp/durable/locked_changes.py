@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable, Iterator
 
+from zmqcluster.core import CommitTracker
 from zmqcluster.otp.durable.change_batch import ChangeBatch
-from zmqcluster.otp.durable.tracked_state import TrackedState
 
 __all__ = ["LockedChanges"]
 
@@ -34,7 +34,7 @@ class LockedChanges:
     def __contains__(self, key: Hashable) -> bool:
         return key in self._batches
 
-    def states(self) -> list[TrackedState]:
+    def states(self) -> list[CommitTracker]:
         return [state for batch in self._batches.values() for state in batch.states]
 
     def keep(self, batch: ChangeBatch, position: int) -> None:
@@ -55,7 +55,7 @@ class LockedChanges:
             yield self._take(next(iter(self._batches)))
         self.is_due = False
 
-    def take_all(self) -> list[TrackedState]:
+    def take_all(self) -> list[CommitTracker]:
         """Give up all changes, and return their servers."""
         return [state for key in list(self._batches) for state in self._take(key).states]
 

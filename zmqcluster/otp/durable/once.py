@@ -23,6 +23,7 @@ from zmqcluster.core import ServerAction, failure_code, failure_error
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.native.notes import Undecoded, warn_once
+from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.kept_replies import (
     MISSING,
     REFUSED,
@@ -63,6 +64,16 @@ class OnceCall(NamedTuple):
     key: str
     arguments: int
     stamp: int
+
+
+class Replies(Feature):
+    __slots__ = ("rows",)
+
+    def __init__(self, state: SavedState) -> None:
+        self.rows = ReplyRows(state, state.pending_rows(), _window_s(state.fields))
+
+    def on_exit(self) -> None:
+        self.rows.close()
 
 
 def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *arguments: Any, **keywords: Any) -> Any:
@@ -117,9 +128,7 @@ async def _read_rows(state: SavedState, key: str) -> RowsOfKey:
 
 
 def _reply_rows(state: SavedState) -> ReplyRows:
-    if state.replies is None:
-        state.replies = ReplyRows(state, state.pending_rows(), _window_s(state.fields))
-    return state.replies
+    return state.feature(Replies).rows
 
 
 def _window_s(fields: Any) -> float:

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import UsageError
-
-if TYPE_CHECKING:
-    from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["own_state"]
 

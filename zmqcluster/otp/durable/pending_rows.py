@@ -8,13 +8,12 @@ The core makes these steps: see native/process/commit_tracker.pxi.
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.constants import COMMIT_BYTES_MAX
-from zmqcluster.core import hash64
+from zmqcluster.core import CommitTracker, hash64
 from zmqcluster.errors import CommitTooLarge
-from zmqcluster.otp.durable.store_requests import Request
-from zmqcluster.otp.durable.tracked_state import TrackedState
+from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.write_set import ROW_BYTES, WriteSet
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change
@@ -24,26 +23,25 @@ __all__ = ["LIFE", "PendingRows"]
 LIFE = "zc.life"  # entry of the state: which rows are its own, see stores/row_store.py
 TOO_LARGE = "one commit has at most {} bytes of rows, messages and jobs; write them in several messages"
 
-R = TypeVar("R")
-T = TypeVar("T")
-
 
 class PendingRows:
     """``unsettled`` is None while the running handler has written nothing."""
 
     __slots__ = (
-        *("_number", "_sent", "_settled", "_state"),
+        *("_number", "_sent", "_settled", "_state", "_writer"),
         *("created", "is_collecting", "life", "reads", "sent_bytes", "settled_count", "unsettled"),
     )
 
-    def __init__(self, state: TrackedState) -> None:
+    def __init__(self, state: CommitTracker, writer: Committer) -> None:
         self._state = state
+        self._writer = writer
+        writer.kinds_with_rows.add(state.store_key.kind)
         self.unsettled: WriteSet | None = None
         self._settled: WriteSet | None = None
         self._sent: WriteSet | None = None
         self.sent_bytes = 0
         self.settled_count = 0  # of write sets
-        self.reads: Any = None  # the HandlerReads of rows/handler_reads.py, once a Log or a Table is used
+        self.reads: Any = None  # the ServerRows of rows/server_rows.py, once a Log or a Table is used
         self.created: list[str] | None = None  # the Logs and Tables that are new; None outside of ``code_change``
         self.is_collecting = False  # see rows/garbage.py
         self._number = 0
@@ -76,11 +74,6 @@ class PendingRows:
         """Drop what the running handler has written."""
         self.unsettled = None
 
-    async def query(self, request: Request[R, T], query: R) -> T:
-        """Ask the store, after the commit of all settled writes. The answer may come from a later instance's rows."""
-        answer: T = await self._state.writer.queries.ask(request, query)
-        return answer
-
     # --- called by the core
 
     def settle(self) -> int:
@@ -110,13 +103,13 @@ class PendingRows:
         if (sent := self._sent) is None:
             return
         self._sent = None
-        if (publish := self._state.writer.followed.get(self._state.store_key)) is not None:
+        if (publish := self._writer.followed.get(self._state.store_key)) is not None:
             publish(self._state, sent)
         for callback in sent.callbacks:
             callback()
 
 
-def _new_life(state: TrackedState) -> int:
+def _new_life(state: CommitTracker) -> int:
     """Return a number that no other life of the key has. It is not random, so that a simulation can be replayed."""
     origin = f"{state.last_change(Change).writer} {state.loaded_revision} {state.writer.clock.unix_ms()}"
     return hash64(origin.encode()) >> 1 or 1

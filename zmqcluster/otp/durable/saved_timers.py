@@ -2,58 +2,71 @@
 
     Timeout(60) ──> the machine ends after 20 s, and is started 10 s later ──> Elapsed comes after 30 s more
 
-An entry is saved until its event is handled, so the next instance gets the event if the machine exits first. If the
-handler raises, the event is retried with a backoff, as for an alarm.
+Their attempts follow the rules of alarms: see durable_timers.py. Each keeps a timer of its own, beside the agenda's,
+because a machine gets its timeouts and its messages in the order in which they happened.
 """
 
 from __future__ import annotations
 
-from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.alarm_tables import RETRIES, TIMEOUTS
-from zmqcluster.otp.durable.alarm_timers import alarms_of
+from typing import Any
+
+from zmqcluster.otp.durable.alarm_tables import TIMEOUTS
+from zmqcluster.otp.durable.durable_timers import DurableTimers
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.otp.state_machine_events import Elapsed, StateTimers, Timeout, TimeoutFired
+from zmqcluster.otp.state_machine_events import StateTimers, Timeout, TimeoutFired
 from zmqcluster.runtime.process import cancel_timer, send_after
 
 __all__ = ["SavedTimers"]
 
 
-class SavedTimers(StateTimers):
-    """The timers of the machine whose state is ``saved``."""
+class SavedTimers(StateTimers, DurableTimers):
+    """The timers of one machine."""
 
-    def __init__(self, saved: SavedState) -> None:
-        super().__init__()
-        self._saved = saved
+    table, noun = TIMEOUTS, "timeout"
+
+    def __init__(self, state: SavedState) -> None:
+        StateTimers.__init__(self)
+        DurableTimers.__init__(self, state)
         self._queued_at: int | None = None  # the number of the last change when a timeout of 0 s was set
 
     def resume(self) -> list[TimeoutFired]:
         """Start the timers that were saved; return the messages of those that are due, the earliest first."""
-        started = [self._start(name, left_s, content) for name, left_s, content in self._saved.timeouts()]
-        return [fired for fired in started if fired is not None]
+        names = sorted(self._saved, key=self._due_ms)
+        return [fired for name in names if (fired := self._start(name, self._left_s(name), self._saved[name][1]))]
 
-    def restart(self, machine: Pid) -> None:
-        for name, left_s, _ in self._saved.timeouts():
-            timer = self._running.get(name)
-            if timer is not None and timer.ref is not None and cancel_timer(timer.ref) is not None:
-                self._running[name] = timer._replace(ref=send_after(left_s, machine, TimeoutFired(name, timer.serial)))
+    def on_clock_jump(self) -> None:
+        for name in sorted(self._saved.keys() & self._running, key=lambda name: (self._due_ms(name), name)):
+            if (ref := self._running[name].ref) is not None and cancel_timer(ref) is not None:
+                self._restart(name)
 
     def set(self, timeout: Timeout) -> TimeoutFired | None:
         fired = super().set(timeout)
         if timeout.delay_s is not None:
-            self._saved.set_timeout(timeout.name, timeout.delay_s, timeout.content)
+            self._reset(timeout.name, (self._state.writer.clock.unix_ms_after(timeout.delay_s), timeout.content))
         if fired is not None:
-            self._queued_at = self._saved.change_number
+            self._queued_at = self._state.change_number
         return fired
 
     def cancel(self, name: str) -> None:
         super().cancel(name)
-        self._saved.drop_timeout(name)
-        if RETRIES[TIMEOUTS] in self._saved.extra_fields:
-            self._saved.put(RETRIES[TIMEOUTS], name, None)
+        self._reset(name, None)
 
-    def find(self, fired: TimeoutFired) -> Elapsed | None:
-        """Also record the timeout as the cause of a crash. If it is unsaved, the event that set it is the cause."""
-        elapsed = super().find(fired)
-        if elapsed is not None and self._queued_at != self._saved.change_number:
-            alarms_of(self._saved).last_fired = TIMEOUTS, fired.name, self._saved.extra_fields[TIMEOUTS][fired.name][0]
-        return elapsed
+    async def admit(self, machine: Any, name: str) -> bool:
+        """Return whether the machine may handle a timeout now. If not, it fires again later."""
+        is_checked = self._running[name].ref is not None and self._state.may_be_stale()
+        if (is_checked or self._needs_mark(name)) and not await self._prepare(machine, name):
+            if not self._state.is_refused:
+                self._restart(name)
+            return False
+        if self._queued_at != self._state.change_number:  # else the event that has set it is the cause of a crash
+            self._on_attempt(name)
+        return True
+
+    def _left_s(self, name: str) -> float:
+        due_ms = max(self._due_ms(name), self._state.agenda.yields_until_ms)
+        return max(0, due_ms - self._state.writer.clock.unix_ms()) / 1000
+
+    def _restart(self, name: str) -> None:
+        timer = self._running[name]
+        ref = send_after(self._left_s(name), self._state.pid, TimeoutFired(name, timer.serial))
+        self._running[name] = timer._replace(ref=ref)

@@ -39,6 +39,10 @@ class Staleness:
         self._on_node(None)
         self._timer = self._tick_later()
 
+    @property
+    def misses_nodes(self) -> bool:
+        return bool(self._missing_since_s)
+
     def close(self) -> None:
         self._unwatch()
         self._timer.cancel()

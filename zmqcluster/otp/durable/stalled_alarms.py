@@ -7,13 +7,13 @@ repeating alarms. The marker also records a finished search, so one that was kil
 
 from __future__ import annotations
 
-from zmqcluster.core import ChangeQueue, encode
+from zmqcluster.core import encode
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import DecodeError
 from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, stalled_repeats
+from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.state_entries import entry_of
-from zmqcluster.otp.durable.submission import Submission
-from zmqcluster.stores.store import Change, Key, Store
+from zmqcluster.stores.store import Change, Key
 
 __all__ = ["repair_stalled_alarms"]
 
@@ -22,15 +22,15 @@ SEARCHED = encode({"searched": True})
 AT_ONCE_MS = 1
 
 
-async def repair_stalled_alarms(store: Store, writer: ChangeQueue, *, is_final: bool) -> None:
+async def repair_stalled_alarms(writer: Committer, *, is_final: bool) -> None:
     """``is_final``: release 0.1.0 is locked out, so no later search is needed."""
-    me = f"repair {current_pid()!r} {current_pid().incarnation}"
+    store, me = writer.store, f"repair {current_pid()!r} {current_pid().incarnation}"
     for kind, marker in [each async for each in store.states(MARKER) if each[1].state != SEARCHED]:
         async for name, saved in store.states(kind):
             if _is_stalled(saved.state):  # the change is refused if the worker has started meanwhile
-                await Submission(writer, Change(Key(kind, name), me, *saved, AT_ONCE_MS)).answer
+                await writer.submit(Change(Key(kind, name), me, *saved, AT_ONCE_MS))
         if is_final:
-            await Submission(writer, Change(Key(MARKER, kind), me, marker.revision, marker.version, SEARCHED)).answer
+            await writer.submit(Change(Key(MARKER, kind), me, marker.revision, marker.version, SEARCHED))
 
 
 def _is_stalled(state: bytes | None) -> bool:

@@ -9,16 +9,29 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from zmqcluster.otp.durable.locked_changes import LockedChanges
 from zmqcluster.otp.durable.store_requests import Request, StoreRequests, key_of
 
-__all__ = ["StoreQueries"]
+__all__ = ["Receiver", "StoreQueries"]
 
 R = TypeVar("R")
 T = TypeVar("T")
-Waiting = dict[Request[Any, Any], list[tuple[Any, asyncio.Future[Any]]]]
+T_contra = TypeVar("T_contra", contravariant=True)
+
+
+class Receiver(Protocol[T_contra]):
+    """Waits for one answer of the store: an ``asyncio.Future``, or a cheaper equivalent."""
+
+    def done(self) -> bool: ...
+
+    def set_result(self, result: T_contra, /) -> None: ...
+
+    def set_exception(self, error: BaseException, /) -> None: ...
+
+
+Waiting = dict[Request[Any, Any], list[tuple[Any, Receiver[Any]]]]
 
 
 class StoreQueries:
@@ -41,10 +54,10 @@ class StoreQueries:
     def ask(self, request: Request[R, T], query: R) -> asyncio.Future[T]:
         """Return a future of what ``request``, a method of the store, answers to ``query``. It waits out an outage."""
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self._add(request, query, answer)
+        self.add(request, query, answer)
         return answer
 
-    def _add(self, request: Request[R, T], query: R, answer: asyncio.Future[T]) -> None:
+    def add(self, request: Request[R, T], query: R, answer: Receiver[T]) -> None:
         if not answer.done():
             self._waiting.setdefault(request, []).append((query, answer))
             self._wake()
@@ -59,13 +72,13 @@ class StoreQueries:
         """Send the selected queries. If this is interrupted, the next call sends those that have no answer."""
         for request, queries in self._taken.items():
             if locked := self._locked:
-                queries[:] = [q for q in queries if not locked.defers(key_of(q[0]), partial(self._add, request, *q))]
+                queries[:] = [q for q in queries if not locked.defers(key_of(q[0]), partial(self.add, request, *q))]
             for first in range(0, len(queries), self._count_max):
                 if part := [each for each in queries[first : first + self._count_max] if not each[1].done()]:
                     await self._send(request, part)
         self._taken = {}
 
-    async def _send(self, request: Request[R, T], queries: list[tuple[R, asyncio.Future[T]]]) -> None:
+    async def _send(self, request: Request[R, T], queries: list[tuple[R, Receiver[T]]]) -> None:
         results = await self._requests.ask(request, [query for query, _ in queries])
         for (_, answer), result in zip(queries, results, strict=True):
             if answer.done():

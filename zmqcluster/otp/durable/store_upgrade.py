@@ -12,20 +12,16 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from zmqcluster.core import ChangeQueue
 from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.stalled_alarms import repair_stalled_alarms
-from zmqcluster.otp.durable.store_requests import StoreRequests
-from zmqcluster.otp.durable.store_stage import StoreStage
 from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import fail_program
 from zmqcluster.runtime.old_nodes import find_old_nodes
 from zmqcluster.runtime.process import spawn
-from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.sql_store import SqlStore
-from zmqcluster.stores.store import Store
 
 __all__ = ["StoreUpgrade", "change_to_upgraded"]
 
@@ -44,10 +40,8 @@ LATER_RELEASE = "%r has %d migrations, of a later release of zmqcluster. This on
 class StoreUpgrade:
     """Of the store of one node. ``begin`` runs in the process of its state writer."""
 
-    def __init__(self, store: Store, stages: StoreStage, requests: StoreRequests, writer: ChangeQueue) -> None:
-        self._store = store
-        self._stages = stages
-        self._requests = requests
+    def __init__(self, writer: Committer) -> None:
+        self._store, self._stages, self._requests = writer.store, writer.stages, writer.requests
         self._writer = writer
         self._refusal = ""
 
@@ -59,7 +53,7 @@ class StoreUpgrade:
     async def begin(self) -> None:
         """Call it once, when the stage has been read."""
         store, stages = self._store, self._stages
-        if isinstance(store, CopiesStore) or {CLIENT, HIDDEN} & set(node().capabilities):
+        if getattr(store, "is_in_cluster", False) or {CLIENT, HIDDEN} & set(node().capabilities):
             return
         is_format_1 = stages.may_have_rows and stages.present is not Stage.UPGRADED
         if is_format_1 and (old := await find_old_nodes(node())):
@@ -94,7 +88,7 @@ class StoreUpgrade:
         while True:
             is_final = not self._stages.may_have_rows or self._stages.present is Stage.UPGRADED
             try:
-                return await repair_stalled_alarms(self._store, self._writer, is_final=is_final)
+                return await repair_stalled_alarms(self._writer, is_final=is_final)
             except OSError:  # the state writer reports an outage
                 await asyncio.sleep(RETRY_S)
             except Exception as problem:

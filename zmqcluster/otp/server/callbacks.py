@@ -35,8 +35,8 @@ from zmqcluster.core import (
 from zmqcluster.errors import AlreadyReplied, ProcessExit
 from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
-from zmqcluster.otp.durable.handlers import begin_to_end, handle_info, wait_until_saved
 from zmqcluster.otp.durable.once import call_once
+from zmqcluster.otp.durable.server_state import begin_to_end, handle_info, wait_until_saved
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS

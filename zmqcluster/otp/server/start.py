@@ -52,7 +52,7 @@ from zmqcluster.exits import Kill, Normal, TimedOut
 from zmqcluster.ids import Pid, is_name
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp import erpc
-from zmqcluster.otp.durable.saved_state import load_state
+from zmqcluster.otp.durable.server_state import load_state
 from zmqcluster.otp.server.callbacks import apply_action, bad_return
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.maybe_await import maybe_await

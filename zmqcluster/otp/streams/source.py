@@ -120,6 +120,8 @@ class Source:
             return False
         if self._settled is not None:
             self._settled.check_unchanged()
+        if self._state is not None:
+            self._state.check_if_old()  # in a shard nothing else may notice that it is stale
         item = copy_value(item)
         self._items.append((item, size_bytes := message_bytes(item)))
         self._size_bytes += size_bytes

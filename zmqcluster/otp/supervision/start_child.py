@@ -31,7 +31,7 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Kill, Normal, Shutdown, TimedOut
 from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.durable.saved_state import LoadedState, restore_state
+from zmqcluster.otp.durable.server_state import LoadedState, restore_state
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.otp.supervision.stop_child import stop_child

@@ -28,6 +28,7 @@ from zmqcluster.protocol.session.handshake import COPIES, VIEWS, Terms
 from zmqcluster.protocol.session.nodedown_reasons import LEFT
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.stores.copies.protocol.copy_limits import CopyLimits
+from zmqcluster.stores.copies.protocol.copy_table import TOMBSTONE_MS
 from zmqcluster.stores.copies.protocol.replicated_copies import ReplicatedCopies
 from zmqcluster.stores.copies.protocol.rows import REVISION, ROWS_MAX, STATE, VERSION, Row, count_for_message
 from zmqcluster.stores.store import Change, Key, Saved
@@ -87,6 +88,9 @@ class Closed(LocalMessage):
 
 class CopiesStore(CoreDriver):
     """The store of the node ``name``, which is alone before ``start``. A hidden node holds no copies itself."""
+
+    is_in_cluster = True
+    unconfirmed_s = TOMBSTONE_MS / 2000  # copies are also lost with their nodes, and an instance then restores them
 
     _log = log
     _envelope = CopiesMessage

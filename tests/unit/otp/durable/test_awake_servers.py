@@ -176,7 +176,7 @@ async def test_visits_of_an_idle_server_in_five_minutes(
 ) -> None:
     visits: list[object] = []
     monkeypatch.setattr(IdleRound, "_save_outside_change", visits.append)
-    monkeypatch.setattr("zmqcluster.otp.durable.state_writer.QUIET_S", 1e9)
+    monkeypatch.setattr("zmqcluster.otp.durable.sweeper.QUIET_S", 1e9)
     Meter.script = lambda self: setattr(self, "total", total)
     await (await Meter.start(name="a")).run()
     await asyncio.sleep(300)

@@ -12,7 +12,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
-from zmqcluster.otp.durable import state_writer
+from zmqcluster.otp.durable import committer, state_writer, sweeper
 from zmqcluster.runtime.lifecycle.run_node import run_node
 from zmqcluster.runtime.wall_clock import WallClock
 from zmqcluster.stores.store import Change, Key, Saved
@@ -188,8 +188,8 @@ async def test_a_store_that_answers_wrongly_is_named_and_the_writer_continues(
 async def test_many_or_large_states_are_saved_in_several_transactions(
     bytes_max: int, rows_max: int, store: SlowStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_writer, "SAVED_BYTES_MAX", bytes_max)
-    monkeypatch.setattr(state_writer, "ROWS_MAX", rows_max)
+    monkeypatch.setattr(committer, "SAVED_BYTES_MAX", bytes_max)
+    monkeypatch.setattr(committer, "ROWS_MAX", rows_max)
     donors = await asyncio.gather(*(Donor.start(name=str(number)) for number in range(10)))
     assert await asyncio.gather(*(donor.give(1) for donor in donors)) == [1] * 10
     assert 3 <= store.commits_count <= 5  # of 17 bytes for each state
@@ -684,7 +684,7 @@ async def test_the_event_loop_turns_between_two_checks_of_a_store_that_answers_a
         asyncio.get_running_loop().call_soon(happened.append, "turn")
         return [True] * len(changes)
 
-    monkeypatch.setattr(state_writer, "ROWS_MAX", 2)
+    monkeypatch.setattr(sweeper, "ROWS_MAX", 2)
     monkeypatch.setattr(store, "check", check)
     for name in "abcdef":
         await Donor.start_link(name=name)
@@ -859,7 +859,7 @@ async def test_a_server_that_follows_a_killed_one_has_its_last_change(store: Slo
 async def test_stale_instance_stops_while_the_writer_is_always_busy(
     store: SlowStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_writer, "CHECK_S", 0.5)
+    monkeypatch.setattr(sweeper, "CHECK_S", 0.5)
     busy, old = await Donor.start_link(name="busy"), await Donor.start(name="aisha")
     await store.save([Change(Key("test donors", "aisha"), "another node", 0, 1, zc.encode({"total": 11}))])
     ref = zc.monitor(old.pid)

@@ -11,7 +11,7 @@ from collections import deque
 from contextlib import suppress
 from typing import NamedTuple
 
-from zmqcluster.cluster.workers.mail.bell import bell_of
+from zmqcluster.cluster.workers.waker import on_mail
 from zmqcluster.core import Call, current_scheduler, encode, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, Overloaded
@@ -63,6 +63,7 @@ class Enqueuer:
 
     def __init__(self) -> None:
         self._writer = current_writer()
+        self._writer.on_mail = on_mail
         pid = self._writer.pid
         assert pid is not None
         self._sender = Key(SENDER_KIND, pid.node)
@@ -145,10 +146,6 @@ class Enqueuer:
         if not await self._writer.submit(RowChange.of(row, RowWrites(self._number, 1, sent=letters))):
             self._row = None
             raise ConfigError(REFUSED.format(self._writer.store))
-        for letter in letters:
-            bell = bell_of(letter.to.kind)
-            bell.on_sent()
-            bell.hint(letter.to.name, letter.due_ms or 0)
 
     async def _open_row(self) -> Change:
         pid, writer = current_pid(), self._writer

@@ -1,6 +1,6 @@
 """Scan of the inboxes of one kind: one query that makes up for lost hints, and finds the inboxes that are full.
 
-The alarm clock starts it every 5 s. A node that sends letters also starts it, whether or not it runs the workers, so an
+It is part of each scan of due_scan.py. A node that sends letters also starts it, even without the workers, so an
 inbox exceeds its bound by about INBOX_MAX / SCANS_PER_INBOX letters for each sending node. Only due letters count.
 """
 
@@ -78,7 +78,7 @@ class InboxScan:
             self._is_running = False
 
     async def _scan(self, store: RowStore) -> bool:
-        """Return False if the store is unreachable, which the state writer and the alarm clock report."""
+        """Return False if the store is unreachable, which the state writer and the DueScan report."""
         writer = current_writer()
         try:
             if writer.stage is Stage.NO_ROWS and await store.stage() is Stage.NO_ROWS:

@@ -14,7 +14,7 @@ from zmqcluster.runtime.process import register
 
 __all__ = ["PREFIX", "Relay", "is_connected"]
 
-PREFIX = "zmqcluster.bell:"  # of the name of the process that takes the hints of other nodes, see bell_server.py
+PREFIX = "zmqcluster.bell:"  # of the name of a WakerServer: part of the wire format
 ANSWER_S_MAX = 1.0
 
 
@@ -57,6 +57,6 @@ class Relay:
 
     async def _is_accepted(self, peer: str, hints: dict[str, int]) -> bool:
         with suppress(ClusterError):
-            bell = (PREFIX + self._kind, peer)
-            return is_connected(peer) and await current_scheduler().call(bell, hints, ANSWER_S_MAX)
+            waker = (PREFIX + self._kind, peer)
+            return is_connected(peer) and await current_scheduler().call(waker, hints, ANSWER_S_MAX)
         return False

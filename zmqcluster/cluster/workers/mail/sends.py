@@ -5,20 +5,19 @@ from __future__ import annotations
 import inspect
 import math
 import sys
-from collections.abc import Callable
-from functools import lru_cache
 from opcode import opmap
 from types import FrameType
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
-from zmqcluster.cluster.workers.mail.bell import bell_of
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
+from zmqcluster.cluster.workers.waker import waker_of
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.mail.posting import new_body, post
 from zmqcluster.otp.durable.own_state import own_state
+from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.stores.store import Key
 
 __all__ = ["Enqueue", "OnCommit"]
@@ -37,6 +36,7 @@ INSIDE = (
     "send twice. Write worker.{0}.on_commit(...), without await"
 )
 AWAITED = "{0}.on_commit() has no reply, because the message is sent after this handler has returned: remove the await"
+MISFIT = "{}: {}. Nothing was sent"
 ONCE = "{0}.on_commit() takes effect exactly once without an idempotency key: remove once(...)"
 
 
@@ -75,13 +75,12 @@ class OnCommit:
         if _is_awaited(sys._getframe(1)):
             raise UsageError(AWAITED.format(name))
         state = own_state("on_commit()")
-        if not bell_of(state.store_key.kind).has_workers:
+        if not waker_of(state.store_key.kind).has_workers:
             raise UsageError(NO_WORKER.format(name, state.store_key.kind))
-        _check_arguments(self._method.function, len(arguments), *keywords)
-        bell = bell_of(to.kind)
-        bell.scan.admit(to.name)
+        if problem := misfit(self._method.function, len(arguments), *keywords):
+            raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
+        waker_of(to.kind).inboxes.admit(to.name)
         post(state, to, name, arguments, keywords, delay_s=self._delay_s)
-        state.pending_rows().writes().callbacks.append(bell.on_sent)
 
 
 class Enqueue:
@@ -126,14 +125,15 @@ class Enqueue:
         to, name = _checked_key(self._to), self._method.name
         if is_in_durable():
             raise UsageError(INSIDE.format(name))
-        _check_arguments(self._method.function, len(arguments), *keywords)
+        if problem := misfit(self._method.function, len(arguments), *keywords):
+            raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
         enqueuer = current_enqueuer()
         once_key, timeout_s = self._once_key, self._timeout_s
         if (step := STEP.get()) is not None and step.is_running:  # see ``RunningStep.counted``
             once_key = step.key_by_order(to, name, arguments, keywords) if once_key is None else once_key
             timeout_s = None if timeout_s is DEFAULT_TIMEOUT_S else timeout_s
         body = new_body(name, arguments, keywords, once_key)
-        bell_of(to.kind).scan.admit(to.name)
+        waker_of(to.kind).inboxes.admit(to.name)
         await enqueuer.commit(to, body, self._delay_s, timeout_s)
 
 
@@ -155,14 +155,6 @@ def _checked_delay(delay_s: object) -> float:
     if isinstance(delay_s, bool) or not isinstance(delay_s, int | float) or not 0 <= delay_s < math.inf:
         raise ConfigError(f"a delay is a finite number of seconds, 0 or more, not {delay_s!r}")
     return delay_s
-
-
-@lru_cache(maxsize=1024)
-def _check_arguments(function: Callable[..., Any], count: int, /, *keywords: str) -> None:
-    try:
-        inspect.signature(function).bind(*range(1 + count), **dict.fromkeys(keywords))
-    except TypeError as error:
-        raise UsageError(f"{function.__qualname__}: {error}. Nothing was sent") from None
 
 
 def _is_awaited(caller: FrameType) -> bool:

@@ -12,7 +12,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import Refusal, UsageError
 from zmqcluster.exits import NameConflict, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.saved_state import DUPLICATE
+from zmqcluster.otp.durable.server_state import DUPLICATE
 from zmqcluster.otp.gen_server import GenServer, call
 from zmqcluster.runtime.process import trap_exits
 

@@ -35,7 +35,7 @@ from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_sche
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.otp.durable.saved_state import NO_QUORUM
+from zmqcluster.otp.durable.server_state import NO_QUORUM
 from zmqcluster.protocol.effects import Effect, ReplicaJoined
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send, send_after

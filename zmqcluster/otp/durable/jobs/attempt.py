@@ -15,11 +15,11 @@ from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.jobs.node_jobs import NodeJobs
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, Status
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import exit, process_info, send, spawn
-from zmqcluster.stores.store import Key
 
-__all__ = ["CALL", "CAST", "SAVE", "Attempt", "JobFunction", "Pause"]
+__all__ = ["CALL", "CAST", "SAVE", "Attempt", "JobFunction", "Pause", "held"]
 
 # Typed methods that ``@job`` adds to its class. Their first arguments are the job's id and the attempt's number.
 CALL, CAST, SAVE = "@job call", "@job cast", "@job save"
@@ -34,6 +34,11 @@ class Pause(NamedTuple):
     status: Status
     wake_ms: int
     problem: str = ""
+
+
+def held(problem: str) -> Pause:
+    """Return the pause of a job that this release cannot run. Its server sets the time."""
+    return Pause("waiting", 0, problem)
 
 
 class JobFunction:
@@ -51,25 +56,25 @@ class Attempt(UndroppableMessage):
 
     Attributes:
         origin: the encoded arguments of a first attempt, or the record of a job that resumes. Its process takes it.
-        server: None while the server restarts.
+        state: that of its server; None while the server restarts.
         ending: None after its exit: the attempt was lost.
         is_over: it was stopped, or has set its ending. It runs no further step, and sends nothing.
     """
 
     def __init__(
-        self, state: Any, places: NodeJobs, function: JobFunction, job_id: str, number: int, origin: bytes | JobRecord
+        self, state: SavedState, node: NodeJobs, job: JobFunction, job_id: str, number: int, origin: bytes | JobRecord
     ) -> None:
-        self._places = places
-        self.function = function
+        self._places = node
+        self.function = job
         self.id = job_id
         self.number = number
         self.origin = origin
         self.cls: type[Any] = state.fields.cls
-        self.key: Key = state.store_key
+        self.key = state.store_key
         self.kind = self.key.kind
-        self.life: int = state.rows.life
+        self.life = state.pending_rows().life
         self.writer = state.writer
-        self.server: Pid | None = state.pid
+        self.state: SavedState | None = state
         self.ending: Outcome | Pause | None = None
         self.is_launched = self.is_over = self.has_exited = False
         self._pid: Pid | None = None
@@ -80,8 +85,8 @@ class Attempt(UndroppableMessage):
     def launch(self) -> None:
         """Its number is committed."""
         self._places.count(self.kind, "started" if self.number == 1 else "resumed")
-        if not self.is_over:
-            self.is_launched = True
+        if self.state is not None:
+            self.is_launched = self.state.agenda.has_attempted = True
             self._places.launch(self)
 
     def spawn(self) -> None:
@@ -90,14 +95,15 @@ class Attempt(UndroppableMessage):
 
     def stop(self) -> None:
         """End the attempt without a word to its server."""
-        self.is_over, self.server = True, None
+        self.is_over, self.state = True, None
         self._places.queued.pop(self, None)
         if self._pid is not None and not self.has_exited:
             exit(self._pid, Kill() if (process_info(self._pid) or {}).get("trap_exits") else OVER)
 
-    def adopt(self, server: Pid) -> None:
+    def adopt(self, state: SavedState) -> None:
         """Continue with the instance that has replaced a crashed one."""
-        self.server = server
+        self.state, server = state, state.pid
+        state.agenda.has_attempted = True
         casts, self._held_casts = self._held_casts, []
         for request, keywords in casts:
             current_scheduler().cast(server, request, CAST, keywords)
@@ -108,8 +114,8 @@ class Attempt(UndroppableMessage):
         if is_stopping():
             self.end(self.interruption())
         self.is_over = self.has_exited = True
-        if self.server is not None:
-            send(self.server, self)
+        if self.state is not None:
+            send(self.state.pid, self)
         self._places.on_exit(self)
 
     # --- called by the job
@@ -118,6 +124,13 @@ class Attempt(UndroppableMessage):
         """Unwind a task that continues after the end of the attempt."""
         if self.is_over:
             raise ProcessExit(OVER)
+
+    async def confirm(self) -> None:
+        """Wait until the store has confirmed the server: another instance may have cancelled or resumed the job."""
+        while self.state is None or not await self.state.is_current():
+            self.check()
+            await asyncio.sleep(RETRY_S)
+        self.check()
 
     def check_failure(self) -> None:
         """Called before an error is saved. If the node stops, that may be its cause, so the next attempt decides."""
@@ -151,7 +164,8 @@ class Attempt(UndroppableMessage):
         request = (self.id, self.number, *arguments)
         while True:
             self.check()
-            if (server := self.server) is not None:
+            if self.state is not None:
+                server = self.state.pid
                 try:
                     return await current_scheduler().call(server, request, timeout_s, method, keywords)
                 except (Overloaded, MailboxFull) as error:
@@ -166,8 +180,8 @@ class Attempt(UndroppableMessage):
     def cast(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
         self.check()
         request = (self.id, self.number, *arguments)
-        if self.server is not None:
-            current_scheduler().cast(self.server, request, CAST, keywords or None)
+        if self.state is not None:
+            current_scheduler().cast(self.state.pid, request, CAST, keywords or None)
         elif len(self._held_casts) < HELD_CASTS_MAX:
             self._held_casts.append((copy_arguments(request), copy_keywords(keywords)))
         else:

@@ -26,8 +26,9 @@ from zmqcluster.errors import (
 )
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
-from zmqcluster.otp.durable.jobs.server_jobs import jobs_of
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, Outcome
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import is_duration
 
 __all__ = ["CANCEL", "LIST", "WAIT", "BoundJob"]
@@ -64,7 +65,7 @@ class BoundJob(Generic[P, R_co]):
     __slots__ = ("_bind", "_is_restarted", "_method", "_state")
 
     def __init__(
-        self, method: Any, state: Any = None, bind: Callable[[str], Any] | None = None, is_restarted: bool = True
+        self, method: Any, state: SavedState | None, bind: Callable[[str], Any] | None = None, is_restarted: bool = True
     ) -> None:
         self._method, self._state, self._bind, self._is_restarted = method, state, bind, is_restarted
 
@@ -84,7 +85,7 @@ class BoundJob(Generic[P, R_co]):
         """
         method = self._method
         state = self._own_state("start", f"call a @zc.call method that returns self.{method.name}.start(...)")
-        return jobs_of(state).start(method, method.encode_arguments(arguments, keywords))
+        return state.feature(ServerJobs).start(method, method.encode_arguments(arguments, keywords))
 
     def unfinished(self) -> builtins.list[JobInfo]:
         """Return the jobs of this method that have not ended, the oldest first. Callers use ``list``."""
@@ -100,10 +101,11 @@ class BoundJob(Generic[P, R_co]):
             _check_id(job_id)
         if self._state is None:
             return self._cancel(job_id)
-        jobs_of(self._own_state("cancel", "await it on a handle to the worker")).cancel(self._method.name, job_id)
+        state = self._own_state("cancel", "await it on a handle to the worker")
+        state.feature(ServerJobs).cancel(self._method.name, job_id)
         return Done()
 
-    def _own_state(self, function: str, advice: str) -> Any:
+    def _own_state(self, function: str, advice: str) -> SavedState:
         if self._state is None or not self._state.is_running_now():
             raise UsageError(
                 f"{self._method.name}.{function}() is for the handlers of its worker, and this code runs in none (a "
@@ -167,7 +169,7 @@ class BoundJob(Generic[P, R_co]):
         call = self._call(CANCEL, "")
         await (call if job_id is None else call.once(f"{self._method.name} {job_id}"))(self._method.name, job_id)
 
-    def _call(self, name: str, advice: str) -> Any:
+    def _call(self, name: str, advice: str) -> SavedState:
         if self._bind is None:
             raise UsageError(f"this method of the job {self._method.name} is for callers, not for `self`: {advice}")
         return self._bind(name)

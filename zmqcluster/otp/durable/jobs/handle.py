@@ -64,9 +64,9 @@ class JobHandle:
 
     def _of_server(self, cls: type[Any], name: str) -> Any:
         self._attempt.check()
-        if self._attempt.server is None:
+        if self._attempt.state is None:
             raise NoProcessError(self._attempt.key.name)
-        return getattr(cls.at(self._attempt.server), name)
+        return getattr(cls.at(self._attempt.state.pid), name)
 
     def __repr__(self) -> str:
         return f"<{self._attempt.cls.__name__} {self._attempt.key.name!r} of the job {self._attempt.id}>"

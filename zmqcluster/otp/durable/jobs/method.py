@@ -16,16 +16,18 @@ from zmqcluster.errors import ConfigError, DecodeError, Refusal, UsageError, fin
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.functions import OWN_KEY
-from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, Attempt, JobFunction
+from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, Attempt, JobFunction, held
 from zmqcluster.otp.durable.jobs.bound_job import CANCEL, LIST, WAIT, BoundJob
 from zmqcluster.otp.durable.jobs.handle import JobHandle
-from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of, inline_rows, rows_of_job
+from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of, inline_rows, job_rows
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
-from zmqcluster.otp.durable.jobs.server_jobs import jobs_of, waiting
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord, Outcome, StepRecord, encode_bounded
 from zmqcluster.otp.durable.once import call_once
+from zmqcluster.otp.durable.retry_rules import misfit
+from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.process import dictionary, set_label
 
@@ -47,8 +49,6 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         _check(function)
         self.function = function
         self.name = function.__name__
-        self._signature = inspect.signature(function)
-        self._fitting: set[int] = set()  # counts of positional arguments that need no keyword
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
         self.name = name
@@ -74,19 +74,9 @@ class JobMethod(JobFunction, Generic[P, R_co]):
 
     def encode_arguments(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> bytes:
         """Raises UsageError if they do not fit the function, and EncodeError."""
-        if problem := self._misfit(arguments, keywords):
+        if problem := misfit(self.function, len(arguments), *keywords):
             raise UsageError(f"{self.function.__qualname__}: {problem}. No job was started")
         return encode_bounded(f"the arguments of the job {self.name}", (arguments, keywords))
-
-    def _misfit(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
-        if keywords or len(arguments) not in self._fitting:
-            try:
-                self._signature.bind(None, *arguments, **keywords)
-            except TypeError as error:
-                return str(error)
-            if not keywords:
-                self._fitting.add(len(arguments))
-        return ""
 
     # --- the process of an attempt
 
@@ -98,12 +88,12 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             encoded, saved = (origin, {}) if isinstance(origin, bytes) else await _load(attempt, origin)
             decoded: Any = decode(encoded)
             arguments, keywords = decoded[0], decoded[1]
-            problem = self._misfit(arguments, keywords)
+            problem = misfit(self.function, len(arguments), *keywords)
         except DecodeError as error:
             problem = str(error)
             arguments, keywords, saved = (), {}, {}
         if problem:
-            attempt.end(waiting(attempt.writer.clock.unix_ms(), f"its saved arguments do not fit: {problem}"))
+            attempt.end(held(f"its saved arguments do not fit: {problem}"))
             return
         origin = encoded = b""  # the job may run for long
         steps = Steps(attempt, saved)
@@ -143,8 +133,8 @@ async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, S
     """Return the encoded arguments and the finished steps. Raises DecodeError."""
     rows = inline_rows(record)
     if record.room_bytes < 0:
-        read = partial(attempt.writer.queries.ask, attempt.writer.store.read_rows)
-        rows = {name: row async for name, row in rows_of_job(read, attempt.key, attempt.life, attempt.id, record)}
+        reader = RowReader(attempt.writer.row_store, attempt.key, attempt.life, attempt.writer.queries.ask)
+        rows = {name: row async for name, row in job_rows(reader, attempt.id, record)}
     if (arguments := rows.pop("", None)) is None:
         raise DecodeError(0, "the store has no rows of the job")
     return arguments, {name: StepRecord.of(row) for name, row in rows.items()}
@@ -175,9 +165,9 @@ def job(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /) -> J
 
 
 def _call(
-    server: Any, job_id: str, number: int, name: str, key: str | None, /, *arguments: Any, **keywords: Any
+    server: GenServer, job_id: str, number: int, name: str, key: str | None, /, *arguments: Any, **keywords: Any
 ) -> Any:
-    jobs_of(server._saved).check_current(job_id, number)
+    server._saved.feature(ServerJobs).check_current(job_id, number)
     method = getattr(type(server), name)
     function = method.handler if isinstance(method, CallMethod) else method.function
     if key is not None:
@@ -190,26 +180,26 @@ def _call(
         raise
 
 
-def _cast(server: Any, job_id: str, number: int, name: str, /, *arguments: Any, **keywords: Any) -> Any:
-    if jobs_of(server._saved).is_current(job_id, number):
+def _cast(server: GenServer, job_id: str, number: int, name: str, /, *arguments: Any, **keywords: Any) -> Any:
+    if server._saved.feature(ServerJobs).is_current(job_id, number):
         return getattr(type(server), name).function(server, *arguments, **keywords)
     return None
 
 
-def _save(server: Any, job_id: str, number: int, name: bytes, row: bytes) -> None:
-    jobs_of(server._saved).save_step(job_id, number, name, row)
+def _save(server: GenServer, job_id: str, number: int, name: bytes, row: bytes) -> None:
+    server._saved.feature(ServerJobs).save_step(job_id, number, name, row)
 
 
-def _cancel(server: Any, name: str, job_id: str | None) -> None:
-    jobs_of(server._saved).cancel(name, job_id)
+def _cancel(server: GenServer, name: str, job_id: str | None) -> None:
+    server._saved.feature(ServerJobs).cancel(name, job_id)
 
 
-def _list(server: Any, name: str) -> list[JobInfo]:
+def _list(server: GenServer, name: str) -> list[JobInfo]:
     return [each for each in infos_of(server._saved.extra_fields.get(JOBS, {})) if each.name == name]
 
 
-def _wait(server: Any, job_id: str) -> Any:
-    return jobs_of(server._saved).outcomes.wait(job_id)
+def _wait(server: GenServer, job_id: str) -> Any:
+    return server._saved.feature(ServerJobs).outcomes.wait(job_id)
 
 
 def _named(name: str, function: Callable[..., Any]) -> Callable[..., Any]:

@@ -1,6 +1,6 @@
 """The jobs of one running durable server: their records in its state, and their attempts. Its handlers run this code.
 
-A record that says "running", and has no attempt on this node, was lost. That may be the job's own fault, so losses
+The status "running" is the mark of an attempt: see agenda.py. Without an attempt on this node it was lost, and losses
 without a new step between them are retried with growing pauses. A graceful shutdown commits "interrupted" instead,
 which does not count. After a crash the attempts wait for the next instance, which adopts those that are still current.
 """
@@ -9,16 +9,13 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from operator import itemgetter
 from typing import Any
 
-from zmqcluster.core import Scheduler, UndroppableMessage, current_scheduler, hash64, put_first
+from zmqcluster.core import Scheduler, current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
-from zmqcluster.ids import Ref
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.alarm_retries import PAUSE_MS_MAX, pause_ms
-from zmqcluster.otp.durable.alarm_tables import TIMEOUTS
-from zmqcluster.otp.durable.jobs.attempt import Attempt, JobFunction, Pause
+from zmqcluster.otp.durable.agenda import Feature
+from zmqcluster.otp.durable.jobs.attempt import Attempt, JobFunction, Pause, held
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes
 from zmqcluster.otp.durable.jobs.stored_format import (
@@ -31,13 +28,14 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     row_key,
     row_range,
 )
-from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.otp.durable.retry_rules import backoff_ms, spread_backoff_ms
+from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_format import TIMEOUTS
 from zmqcluster.runtime.overload import report_overload
-from zmqcluster.runtime.process import cancel_timer, send, send_after
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Key
 
-__all__ = ["JobsDue", "ServerJobs", "check_store", "jobs_of", "waiting"]
+__all__ = ["ServerJobs", "check_store"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -47,20 +45,12 @@ ORPHAN_S = 5.0  # how long attempts wait for the restart of their server
 ORPHANS: NodeKey[dict[Key, list[Attempt]]] = NodeKey("durable.jobs.orphans")
 WAITS = "%s %r: the job %s (%s) waits for a release that can run it: %s"
 LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
-
-
-class JobsDue(UndroppableMessage):
-    """Message of a server to itself: a job may need an attempt."""
-
-
-JOBS_DUE = JobsDue()
 # Positions in the saved list of a JobRecord, which is changed in place.
-NAME, STATUS, ATTEMPT, _, WAKE_MS, LOSSES, PROBLEM, INLINE, ROOM_BYTES = range(len(JobRecord._fields))
+NAME, STATUS, ATTEMPT, STARTED_MS, WAKE_MS, LOSSES, PROBLEM, INLINE, ROOM_BYTES, HOLDS = range(len(JobRecord._fields))
 Entry = list[Any]
-_wake_ms_of = itemgetter(WAKE_MS)
 
 
-def check_store(state: Any) -> None:
+def check_store(state: SavedState) -> None:
     """Raise ConfigError if the store cannot hold jobs."""
     if state.writer.stage is Stage.NO_ROWS:
         raise ConfigError(
@@ -69,30 +59,16 @@ def check_store(state: Any) -> None:
         )
 
 
-def jobs_of(state: Any) -> ServerJobs:
-    """Return the jobs of a server. The object is made at its first use."""
-    if state.jobs is None:
-        state.jobs = ServerJobs(state)
-    jobs: ServerJobs = state.jobs
-    return jobs
+class ServerJobs(Feature):
+    """The feature of a server that has or had a job."""
 
+    __slots__ = ("_attempts", "_is_new", "_node_jobs", "_state", "outcomes")
 
-def waiting(now_ms: int, problem: str) -> Pause:
-    """Return the pause of a job that this release cannot run. A new instance of its server tries it at once."""
-    return Pause("waiting", now_ms + PAUSE_MS_MAX, problem)
-
-
-class ServerJobs:
-    """``state`` is the SavedState of the server."""
-
-    __slots__ = ("_attempts", "_is_new", "_node_jobs", "_state", "_timer", "outcomes")
-
-    def __init__(self, state: Any) -> None:
+    def __init__(self, state: SavedState) -> None:
         self._state = state
         self._node_jobs = node_jobs()
         self._attempts: dict[str, Attempt] = {}
-        self._timer: Ref | None = None
-        self._is_new = True  # it has not looked at the loaded jobs yet
+        self._is_new = False  # it has loaded jobs, and has not looked at them yet
         self.outcomes = Outcomes(state)
 
     @property
@@ -124,7 +100,7 @@ class ServerJobs:
         entry = table[job_id] = [function.name, "running", 1, now_ms, now_ms, 0, "", {}, INLINE_BYTES_MAX]
         self._put_row(job_id, entry, len(table), b"", arguments)
         self._begin_attempt(function, job_id, 1, arguments)
-        self._note_wake()
+        self._save_wake_time()
         return job_id
 
     def cancel(self, name: str, job_id: str | None) -> None:
@@ -132,7 +108,7 @@ class ServerJobs:
         for each in list(self.table) if job_id is None else [job_id]:
             if each in self.table and self.table[each][NAME] == name:
                 self._end(each, Outcome(name, "cancelled"))
-        self._note_wake()
+        self._save_wake_time()
 
     def check_current(self, job_id: str, number: int) -> None:
         """Refuse the message of an attempt whose job has ended, or has a later attempt."""
@@ -148,53 +124,53 @@ class ServerJobs:
         if job_id not in table or (entry := table[job_id])[ATTEMPT] != number or entry[STATUS] != "running":
             raise _over(job_id, number)
         entry[LOSSES] = 0
+        if len(entry) > HOLDS:
+            entry[HOLDS] = 0
         self._put_row(job_id, entry, len(table), name, row)
 
-    # --- messages
+    # --- the agenda
 
     def begin(self) -> None:
         """Look at the jobs before the messages that have waited for the start: in a shard, one of them caused it."""
-        put_first([JOBS_DUE])
+        if self.table:
+            self._is_new = True
+            self._state.agenda.run_first()
 
-    def wake(self) -> None:
-        """Look at the jobs in a handler of their own."""
-        send(self._state.pid, JOBS_DUE)
+    def next_due_ms(self) -> int | None:
+        if self._state.is_leaving:
+            return None
+        times = (entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts)
+        return -1 if self._is_new else min(times, default=None)
 
-    def on_message(self, message: JobsDue | Attempt) -> None:
-        if isinstance(message, JobsDue):
-            self._resume_due()
-        elif self._attempts.get(message.id) is message and self.is_current(message.id, message.number):
-            del self._attempts[message.id]
-            if isinstance(message.ending, Outcome):
-                self._end(message.id, message.ending)
-            else:
-                entry = self.table[message.id]
-                self._pause(message.id, entry, message.ending or self._lost(message.id, entry))
-                self._set_timer()
-        self._note_wake()
-
-    def _resume_due(self) -> None:
-        state = self._state
-        if state.drain_reason is not None or is_stopping():
+    def run_due(self, server: Any, now_ms: int) -> None:
+        self._adopt_orphans()
+        idle = {job_id: entry for job_id, entry in self.table.items() if job_id not in self._attempts}
+        if any(entry[STATUS] == "running" for entry in idle.values()) and self._state.agenda.yields():
             return
         is_new, self._is_new = self._is_new, False
-        if is_new:
-            self._adopt_orphans()
-        for job_id, entry in self.table.items():
-            if job_id in self._attempts:
-                continue
+        for job_id, entry in idle.items():
             if entry[STATUS] == "running":
-                self._pause(job_id, entry, self._lost(job_id, entry))
-            now_ms = state.writer.clock.unix_ms()  # not before that of a loss, which may resume at once
+                self._pause(job_id, entry, self._lost(job_id, entry, now_ms, not self._state.agenda.has_rival))
             if entry[WAKE_MS] <= now_ms or (is_new and entry[STATUS] == "waiting"):
                 self._resume(job_id, entry, now_ms)
-        self._set_timer()
+        self._save_wake_time()
+
+    def on_attempt_ended(self, attempt: Attempt) -> None:
+        if self._attempts.get(attempt.id) is attempt and self.is_current(attempt.id, attempt.number):
+            del self._attempts[attempt.id]
+            if isinstance(attempt.ending, Outcome):
+                self._end(attempt.id, attempt.ending)
+            else:
+                entry, now_ms = self.table[attempt.id], self._state.writer.clock.unix_ms()
+                self._pause(attempt.id, entry, attempt.ending or self._lost(attempt.id, entry, now_ms, True))
+                self._state.agenda.plan()
+        self._save_wake_time()
 
     def _resume(self, job_id: str, entry: Entry, now_ms: int) -> None:
         cls = self._state.fields.cls
         function = getattr(cls, entry[NAME], None)
         if not isinstance(function, JobFunction):
-            self._pause(job_id, entry, waiting(now_ms, f"{cls.__qualname__} has no job {entry[NAME]!r}"))
+            self._pause(job_id, entry, held(f"{cls.__qualname__} has no job {entry[NAME]!r}"))
             return
         if len(entry) <= ROOM_BYTES:  # it was saved without inline rows
             entry[:] = JobRecord.of(entry)
@@ -220,24 +196,25 @@ class ServerJobs:
         attempt = self._attempts[job_id] = Attempt(state, self._node_jobs, function, job_id, number, origin)
         writes.callbacks.append(attempt.launch)
 
-    def _lost(self, job_id: str, entry: Entry) -> Pause:
-        """The pauses are spread, so that a job that kills its node does not take the same others along each time."""
+    def _lost(self, job_id: str, entry: Entry, now_ms: int, is_counted: bool) -> Pause:
         state = self._state
-        losses = entry[LOSSES] = entry[LOSSES] + 1
+        losses = entry[LOSSES] = entry[LOSSES] + is_counted
         self._node_jobs.count(state.store_key.kind, "lost")
-        if delay_ms := pause_ms(losses):
-            delay_ms -= hash64(f"{job_id} {losses}".encode()) % (delay_ms // 2)
-            if state.writer.may_log((state.store_key.kind, entry[NAME], LOST)):
-                log.warning(LOST, *state.store_key, entry[NAME], job_id, losses, round(delay_ms / 1000))
-        return Pause("interrupted", state.writer.clock.unix_ms() + delay_ms)
+        delay_ms = spread_backoff_ms(losses, job_id)
+        if delay_ms and state.writer.may_log((state.store_key.kind, entry[NAME], LOST)):
+            log.warning(LOST, *state.store_key, entry[NAME], job_id, losses, round(delay_ms / 1000))
+        return Pause("interrupted", now_ms + delay_ms)
 
     def _pause(self, job_id: str, entry: Entry, pause: Pause) -> None:
         state = self._state
-        if pause.problem:
+        entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = pause
+        if pause.status == "waiting":
+            entry[: HOLDS + 1] = JobRecord.of(entry)
+            entry[HOLDS] += 1
+            entry[WAKE_MS] = state.writer.clock.unix_ms() + backoff_ms(entry[HOLDS] + 1)
             self._node_jobs.count(state.store_key.kind, "waiting")
             if state.writer.may_log((state.store_key.kind, entry[NAME], WAITS)):
                 log.warning(WAITS, *state.store_key, entry[NAME], job_id, pause.problem)
-        entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = pause
 
     def _end(self, job_id: str, outcome: Outcome) -> None:
         state = self._state
@@ -254,39 +231,34 @@ class ServerJobs:
         self._node_jobs.count(self._state.store_key.kind, outcome.status)
         self.outcomes.on_committed(job_id, outcome)
 
-    def _note_wake(self) -> None:
-        """Have the server started for its first job, if it sleeps or is lost."""
-        table = self._state.extra_fields.get(JOBS)
-        self._state.put(TIMEOUTS, JOBS, (min(map(_wake_ms_of, table.values())), None) if table else None)
-
-    def _set_timer(self) -> None:
-        if self._timer is not None:
-            cancel_timer(self._timer)
-            self._timer = None
-        if times := [entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts]:
-            after_ms = max(1, min(times) - self._state.writer.clock.unix_ms())
-            self._timer = send_after(after_ms / 1000, self._state.pid, JOBS_DUE)
+    def _save_wake_time(self) -> None:
+        """Have the server started for its first job. A held one stays due, so that another node tries it at once."""
+        first_ms = None
+        for entry in self._state.extra_fields.get(JOBS, {}).values():
+            due_ms = entry[STARTED_MS if entry[STATUS] == "waiting" else WAKE_MS]
+            if first_ms is None or due_ms < first_ms:
+                first_ms = due_ms
+        self._state.put(TIMEOUTS, JOBS, None if first_ms is None else (first_ms, None))
 
     # --- the end of the server
 
-    def on_shutdown(self) -> None:
+    def on_shutdown(self, reason: Any) -> None:
         """Stop the attempts before the last commit. The next instance resumes their jobs without a pause."""
         for job_id, attempt in list(self._attempts.items()):
             if attempt.has_exited and attempt.ending is not None:
-                self.on_message(attempt)
+                self.on_attempt_ended(attempt)
             elif self.is_current(job_id, attempt.number):
                 self.table[job_id][STATUS] = "interrupted"
             attempt.stop()
 
-    def on_exit(self, may_continue: bool) -> None:
-        """``may_continue``: the server has crashed, and all that its attempts have seen of it is committed."""
-        if self._timer is not None:
-            cancel_timer(self._timer)
+    def on_exit(self) -> None:
+        """After a crash the attempts continue, if all that they have seen of the server is committed."""
+        may_continue = self._state.has_crashed and not self._state.is_refused and not self._state.has_unsaved()
         self.outcomes.close()
         attempts, self._attempts = list(self._attempts.values()), {}
         orphans = []
         for attempt in attempts:
-            attempt.server = None
+            attempt.state = None
             if may_continue and attempt.is_launched:
                 orphans.append(attempt)
             else:
@@ -301,7 +273,7 @@ class ServerJobs:
         for attempt in current_scheduler().node_local.get(ORPHANS, {}).pop(self._state.store_key, ()):
             if self.is_current(attempt.id, attempt.number):
                 self._attempts[attempt.id] = attempt
-                attempt.adopt(self._state.pid)
+                attempt.adopt(self._state)
             else:
                 attempt.stop()
 

@@ -12,17 +12,16 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from functools import partial
 from types import FunctionType
-from typing import Any, NamedTuple, TypeVar, TypeVarTuple, overload
+from typing import Any, NamedTuple, NoReturn, TypeVar, TypeVarTuple, overload
 
 from zmqcluster.core import BoundCall, current_scheduler, decode, encode
 from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process_exit
-from zmqcluster.otp.durable.alarm_retries import pause_ms
-from zmqcluster.otp.durable.jobs.attempt import SAVE, Attempt, Pause
+from zmqcluster.otp.durable.jobs.attempt import SAVE, Attempt, Pause, held
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
-from zmqcluster.otp.durable.jobs.server_jobs import waiting
 from zmqcluster.otp.durable.jobs.stored_format import StepRecord, encode_bounded, encode_name
+from zmqcluster.otp.durable.retry_rules import backoff_ms
 
 __all__ = ["STEPS", "CurrentJob", "Steps", "current_job", "sleep", "step", "step_key"]
 
@@ -30,6 +29,10 @@ STEPS_MAX = 10_000  # of one job
 STEPS_BYTES_MAX = 64 * 1024 * 1024  # exceeded by the steps that run when it is reached
 NAME_LENGTH_MAX = 200
 AWAKE_S_MAX = 60.0  # a longer sleep ends the attempt
+# A step needs no revision check of its own so soon after the store's answer to a request that is no older than this.
+ANSWERED_S, ASKED_S = 0.01, 1.0
+HOLD_CHECK_S = 0.05
+CLOCK_CHECK_S = 5.0  # a short sleep notices a jump of the wall clock as soon as an alarm does
 OTHER_ARGUMENTS = (
     "the step {0!r} has finished with other arguments than it has now. Compute what may change between attempts, such "
     "as the time, in a step of its own; or rename the step, so that it runs again"
@@ -56,7 +59,10 @@ class CurrentJob(NamedTuple):
 class Steps:
     """The steps of one attempt. It is made in the attempt's process; ``saved`` are the finished ones."""
 
-    __slots__ = ("_count", "_loop", "_names", "_process", "_saved", "_size_bytes", "_tasks", "attempt")
+    __slots__ = (
+        *("_answered_s", "_count", "_loop", "_names", "_process", "_resting", "_saved", "_size_bytes", "_tasks"),
+        "attempt",
+    )
 
     def __init__(self, attempt: Attempt, saved: dict[str, StepRecord]) -> None:
         self.attempt = attempt
@@ -67,6 +73,8 @@ class Steps:
         self._loop = current_scheduler().loop  # asyncio asks the kernel for the process id to find it
         self._process = asyncio.current_task(self._loop)
         self._tasks: dict[str, asyncio.Task[Any] | None] = {}  # of the steps that have not ended
+        self._resting: dict[str, None] = {}  # the sleeps, and the steps that are held
+        self._answered_s = self._loop.time()
 
     def close(self) -> None:
         """Cancel the steps that other tasks still run, as ``gather`` leaves them after an error."""
@@ -91,6 +99,7 @@ class Steps:
                     attempt.check_failure()
                     status, value, cause = "failed", encode_error(error), error
                 await self._save(name, status, asked, value)
+                self._answered_s = self._loop.time()
         finally:
             del self._tasks[name]
         if status == "failed":
@@ -105,14 +114,32 @@ class Steps:
                 await self._save(name, "sleep", -1, value)
             else:
                 value = record.value
-            wake_ms = self._decoded(name, value)
+            wake_ms, self._resting[name] = self._decoded(name, value), None
             while (left_s := (wake_ms - attempt.writer.clock.unix_ms()) / 1000) > 0:
                 # Other tasks of the job may be at work outside of steps, unless this is its own process.
                 if left_s > AWAKE_S_MAX and list(self._tasks.values()) == [self._process]:
                     attempt.pause(Pause("sleeping", wake_ms))
-                await asyncio.sleep(min(left_s, AWAKE_S_MAX))
+                await asyncio.sleep(AWAKE_S_MAX if left_s > AWAKE_S_MAX else min(left_s, CLOCK_CHECK_S))
+            if self._may_be_stale():
+                await attempt.confirm()
+                self._answered_s = self._loop.time()
         finally:
             del self._tasks[name]
+
+    async def hold(self, problem: str) -> NoReturn:
+        """Hold the job for a release. Its other steps may finish first, or each retry would begin them again."""
+        if (running := STEP.get()) is not None:
+            self._resting[running.name] = None
+        until_s = self._loop.time() + AWAKE_S_MAX
+        while self._tasks.keys() - self._resting.keys() and self._loop.time() < until_s:
+            await asyncio.sleep(HOLD_CHECK_S)
+        self.attempt.pause(held(problem))
+
+    def _may_be_stale(self) -> bool:
+        if (state := self.attempt.state) is None or not state.may_be_stale():
+            return state is None
+        now_s = self._loop.time()
+        return now_s - self._answered_s > ANSWERED_S or now_s - state.confirmed_s > ASKED_S
 
     def _begin(self, name: str, asked: int) -> StepRecord | None:
         """Take the name, and return the step that has it, if that is finished."""
@@ -139,6 +166,8 @@ class Steps:
         attempt, retry = self.attempt, 0
         while True:
             attempt.check()
+            if self._may_be_stale():
+                await attempt.confirm()
             running = RunningStep(attempt.key, attempt.id, name, retry)
             token = STEP.set(running)
             try:
@@ -153,7 +182,7 @@ class Steps:
                 if not attempt.has_exited:  # else the coroutine may be closed in another context
                     STEP.reset(token)
             retry += 1
-            await asyncio.sleep(pause_ms(retry) / 1000)
+            await asyncio.sleep(backoff_ms(retry) / 1000)
 
     def _save(self, name: str, status: str, asked: int, value: bytes) -> Awaitable[None]:
         attempt = self.attempt
@@ -167,7 +196,7 @@ class Steps:
             return decode(value)
         except DecodeError as error:
             problem = f"the result of its step {name!r} cannot be read: {error}"
-            self.attempt.pause(waiting(self.attempt.writer.clock.unix_ms(), problem))
+            self.attempt.pause(held(problem))
 
 
 async def _call(function: Any, arguments: tuple[Any, ...]) -> Any:

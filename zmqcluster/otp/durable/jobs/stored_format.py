@@ -11,7 +11,8 @@
 The first rows of a job are stored inline, in its record, while they fit INLINE_BYTES_MAX. So a small job writes,
 reads and deletes no rows but its outcome.
 
-The entry in "zc.timeouts" has a server with jobs started when it sleeps. Only a state machine would fire it.
+The entry in "zc.timeouts" is no timeout, and never fires. It is the time of the first job, in a table from which 0.2
+also takes the time to start a sleeping server.
 """
 
 from __future__ import annotations
@@ -60,6 +61,7 @@ class JobRecord(NamedTuple):
     problem: str = ""  # why it waits
     inline: dict[bytes, bytes] | None = None  # its first rows, by the encoded name of their step
     room_bytes: int = -1  # left for these; negative: the later ones are in the store's table
+    holds: int = 0  # how often it was held for a release since it has last finished a step
 
     @classmethod
     def of(cls, entry: list[Any]) -> JobRecord:

@@ -1,9 +1,9 @@
 """Delivery of one letter: the call of its handler, and the writes for each outcome.
 
     the handler returns ───────────────> consumed, in the commit of its change
-    it raises ─────────────────────────> replaced by a copy with the time of its retry
+    it raises, or is lost ─────────────> replaced by a copy with the time of its retry
     it refuses, or raises a last time ─> consumed, in the commit that sends Undelivered; or parked, if nobody gets that
-    this release cannot call it ───────> it waits
+    this release cannot call it ───────> it is held
 
 Rule: only the first outcome commits anything that the handler has done.
 """
@@ -17,26 +17,28 @@ from typing import Any
 
 from zmqcluster.core import CallMethod, CastMethod, decode, encode, failure_code, failure_error
 from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal, UsageError
-from zmqcluster.otp.durable.alarm_retries import pause_ms
 from zmqcluster.otp.durable.mail.body import FORMAT, Body, body_of, with_body
-from zmqcluster.otp.durable.mail.posting import post_body, ring_bell
+from zmqcluster.otp.durable.mail.posting import post_body
 from zmqcluster.otp.durable.mail.undelivered import Undelivered
 from zmqcluster.otp.durable.once import call_once
 from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.retry_rules import backoff_ms, misfit, spread_backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_entries import FORMER_LIVES
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["Delivery"]
+__all__ = ["MISFITS", "Delivery"]
 
 log = logging.getLogger("zmqcluster.durable")
 
+MISFITS = (NoSuchMethod, DecodeError, TypeError)
 PROBLEM_LENGTH_MAX = 1_000
 INTERRUPTED = "the worker or its node ended during the attempt"
 FORGOTTEN = "the worker that sent it has been forgotten"
 # Keys and the texts of errors come from users, and are logged with %r: they cannot forge a line or control a terminal.
 ABOUT = "%s %r: the message %s from %s %r "
 FAILED = ABOUT + "has failed at attempt %d of %d. Such errors are not logged again for a minute: %r\n%s"
+LOST = ABOUT + "was lost with its worker or node at attempt %d, and may be the cause. It waits for %d s"
 WAITS = ABOUT + "waits, with later ones of that sender, for a release that can handle it: %r"
 PARKED = ABOUT + "is parked until it is retried or dropped from the command line: %r"
 
@@ -54,7 +56,7 @@ class Delivery:
         self.refusal: Refusal | None = None
 
     def handler(self, server: Any) -> Callable[[], Any]:
-        """Return the call that handles the letter. Raises NoSuchMethod or DecodeError if this release has none."""
+        """Return the call that handles the letter. Raises one of MISFITS if this release has none."""
         body = self.body
         if body.format > FORMAT:
             raise DecodeError(0, "a later release of zmqcluster has written the message")
@@ -65,12 +67,14 @@ class Delivery:
         method = getattr(type(server), body.method, None)
         if not isinstance(method, (CallMethod, CastMethod)):
             raise NoSuchMethod(type(server).__qualname__, "call or cast", body.method)
+        if problem := misfit(method.function, len(arguments), *keywords):
+            raise TypeError(f"{type(server).__qualname__}.{body.method}: {problem}")
         function = method.handler if isinstance(method, CallMethod) else method.function
         if body.has_once_key:
             return partial(
                 call_once, {body.method: function}, server, body.method, body.once_key, *arguments, **keywords
             )
-        return partial(_call, function, server, arguments, keywords)
+        return partial(function, server, *arguments, **keywords)
 
     def _returned_error(self) -> Exception:
         try:
@@ -91,13 +95,33 @@ class Delivery:
     def consume(self) -> None:
         self._state.pending_rows().writes().consume(self.letter.to, self.letter.id)
 
-    def count_attempt(self) -> None:
+    def mark(self) -> None:
         """Write that an attempt begins. If no other outcome follows, its node was killed, perhaps by this letter."""
         self.is_counted = True
         attempts = self.body.attempts + 1
         self._replace(attempts=attempts, is_running=True, retry_ms=self._retry_ms(attempts), problem=INTERRUPTED)
 
-    def wait(self, error: Exception) -> None:
+    def unmark(self) -> None:
+        """The marked attempt does not count: it has not begun, or its instance was stale."""
+        self._replace(attempts=self.body.attempts - 1, is_running=False)
+
+    def on_lost(self) -> None:
+        """Schedule the retry of an attempt that another instance has marked."""
+        state = self._state
+        if state.agenda.has_rival:
+            self.unmark()
+        attempts = self.body.attempts
+        delay_ms = spread_backoff_ms(attempts + 1, self.letter.id)  # the first attempt may have had no mark
+        self._replace(is_running=False, retry_ms=state.writer.clock.unix_ms() + delay_ms)
+        if attempts > 1 and state.writer.may_log((self.letter.to.kind, self.body.method, LOST)):
+            log.warning(LOST, *self._about(), attempts, round(delay_ms / 1000))
+
+    def give_up_unhandled(self) -> None:
+        """It has no attempt left."""
+        problem = self.body.problem
+        self.give_up(CallRefused(self._state.key, "Interrupted" if problem == INTERRUPTED else "Failed", problem))
+
+    def hold(self, error: Exception) -> None:
         if self._state.writer.may_log((self.letter.to.kind, self.body.method, WAITS)):
             log.warning(WAITS, *self._about(), str(error))
         if (problem := _text_of(error)) != self.body.problem:
@@ -113,7 +137,6 @@ class Delivery:
             self.give_up(error)
             return
         self._replace(is_running=False, retry_ms=self._retry_ms(attempts), problem=problem)
-        self._after_commit(ring_bell, self.letter.to, self.body.retry_ms)
 
     def give_up(self, error: Exception, is_declared: bool = False) -> None:
         """Return the letter to its sender. Park an ``Undelivered``, and a letter whose sender is no worker."""
@@ -121,7 +144,6 @@ class Delivery:
         if body.error or sender.kind.startswith("zc."):
             self._replace(None, is_running=False, retry_ms=0, problem=_text_of(error))
             self._after_commit(log.error, PARKED, *self._about(), self.body.problem)
-            self._after_commit(ring_bell, self.letter.to, None)
         else:
             self.consume()
             failure = encode(failure_code(error, True, is_declared))
@@ -136,21 +158,11 @@ class Delivery:
         self._state.pending_rows().writes().callbacks.append(partial(function, *arguments))
 
     def _retry_ms(self, attempts: int) -> int:
-        now_ms: int = self._state.writer.clock.unix_ms()
-        return max(1, now_ms + pause_ms(attempts))
+        return max(1, self._state.writer.clock.unix_ms() + backoff_ms(attempts))
 
     def _about(self) -> tuple[str, ...]:
         method = self.body.method
         return (*self.letter.to, f"Undelivered({method})" if self.body.error else method, *self.letter.sender)
-
-
-def _call(function: Callable[..., Any], server: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
-    try:
-        return function(server, *arguments, **keywords)
-    except TypeError as error:
-        if error.__traceback__ is not None and error.__traceback__.tb_next is None:  # the arguments do not fit
-            raise Refusal(error.with_traceback(None)) from None
-        raise
 
 
 def _text_of(error: Exception) -> str:

@@ -1,22 +1,25 @@
 """Inbox of a running durable server: it reads a page of letters after a hint, and handles each as a message.
 
-    hint ──> read a page ──> LetterDue ──> a handler ──> LetterDue ──> ... ──> read again, if there was another hint
+    state       it has            until
+    idle        at most _held     a hint, or the agenda's timer for a sender that is held back
+    reading     _is_waiting       the page arrives
+    handling    _letters          each has had its InboxTurn; then it reads again if _is_hinted, or is idle
+    marking     _prepared         the mark is committed, and the next turn comes
+    running     running           the handler returns
 
 A page is read only when the one before is handled, and the query follows the commit of that. So no page has a letter
 whose deletion is in flight. Each read begins at the first id, and leaves out the senders whose first letter waits.
 
-A letter may kill its node, so a retry commits its attempt first. A first attempt does not, because that would cost a
-commit for each letter. Instead, a server commits the mark DELIVERING before it handles letters that are no longer new,
-and removes it when its inbox is empty. A successor that finds the mark commits the attempt of each letter for one page.
+A retry commits its mark first: see agenda.py. A first attempt does not, because that would cost a commit for each
+letter. Instead, a server commits DELIVERING, a mark for its whole inbox, before it handles letters that are no longer
+new, and removes it when the inbox is empty. A successor that finds it marks each letter of one page.
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import deque
 from collections.abc import Coroutine
-from functools import partial
 from types import CoroutineType
 from typing import Any
 
@@ -27,76 +30,55 @@ from zmqcluster.core import (
     UndroppableMessage,
     at_end,
     count_unhandled,
-    current_scheduler,
-    hash64,
-    is_exiting,
 )
-from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal, find_process_exit
-from zmqcluster.exits import Crashed, Superseded
-from zmqcluster.ids import Pid, Ref
-from zmqcluster.native.timer_failed import TimerFailed
-from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.alarm_retries import PAUSE_MS_MAX, last_settled, roll_back
+from zmqcluster.errors import CallRefused, DecodeError, Refusal
+from zmqcluster.exits import Crashed
+from zmqcluster.otp.durable.agenda import Feature
+from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.mail.body import time_of
-from zmqcluster.otp.durable.mail.delivery import Delivery
-from zmqcluster.otp.durable.mail.posting import ring_bell
+from zmqcluster.otp.durable.mail.delivery import MISFITS, Delivery
+from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.process import cancel_timer, send, send_after
+from zmqcluster.runtime.process import send
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, Stage
 from zmqcluster.stores.store import Key
 
-__all__ = ["Inbox", "LetterDue", "find_inbox", "inbox_of"]
+__all__ = ["AT_EXIT", "Inbox", "InboxTurn", "MailHint"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 PAGE_LETTERS_MAX = 256
 HELD_SENDERS_MAX = 10_000  # with more senders whose letters wait, the inbox is not read until the first retry
 NEW_MS = 1_000  # an older letter may have killed a node already
-SPREAD_MS = 1_000  # for each attempt: retries after a kill are spread, so that the culprit does not take others along
-WAIT_MS = 30_000  # between two looks at a letter that this release cannot handle
+CONFIRMED_S = 1.0  # an instance that may be stale reads a page without a check for this long after its last one
 DELIVERING = "zc.delivering"  # entry of the state
-INBOXES: NodeKey[dict[SavedState, Inbox]] = NodeKey("durable.inboxes")
+AT_EXIT = f"{STATE_WRITER}.inbox"  # key of the ``at_end`` with which the sender of a hint looks for letters left behind
 MALFORMED = "%s %r: a malformed message from %s %r is parked: %s"
 
 
-class LetterDue(UndroppableMessage):
-    """Message of a server to itself: it is the turn of its inbox."""
+class MailHint(UndroppableMessage):
+    """Message to a durable server: its inbox may have letters. It may be lost or repeated."""
 
 
-class RetryDue(LetterDue):
-    """Message of a timer: a sender is no longer held back."""
+class InboxTurn(UndroppableMessage):
+    """Message of a server to itself: handle the next letter."""
 
 
-LETTER_DUE, RETRY_DUE = LetterDue(), RetryDue()
+TURN = InboxTurn()
 
 
-def find_inbox(state: SavedState) -> Inbox | None:
-    """Return the inbox of a server that has had a hint."""
-    inboxes = current_scheduler().node_local.get(INBOXES)
-    return None if inboxes is None else inboxes.get(state)
-
-
-def inbox_of(state: SavedState) -> Inbox:
-    inbox = find_inbox(state)
-    if inbox is None:
-        inbox = current_scheduler().node_local.setdefault(INBOXES, {})[state] = Inbox(state)
-        at_end(state.pid, f"{STATE_WRITER}.inbox", inbox.on_end)
-    return inbox
-
-
-class Inbox:
+class Inbox(Feature):
     """The letters that one server has read and not handled. ``running`` is the one whose handler has not returned."""
 
     def __init__(self, state: SavedState) -> None:
         self._state = state
-        self._opened_ms: int = state.writer.clock.unix_ms()
+        self.is_open = True  # until its server stops gracefully
         self._letters: deque[Letter] = deque()
         self._held: dict[Key, int] = {}  # senders whose first letter waits, and until when
-        self._timer: Ref | None = None
+        self._misfits: dict[Key, int] = {}  # by sender: how often this release could not handle that letter
         self._is_hinted = False  # the store may have letters that were not read
         self._is_waiting = False  # for a page, or for the commit that precedes an attempt
-        self._turns_count = 0  # of LETTER_DUE in the mailbox
+        self._turns_count = 0  # of TURN in the mailbox
         self._suspects_count = PAGE_LETTERS_MAX if DELIVERING in state.extra_fields else 0
         self._prepared: Delivery | None = None  # it runs after that commit
         self._returned: Delivery | None = None  # the last one whose handler has returned
@@ -110,26 +92,33 @@ class Inbox:
     # --- messages
 
     def on_hint(self) -> None:
-        if self._state.writer.stage is not Stage.NO_ROWS:
-            was_busy, self._is_hinted = self.is_busy, True
-            if not was_busy and not self._turns_count:
-                self._read()
+        """Any process of the node may call it."""
+        if self._is_hinted or self._is_waiting or self._turns_count or self._letters or self.running:
+            self._is_hinted = True
+        elif self._state.writer.stages.present is not Stage.NO_ROWS:
+            self._read()
 
-    def on_turn(self, server: Any, due: LetterDue) -> Any:
+    def next_due_ms(self) -> int | None:
+        return min(self._held.values()) if self._held and not self.is_busy else None
+
+    def run_due(self, server: Any, now_ms: int) -> None:
+        self._release(now_ms)
+        self.on_hint()
+
+    def on_turn(self, server: Any) -> Any:
         """Handle the next letter, and return what a handler of a cast would."""
-        if due is RETRY_DUE:
-            return self.on_hint()
+        state = self._state
         self._turns_count -= 1
-        if self._is_waiting or self._state.drain_reason is not None or is_stopping():
-            return None  # letters may never end, and the next instance gets them
+        if self._is_waiting or state.is_leaving:
+            return None
         delivery, self._prepared = self._prepared, None
         if delivery is None and not self._letters:
             return self._read() if self._is_hinted else self._rest()
         result = self._deliver(server, delivery or self._take())
-        if self._letters or self.is_busy or self._held or self._timer or DELIVERING in self._state.extra_fields:
+        if self._letters or self._is_hinted or self.running or self._held or DELIVERING in state.extra_fields:
             self._ask_for_turns()
-        elif (writes := self._state.pending_rows().unsettled) is not None:  # saves the turn that would only rest
-            writes.callbacks.append(self._drop_returned)
+        elif state.rows is not None and state.rows.unsettled is not None:  # ``_rest`` would do no more than this
+            state.rows.unsettled.callbacks.append(self._drop_returned)
         return result
 
     def _drop_returned(self) -> None:
@@ -143,26 +132,38 @@ class Inbox:
         others_count = count_unhandled(self._state.pid) - self._turns_count
         while not self._turns_count or (self._turns_count < others_count and self._turns_count < len(self._letters)):
             self._turns_count += 1
-            send(self._state.pid, LETTER_DUE)
+            send(self._state.pid, TURN)
 
     # --- reading
 
     def _read(self) -> None:
-        writer, self._is_hinted = self._state.writer, False
+        state, writer, self._is_hinted = self._state, self._state.writer, False
         now_ms = writer.clock.unix_ms()
-        self._held = {sender: until_ms for sender, until_ms in self._held.items() if until_ms > now_ms}
-        if len(self._held) >= HELD_SENDERS_MAX:
-            self._rest()
-            return
+        if self._held:
+            self._release(now_ms)
+            if len(self._held) >= HELD_SENDERS_MAX:
+                state.agenda.plan()
+                return
+        if state.may_be_stale() and writer.now_s() - state.confirmed_s > CONFIRMED_S:
+            state.check_now()  # its answer comes before the page
         self._is_waiting = True
-        wanted = InboxRange(self._state.store_key, now_ms, PAGE_LETTERS_MAX, skipped=list(self._held))
-        writer.queries.ask(writer.store.read_mail, wanted).add_done_callback(self._on_page)
+        wanted = InboxRange(state.store_key, now_ms, PAGE_LETTERS_MAX, skipped=[*self._held])
+        writer.queries.add(writer.row_store.read_mail, wanted, self)
 
-    def _on_page(self, answer: asyncio.Future[Page[Letter]]) -> None:
-        if answer.exception() is None:  # else the state writer has logged it, and the next scan brings a hint
-            self._letters.extend(answer.result().items)
-            self._is_hinted |= answer.result().may_have_more
+    def _release(self, now_ms: int) -> None:
+        self._held = {sender: until_ms for sender, until_ms in self._held.items() if until_ms > now_ms}
+
+    def done(self) -> bool:
+        """This method and the next two make the inbox the ``Receiver`` of its query."""
+        return not self._state.is_awake
+
+    def set_result(self, page: Page[Letter]) -> None:
+        self._letters.extend(page.items)
+        self._is_hinted |= page.may_have_more
         self._resume()
+
+    def set_exception(self, _: BaseException) -> None:
+        self._resume()  # the committer has logged it, and the next scan brings a hint
 
     def _resume(self) -> None:
         self._is_waiting = False
@@ -171,13 +172,10 @@ class Inbox:
     def _rest(self) -> None:
         """Nothing is left to handle now."""
         self._suspects_count, self._returned = 0, None
-        self._state.extra_fields.pop(DELIVERING, None)
-        if self._timer is not None:
-            cancel_timer(self._timer)
-            self._timer = None
-        if self._held:
-            after_ms = max(1, min(self._held.values()) - self._state.writer.clock.unix_ms())
-            self._timer = send_after(after_ms / 1000, self._state.pid, RETRY_DUE)
+        self._misfits = {sender: count for sender, count in self._misfits.items() if sender in self._held}
+        if self._state.agenda.yields_until_ms <= self._state.writer.clock.unix_ms():  # else a commit stops the rival
+            self._state.extra_fields.pop(DELIVERING, None)
+        self._state.agenda.plan()
 
     def _take(self) -> Delivery | None:
         """Remove and return the first letter whose sender is not held back."""
@@ -190,12 +188,16 @@ class Inbox:
             except DecodeError as error:
                 self._park_malformed(letter, error)
                 continue
-            body = delivery.body
-            retry_ms = body.retry_ms
-            if body.is_running:
-                retry_ms = max(retry_ms, self._opened_ms + hash64(letter.id) % (SPREAD_MS * max(1, body.attempts)))
+            if delivery.body.is_running:
+                if self._state.agenda.yields():
+                    self._held[letter.sender] = self._state.agenda.yields_until_ms
+                    self._letters.clear()
+                    self._is_hinted = False
+                    break
+                delivery.on_lost()
+            retry_ms = delivery.body.retry_ms
             # A longer pause than any backoff comes from a clock that was ahead.
-            if not retry_ms or not 0 < retry_ms - self._state.writer.clock.unix_ms() <= PAUSE_MS_MAX:
+            if not retry_ms or not 0 < retry_ms - self._state.writer.clock.unix_ms() <= BACKOFF_MS_MAX:
                 return delivery
             self._held[letter.sender] = retry_ms
         return None
@@ -205,7 +207,6 @@ class Inbox:
         writes = self._state.pending_rows().writes()
         writes.consume(letter.to, letter.id)
         writes.send(letter._replace(due_ms=None))
-        writes.callbacks.append(partial(ring_bell, letter.to, None))
 
     # --- handling
 
@@ -214,12 +215,15 @@ class Inbox:
             return None
         try:
             handler = delivery.handler(server)
-        except (NoSuchMethod, DecodeError) as error:
-            delivery.wait(error)
-            self._held[delivery.letter.sender] = self._state.writer.clock.unix_ms() + WAIT_MS
+        except MISFITS as error:
+            delivery.hold(error)
+            count = self._misfits[delivery.letter.sender] = self._misfits.get(delivery.letter.sender, 0) + 1
+            self._held[delivery.letter.sender] = self._state.writer.clock.unix_ms() + backoff_ms(count + 1)
             return None
         if not delivery.is_counted and not self._may_run(delivery, server.max_delivery_attempts):
             return None
+        agenda = self._state.agenda
+        agenda.attempting, agenda.has_attempted = self, True
         self.running, self._state.is_in_once = delivery, True  # nothing is settled before ``_finish``
         try:
             result = handler()
@@ -233,11 +237,11 @@ class Inbox:
         """Return whether the handler may run now; otherwise write what must be committed before, or instead."""
         state, body = self._state, delivery.body
         if body.attempts >= attempts_max:
-            delivery.give_up(CallRefused(state.key, "Interrupted" if body.is_running else "Failed", body.problem))
+            delivery.give_up_unhandled()
             return False
-        if body.attempts or self._suspects_count:
+        if body.attempts or body.retry_ms or self._suspects_count:
             self._suspects_count = max(0, self._suspects_count - 1)
-            delivery.count_attempt()
+            delivery.mark()
         elif DELIVERING in state.extra_fields or abs(state.writer.clock.unix_ms() - time_of(delivery.letter)) < NEW_MS:
             return True
         state.extra_fields[DELIVERING] = True
@@ -247,20 +251,16 @@ class Inbox:
 
     async def _finish_later(self, server: Any, delivery: Delivery, handler: Coroutine[Any, Any, Any]) -> Any:
         try:
-            result = await handler
+            result = await self._state.agenda.watch(server, handler)
         except Refusal as refusal:
             result = refusal
-        except BaseException as error:
-            if (end := find_process_exit(error)) is not None and is_exiting() and isinstance(end.reason, Crashed):
-                self.on_crash(server, end.reason)  # such as that of a linked task
-            raise
         return self._finish(server, delivery, result)
 
     def _finish(self, server: Any, delivery: Delivery, result: Any) -> Any:
         if isinstance(result, Refusal):
             if self._state.has_changed(server):
                 delivery.refusal, self._state.is_in_once = result, True  # ``call_once`` has reset it
-                raise result  # the restart undoes the change, see ``on_crash``
+                raise result  # the restart undoes the change, see ``on_failure``
             delivery.give_up(result.error, result.is_declared)
             result = None
         else:
@@ -270,15 +270,14 @@ class Inbox:
 
     # --- the end of the server
 
-    def on_crash(self, server: Any, reason: Any) -> Any:
+    def on_failure(self, server: Any, reason: Any) -> Any:
         """If a letter ends the server, save its outcome with the last settled state. Return the exit reason."""
         state, delivery = self._state, self.running or self._unsettled()
-        if delivery is None or state.has_crashed or isinstance(reason, Superseded):
+        if delivery is None:
             return reason
         self.running = None
         state.is_in_once = True  # replies that may show the handler's change fail
-        settled, extra_fields = last_settled(server)
-        roll_back(state, extra_fields)
+        settled = state.agenda.roll_back(server)
         state.extra_fields.pop(DELIVERING, None)  # the cause is known
         crash = reason if isinstance(reason, Crashed) else Crashed("ProcessExit", repr(reason), "")
         if delivery.refusal is not None:
@@ -287,17 +286,17 @@ class Inbox:
             error = crash.exception
             error = error if isinstance(error, Exception) else CallRefused(state.key, crash.kind, crash.text)
             delivery.fail(error, crash.trace, server.max_delivery_attempts)
-        state.take_state(settled)
-        state.has_crashed = True
-        return TimerFailed(crash.kind, crash.text, crash.trace, crash.exception)
+        return state.agenda.commit_failure(settled, crash)
 
     def _unsettled(self) -> Delivery | None:
         """Return the letter whose handler has left a state that cannot be saved."""
         writes, delivery = self._state.pending_rows().unsettled, self._returned
         return delivery if writes is not None and delivery and delivery.letter.id in writes.consumed else None
 
-    def on_end(self, _: Pid) -> None:
-        """The process has exited. What it has not consumed stays in the store."""
-        del current_scheduler().node_local[INBOXES][self._state]
-        if self._timer is not None:
-            cancel_timer(self._timer)
+    def on_shutdown(self, reason: Any) -> None:
+        """What it has not consumed stays in the store."""
+        self.is_open = False
+        if self._prepared is not None and self._prepared.is_counted:
+            self._prepared.unmark()
+        if reason == ASLEEP and not self.is_busy:  # it is left to sleep, and the scan starts it for a retry
+            at_end(self._state.pid, AT_EXIT, None)

@@ -6,45 +6,17 @@ highest time that it has seen, and a count of its letters. A delayed letter has 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from typing import Any
 
-from zmqcluster.core import STATE_WRITER, UndroppableMessage, current_scheduler
 from zmqcluster.errors import ConfigError
-from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.mail.body import Body, encode_arguments, letter_id, plain_body
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.runtime.process import send
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key
 
-__all__ = ["BELL", "MailHint", "new_body", "new_letter", "post", "post_body", "ring", "ring_bell"]
+__all__ = ["new_body", "new_letter", "post", "post_body"]
 
 CLOCK = "zc.clock"  # entry of the state: [Unix time in ms, letters sent]
-# Sends a hint to the worker with this key at this Unix time (0: now), and starts it if need be. None reports that
-# one of its letters was parked. It never raises.
-BELL: NodeKey[Callable[[Key, int | None], object]] = NodeKey(f"{STATE_WRITER}.bell")
-
-
-class MailHint(UndroppableMessage):
-    """Message to a durable server: its inbox may have letters. It may be lost or repeated."""
-
-
-HINT = MailHint()
-
-
-def ring(pid: Pid) -> None:
-    """Make a durable server of this node read its inbox."""
-    send(pid, HINT)
-
-
-def ring_bell(to: Key, due_ms: int | None) -> None:
-    """Call the node's BELL. A node without ``Workers`` has none, and leaves the letter to the scan of another."""
-    bell = current_scheduler().node_local.get(BELL)
-    if bell is not None:
-        bell(to, due_ms)
 
 
 def new_body(
@@ -83,7 +55,7 @@ def post(
         ConfigError: the store has no mail. EncodeError: an argument cannot be stored.
         CommitTooLarge: the handler has added too much. After any of these nothing was added.
     """
-    writer: Any = state.writer
+    writer = state.writer
     if writer.stage is Stage.NO_ROWS:
         raise ConfigError(f"{writer.store!r} cannot hold messages between workers: use SQLite or PostgreSQL")
     rows = state.pending_rows()
@@ -97,4 +69,3 @@ def post_body(state: SavedState, to: Key, body: Body, due_ms: int = 0) -> None:
     writes = rows.writes()
     clock = state.extra_fields.setdefault(CLOCK, [0, 0])
     writes.send(new_letter(state.store_key, rows.life, clock, to, body, state.writer.clock.unix_ms(), due_ms))
-    writes.callbacks.append(partial(ring_bell, to, due_ms))

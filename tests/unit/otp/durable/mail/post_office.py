@@ -1,4 +1,4 @@
-"""Accounts that send letters, and the least that delivers them: it starts a receiver, and rings it."""
+"""Accounts that send letters, and the least that delivers them: it starts a receiver, and sends it a hint."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from contextlib import suppress
 from typing import Any, ClassVar
 
 import zmqcluster as zc
-from zmqcluster.core import current_scheduler
+from zmqcluster.otp.durable.mail.body import body_of
 from zmqcluster.otp.durable.mail.descriptions import Description, describe
-from zmqcluster.otp.durable.mail.posting import BELL, post, ring
+from zmqcluster.otp.durable.mail.inbox import MailHint
+from zmqcluster.otp.durable.mail.posting import post
 from zmqcluster.otp.durable.mail.undelivered import Undelivered
 from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
@@ -59,7 +61,7 @@ class Account(zc.GenServer, durable=KIND):
 
 
 class PostOffice:
-    """The bell of the node under test, with a scan. While ``is_open`` is false, hints are lost."""
+    """The waker of the node under test, with a scan. While ``is_open`` is false, hints are lost."""
 
     def __init__(self, store: MemoryStore) -> None:
         self.store = store
@@ -68,13 +70,15 @@ class PostOffice:
         self.parked_count = 0
         self._timers: list[zc.Ref] = []
         self._pid = zc.spawn(self._run)
-        current_scheduler().node_local[BELL] = self._on_bell
+        current_writer().on_mail = self._on_mail
 
-    def _on_bell(self, to: Key, due_ms: int | None) -> None:
-        if due_ms is None:
-            self.parked_count += 1
-        else:
-            self._after(max(0, due_ms - wall_clock().unix_ms()) / 1000, to.name)
+    def _on_mail(self, changes: list[Any]) -> None:
+        for letter in (letter for change in changes for letter in change.rows.sent):
+            if letter.due_ms is None:
+                self.parked_count += 1
+            elif not body_of(letter).is_running:
+                due_ms = letter.due_ms or body_of(letter).retry_ms
+                self._after(max(0, due_ms - wall_clock().unix_ms()) / 1000, letter.to.name)
 
     def _after(self, delay_s: float, name: str | None) -> None:
         self._timers.append(zc.send_after(delay_s, self._pid, name))
@@ -89,7 +93,7 @@ class PostOffice:
                 names = [name for name, _ in due]
             for name in names if self.is_open else ():
                 if (pid := (await self.open(name)).whereis()) is not None:
-                    ring(pid)
+                    zc.send(pid, MailHint())
 
     async def open(self, name: str) -> Any:
         if zc.whereis(name) is None:

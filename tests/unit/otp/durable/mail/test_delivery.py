@@ -131,13 +131,19 @@ async def test_a_refused_letter_with_a_once_key_has_had_no_effect(office: PostOf
     assert (office.saved("b"), office.saved("c"), len(office.saved("a", "returned"))) == (["good"], [], 1)
 
 
-@pytest.mark.parametrize(("method", "error"), [("refuse", "KeyError"), ("takes_nothing", "TypeError")])
-async def test_a_refusal_without_a_change_keeps_the_server_running(office: PostOffice, method: str, error: str) -> None:
+async def test_a_refusal_without_a_change_keeps_the_server_running(office: PostOffice) -> None:
     pid = (await office.open("b")).pid
-    await office.send("a", "b", method, "x")
+    await office.send("a", "b", "refuse", "x")
     await office.drain(1)
-    assert office.saved("a", "returned")[0][2].startswith(error)
+    assert office.saved("a", "returned")[0][2].startswith("KeyError")
     assert zc.whereis("b") == pid
+
+
+async def test_a_letter_whose_arguments_do_not_fit_is_held_without_an_attempt(office: PostOffice) -> None:
+    await office.send("a", "b", "takes_nothing", "x")
+    await asyncio.sleep(100)
+    (letter,) = office.letters()
+    assert (letter.status, letter.attempts) == ("waiting", 0) and "too many positional arguments" in letter.problem
 
 
 async def test_a_reply_that_shows_a_refused_change_is_not_sent(office: PostOffice) -> None:

@@ -11,8 +11,8 @@ import pytest
 import zmqcluster as zc
 from tests.unit.otp.durable.mail.post_office import KIND, Account, PostOffice
 from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.mail.inbox import DELIVERING, PAGE_LETTERS_MAX
-from zmqcluster.otp.durable.mail.posting import post, ring
+from zmqcluster.otp.durable.mail.inbox import DELIVERING, PAGE_LETTERS_MAX, MailHint
+from zmqcluster.otp.durable.mail.posting import post
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.state_machine import Event, Next, State, StateMachine, Told
 from zmqcluster.runtime.wall_clock import wall_clock
@@ -60,7 +60,7 @@ async def test_the_inboxes_of_a_node_are_read_in_one_request(office: PostOffice,
     reads = count_reads(store)
     accounts = [await office.open(name) for name in "abc"]
     for account in accounts:
-        ring(account.pid)
+        zc.send(account.pid, MailHint())
     await asyncio.sleep(1)
     assert [len(ranges) for ranges in reads] == [3]
     assert store.commits_count == 0
@@ -73,10 +73,10 @@ async def test_a_hint_during_a_read_causes_another(office: PostOffice, store: Sl
     [letter] = store.mail_table.letters()
     store.mail_table.write(letter.to, [letter.id], [])
     account = await office.open("b")
-    ring(account.pid)
+    zc.send(account.pid, MailHint())
     await asyncio.sleep(0.03)
     store.mail_table.write(letter.to, [], [letter])
-    ring(account.pid)
+    zc.send(account.pid, MailHint())
     await office.drain(1)
     assert (office.saved("b"), len(reads)) == ([1], 2)
 
@@ -86,7 +86,7 @@ async def test_hints_do_not_repeat_a_letter_whose_commit_waits(office: PostOffic
     await office.send("a", "b", "credit", 1, 2)
     store.away_until_s = asyncio.get_running_loop().time() + 2
     for _ in range(30):
-        ring(account.pid)
+        zc.send(account.pid, MailHint())
         await asyncio.sleep(0.1)
     await office.drain()
     assert office.saved("b") == Account.runs == [1, 2]
@@ -206,7 +206,7 @@ async def test_a_backlog_costs_one_more_commit_and_leaves_no_mark(office: PostOf
 async def test_a_server_does_not_fall_asleep_while_it_reads(office: PostOffice) -> None:
     account = await office.open("b")
     server = zc.core.current_scheduler().server_of(account.pid)
-    ring(account.pid)
+    zc.send(account.pid, MailHint())
     await asyncio.sleep(0.001)
     assert not server._may_sleep()
     await asyncio.sleep(1)
@@ -264,7 +264,7 @@ async def test_effects_count_once_with_lost_answers_kills_and_twins(
             zc.unregister("b")  # it keeps running beside the next instance, as in a partition
         instances = [state for state in writer.awake() if state.store_key.name == "b"]
         for state in instances:
-            ring(state.pid)
+            zc.send(state.pid, MailHint())
         await asyncio.sleep(draw.random() / 10)
         if instances and draw.random() < 0.3:
             zc.exit(draw.choice(instances).pid, zc.Kill())

@@ -1,19 +1,22 @@
-"""BellServer: connects the bell of a kind to its ``Workers`` while they run, and to the other nodes."""
+"""WakerServer: connects the waker of a kind to its ``Workers`` while they run, and to the other nodes."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.cluster.workers.mail.bell import Host, bell_of
+from zmqcluster.cluster.workers.due_scan import DueScan
+from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.waker import on_mail, waker_of
 from zmqcluster.core import LocalMessage, at_end
 from zmqcluster.core import self as current_pid
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.process import send_after
+from zmqcluster.runtime.process import send_after, spawn_link
 
-__all__ = ["BellServer"]
+__all__ = ["WakerServer"]
 
 JOIN_S = 0.5  # from the first peer of a node until it knows where the workers of the cluster run
 
@@ -22,21 +25,26 @@ class Joined(LocalMessage):
     """Time for the first scan."""
 
 
-class BellServer(GenServer):
-    """Scans at its start and after each NodeDown, because a node takes its hints and timers with it.
+class WakerServer(GenServer):
+    """Scans the inboxes at its start and after each NodeDown, because a node takes its hints with it.
 
     A node that expects peers joins them first: alone, it would start a second instance of each worker that is busy with
     a letter. If it finds none, the periodic scan is its first.
     """
 
-    def init(self, host: Host) -> None:
-        bell = self._bell = bell_of(host.names.scope)
-        bell.host = host
-        at_end(current_pid(), BellServer, lambda _: setattr(bell, "host", None))
+    def init(self, starter: WorkerStarter, starts_max: int) -> None:
+        waker = self._waker = waker_of(starter.kind)
+        waker.starter, waker.starts_max = starter, starts_max
+        at_end(current_pid(), WakerServer, lambda _: setattr(waker, "starter", None))
+        if node().store is not None:
+            writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
+            writer.kinds_with_rows.add(starter.kind)
+            writer.on_mail = on_mail
+            spawn_link(DueScan(waker).run)
         node().monitor_nodes(current_pid(), node_type="all")
         self._is_joining = any(getattr(each, "expects_peers", False) for each in node().topologies)
         if not self._is_joining:
-            bell.scan.start()
+            waker.begin_scan(is_periodic=False)
         self._scan_if_joined()
 
     def _scan_if_joined(self) -> None:
@@ -49,15 +57,15 @@ class BellServer(GenServer):
         if is_stopping():
             return False
         for name, due_ms in request.items():
-            self._bell.hint(name, due_ms)
+            self._waker.hint(name, due_ms)
         return True
 
     def handle_info(self, message: Any) -> None:
         match message:
             case dict():
-                self._bell.on_forwarded(message)
+                self._waker.on_forwarded(message)
             case NodeDown() | Joined():
-                self._bell.scan.start()
+                self._waker.begin_scan(is_periodic=False)
             case NodeUp():
                 self._scan_if_joined()
             case _:

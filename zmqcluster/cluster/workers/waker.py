@@ -1,0 +1,298 @@
+"""Waker: starts the sleeping workers of one kind for their alarms, letters and jobs, and tells them of new letters.
+
+    a hint ──> is not due yet ──> a timer, or the scan
+       ├──> the worker runs here ──> it reads its inbox; when it exits, that is checked once more
+       ├──> it or its shard runs on another node ──> that node's waker, in one message for each turn of the event loop
+       ├──> it sleeps ──> it is started
+       └──> this node cannot start it ──> a peer that can, see mail/relay.py
+
+A hint is a name and a time, never the message, so it may be lost or repeated: due_scan.py finds all that is due.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
+from zmqcluster.cluster.workers.mail.relay import PREFIX, Relay, is_connected
+from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S
+from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.core import at_end, current_scheduler, hash64
+from zmqcluster.errors import LinkBusy, NoQuorum, Overloaded, UsageError
+from zmqcluster.ids import Pid
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.mail.inbox import AT_EXIT, Inbox, MailHint
+from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.process import send
+from zmqcluster.runtime.wall_clock import wall_clock
+from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange
+from zmqcluster.stores.store import Key
+
+__all__ = ["WAKERS", "Waker", "on_mail", "waker_of"]
+
+log = logging.getLogger("zmqcluster.cluster")
+
+WAKERS: NodeKey[dict[str, Waker]] = NodeKey("workers.wakers")  # by kind
+HINTS_MAX = 100_000  # that wait for the next turn, and that wait for a start; further ones are left to the scan
+HINTS_AT_ONCE = 1_000  # in one turn of the event loop
+TIMERS_MAX = 10_000
+TIMER_S_MAX = 60.0  # a letter with a longer delay is left to the scan
+DETOUR_PAUSE_S = 0.01  # before a hint follows a worker that has left: the registries of two nodes may disagree
+ROOM_PAUSE_S = 0.005
+NO_HINT = -1  # in place of the time of a hint: the worker is started for its agenda
+NOT_STARTED = "Workers of %r: alarms ring late and letters wait in the store, because %r does not start: %s"
+
+
+def waker_of(kind: str) -> Waker:
+    """Return this node's waker for a kind, whether or not the node runs its workers."""
+    node_local = current_scheduler().node_local
+    try:
+        return node_local[WAKERS][kind]
+    except KeyError:
+        return node_local.setdefault(WAKERS, {}).setdefault(kind, Waker(kind))
+
+
+def on_mail(changes: list[RowChange]) -> None:
+    """Send the hints for the letters of one transaction. This subscribes to ``Committer.on_mail``."""
+    waker = None
+    for change in changes:
+        replaced = set(change.rows.consumed)  # by their receiver, which knows of them
+        for to, letter_id, _, due_ms, _ in change.rows.sent:
+            if waker is None or waker.kind != to.kind:
+                waker = waker_of(to.kind)
+            if due_ms is None:
+                waker.parked_count += 1
+            elif letter_id not in replaced:
+                waker.sent_count += 1
+                waker.hint(to.name, due_ms)
+
+
+class Waker:
+    """The waker of one node for one kind.
+
+    Attributes:
+        starter: None unless the ``Workers`` run on this node. They set ``starts_max``, for concurrent starts.
+        has_workers: whether they run here, or ever did.
+        sent_count, parked_count: letters to this kind whose sending, or parking, this node has committed.
+    """
+
+    def __init__(self, kind: str) -> None:
+        self.kind = kind
+        self.starter: WorkerStarter | None = None
+        self.starts_max = 0
+        self.has_workers = False
+        self.sent_count = self.parked_count = 0
+        self.inboxes = InboxScan(kind, self._on_inboxes)
+        self._scheduler = current_scheduler()
+        self._relay = Relay(kind)
+        self._hints: dict[str, int] = {}  # by name, the latest time: a node whose clock is behind waits for it
+        self._timers: set[tuple[str, int]] = set()
+        self._unstarted: dict[str, int] = {}  # hints that wait for their turn to start
+        self._starting: dict[str, int] = {}
+        self._failed: set[str] = set()  # not started again before the next scan
+        self._is_overloaded = False  # one of them has failed for that reason
+        self._passed: set[str] = set()  # left to another member since the last periodic scan
+        self._passed_before: set[str] = set()
+
+    @property
+    def _has_ended(self) -> bool:
+        """A node that stops ends its processes first, and leaves the cluster later."""
+        return self._scheduler.has_left or not self._scheduler.process_count
+
+    # --- the scan
+
+    def begin_scan(self, *, is_periodic: bool) -> None:
+        """Scan the inboxes, and try again to start the workers that have failed to."""
+        if is_periodic:
+            self._passed_before, self._passed = self._passed, set()
+        self._failed, self._is_overloaded = set(), False
+        self.inboxes.start()
+
+    def ownership(self) -> Callable[[str], bool]:
+        """Return the test of whether this node is to wake a key that a scan has found.
+
+        A key belongs to the node of its worker or shard. One without a node belongs to a member that is chosen by
+        rendezvous hashing, and to all members if the next scan finds it again: the chosen one may not reach the store.
+        """
+        me, peers = self._scheduler.node, None
+        if self.starter is not None and not is_stopping():
+            with suppress(UsageError):  # the supervisor restarts
+                peers = list(filter(is_connected, self.starter.supervisor.members()))
+
+        def is_own(name: str) -> bool:
+            if peers is None:
+                return False
+            if (home := self._whereis(name)[0]) == me or home in peers:
+                return home == me
+            chosen = max([me, *peers], key=lambda each: hash64(f"{each} {name}".encode())) if peers else me
+            if chosen == me or name in self._passed_before:
+                return True
+            if len(self._passed) < HINTS_MAX:
+                self._passed.add(name)
+            return False
+
+        return is_own
+
+    def _on_inboxes(self, names: list[str]) -> None:
+        self._failed.clear()  # the scan may have waited out an outage
+        for name in filter(self.ownership(), names) if names else ():
+            self.hint(name)
+
+    # --- hints
+
+    def hint(self, name: str, due_ms: int = 0) -> None:
+        """Have the worker read its inbox at ``due_ms``, which is a Unix time."""
+        if due_ms and (delay_ms := due_ms - wall_clock().unix_ms()) > 0:
+            if delay_ms <= TIMER_S_MAX * 1000 and len(self._timers) < TIMERS_MAX and (name, due_ms) not in self._timers:
+                self._timers.add((name, due_ms))
+                loop, context = self._scheduler.loop, self._scheduler.context
+                loop.call_later((delay_ms + 1) / 1000, self._on_timer, name, due_ms, context=context)
+            return
+        if not self._hints:
+            self._scheduler.loop.call_soon(self._deliver, context=self._scheduler.context)
+        _add(self._hints, name, due_ms)
+
+    def on_forwarded(self, hints: dict[str, int]) -> None:
+        """According to the registry of another node, these workers or their shards run here."""
+        for name, due_ms in hints.items():
+            if self._whereis(name)[0] == self._scheduler.node:
+                self.hint(name, due_ms)
+            else:
+                self._follow(name, due_ms)
+
+    def _on_timer(self, name: str, due_ms: int) -> None:
+        self._timers.discard((name, due_ms))
+        if not self._has_ended:
+            self.hint(name, due_ms)
+
+    def _follow(self, name: str, due_ms: int) -> None:
+        loop, context = self._scheduler.loop, self._scheduler.context
+        loop.call_later(DETOUR_PAUSE_S, self._on_timer, name, due_ms, context=context)
+
+    # --- their delivery
+
+    def _deliver(self) -> None:
+        if self._has_ended:
+            return
+        hints, self._hints = list(self._hints.items()), dict[str, int]()
+        for name, due_ms in hints[HINTS_AT_ONCE:]:
+            self.hint(name, due_ms)
+        forwarded: dict[str, dict[str, int]] = {}
+        servers = awake_servers(self.kind)
+        for name, due_ms in hints[:HINTS_AT_ONCE]:
+            if (state := servers.find(name)) is not None and (inbox := state.find(Inbox)) and inbox.is_open:
+                inbox.on_hint()
+                continue
+            home, pid = self._whereis(name)
+            if home is not None and home != self._scheduler.node:
+                if is_connected(home):
+                    forwarded.setdefault(home, {})[name] = due_ms
+            elif pid is not None:
+                self._send_hint(name, pid)
+            elif self.starter is None or is_stopping():
+                if home is None:  # else the next node of its shard scans
+                    _add(self._relay.hints, name, due_ms)
+            else:
+                self._queue_start(name, due_ms)
+        for peer, part in forwarded.items():
+            with suppress(LinkBusy):
+                send((PREFIX + self.kind, peer), part)
+        self._relay.start()
+        self._start_next()
+
+    def _whereis(self, name: str) -> tuple[str | None, Pid | None]:
+        """Return the node of a worker or of its shard, and the worker if this node knows it."""
+        if self.starter is None:
+            return None, None
+        layout = self.starter.layout
+        try:
+            pid = layout.find(name)
+            return layout.node_of(name) if pid is None else pid.node, pid
+        except UsageError:  # the registry restarts
+            return None, None
+
+    def _send_hint(self, name: str, pid: Pid) -> None:
+        """The hint to a worker that has had none, or starts or stops, is a message."""
+        if at_end(pid, AT_EXIT, partial(self._on_exit, name)):
+            send(pid, MailHint())
+        else:
+            self._follow(name, 0)
+
+    def _on_exit(self, name: str, _: Pid) -> None:
+        """The worker may have gone to sleep, moved or crashed before it has handled its letters."""
+        if self._has_ended:
+            return
+        writer = current_writer()
+        wanted = InboxRange(Key(self.kind, name), writer.clock.unix_ms(), 1)
+        first = writer.queries.ask(writer.row_store.read_mail, wanted)
+        first.add_done_callback(partial(self._on_inbox_checked, name), context=self._scheduler.context)
+
+    def _on_inbox_checked(self, name: str, first: asyncio.Future[Page[Letter]]) -> None:
+        if first.exception() is None and first.result().items:  # the state writer has logged an error
+            self._follow(name, 0)
+
+    # --- starts
+
+    async def start(self, name: str) -> bool:
+        """Have a worker started, and wait until there is room for another. Return False if the node is overloaded."""
+        self._queue_start(name, NO_HINT)
+        self._start_next()
+        while len(self._unstarted) >= self.starts_max:
+            await asyncio.sleep(ROOM_PAUSE_S)
+        return not self._is_overloaded
+
+    def _queue_start(self, name: str, due_ms: int) -> None:
+        if name not in self._failed:
+            _add(self._starting if name in self._starting else self._unstarted, name, due_ms)
+
+    def _start_next(self) -> None:
+        while self._unstarted and len(self._starting) < self.starts_max:
+            name = next(iter(self._unstarted))
+            self._starting[name] = self._unstarted.pop(name)
+            self._scheduler.spawn(self._start(name))
+
+    async def _start(self, name: str) -> None:
+        try:
+            problem = await self._try_to_start(name)
+        except Exception as error:
+            problem = error
+        if problem is not None and self.starter is not None and not is_stopping():
+            self._failed.add(name)
+            self._is_overloaded |= isinstance(problem, Overloaded)
+            if current_writer().may_log((self.kind, NOT_STARTED)):
+                log.warning(NOT_STARTED, self.kind, name, problem)
+        if (due_ms := self._starting.pop(name)) != NO_HINT:
+            self.hint(name, due_ms)
+        self._start_next()
+
+    async def _try_to_start(self, name: str) -> object:
+        """Return why it fails, or None. A start that waits for the store times out, and is repeated."""
+        problem: object = "it exits at once"
+        for pause_s in PAUSES_S:
+            if pause_s:
+                await asyncio.sleep(pause_s)
+            if self.starter is None or is_stopping():
+                return None
+            try:
+                await self.starter.start(name)
+                if self._starting[name] == NO_HINT:
+                    return None  # its alarm may have ended it already
+            except Overloaded:
+                raise
+            except (*NOT_DONE, *MAYBE_DONE, NoQuorum) as error:
+                problem = error
+            home, pid = self._whereis(name)
+            if pid is not None or home not in (None, self._scheduler.node):
+                return None
+        return problem
+
+
+def _add(hints: dict[str, int], name: str, due_ms: int) -> None:
+    if len(hints) < HINTS_MAX or name in hints:
+        hints[name] = max(due_ms, hints.get(name, NO_HINT))

@@ -1,0 +1,233 @@
+"""Agenda: all that one durable server does later. It has one timer, for the feature whose work is due first.
+
+    an attempt returns ─────────────────> the commit of its change removes the work
+    it raises ──────────────────────────> the last settled state is committed with a retry, and the server restarts
+    it is lost with its node ───────────> the next instance finds its mark, and commits a retry
+    its instance is stale ──────────────> it does not begin; if it has begun, it does not count
+    this release lacks what it needs ───> it is held, and retried; a new instance tries it at once
+
+Work may be what kills its node, so an attempt that may not be the first commits a *mark* before it begins. The pauses
+are in retry_rules.py. A server that does not run is started for its work by cluster/workers/waker.py.
+
+In a partition a mark may be that of a live *rival*, and each instance would interrupt the other's attempt. A node
+learns this when the store refuses its instance. Its next instances then leave marked work alone for a growing time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from types import CoroutineType, SimpleNamespace
+from typing import Any
+
+from zmqcluster.core import (
+    CommitTracker,
+    UndroppableMessage,
+    current_scheduler,
+    hide_from_collector,
+    is_exiting,
+    put_first,
+)
+from zmqcluster.errors import find_process_exit
+from zmqcluster.exits import Crashed, Killed, Superseded, is_expected
+from zmqcluster.ids import Ref
+from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.committer import Committer
+from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX
+from zmqcluster.runtime.process import cancel_timer, send_after
+from zmqcluster.stores.store import Key
+
+__all__ = ["SKEW_MS", "Agenda", "AgendaDue", "Feature", "is_failure"]
+
+SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
+YIELD_S_MIN, YIELD_S_MAX = 60.0, BACKOFF_MS_MAX / 1000
+YIELD_CHECK_MS = 2_000  # how soon an instance that yields notices the end of the partition
+RIVALS_MAX = 100_000
+# Until when this node yields, by the clock of its loop, and for how long. The oldest entry is the first.
+RIVALS: NodeKey[dict[Key, tuple[float, float]]] = NodeKey("durable.rivals")
+
+
+class AgendaDue(UndroppableMessage):
+    """Message of the timer. It may be early or repeated."""
+
+
+DUE = AgendaDue()
+
+
+class Feature:
+    """A part of a running server that owns some ``zc.*`` entries of its state. ``SavedState.feature`` makes it."""
+
+    __slots__ = ()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether it keeps the server awake."""
+        return False
+
+    def begin(self) -> None:
+        """``init`` has returned. A feature that is made later does not get this call."""
+
+    def next_due_ms(self) -> int | None:
+        """Return the Unix time of its next work. It calls ``Agenda.plan`` when that changes."""
+        return None
+
+    def run_due(self, server: Any, now_ms: int) -> Any:
+        """Do work that is due, as a handler. If the result is a coroutine, that calls ``Agenda.plan`` at its end."""
+
+    def on_clock_jump(self) -> None:
+        """The wall clock was set. Another process calls this."""
+
+    def on_failure(self, server: Any, reason: Any) -> Any:
+        """The server ends, and this feature made the last attempt: commit its retry if need be. Return the reason."""
+        return reason
+
+    def on_shutdown(self, reason: Any) -> None:
+        """Add to the last commit of a graceful stop."""
+
+    def on_exit(self) -> None:
+        """The process has exited."""
+
+
+class Agenda:
+    """``attempting`` is the feature that has last run a handler; ``has_attempted`` is also true after a job's start."""
+
+    __slots__ = ("_due_ms", "_state", "_timer", "_writer", "attempting", "features", "has_attempted", "yields_until_ms")
+
+    def __init__(self, state: CommitTracker, writer: Committer) -> None:
+        self._state = state
+        self._writer = writer
+        self._timer: Ref | None = None
+        self._due_ms: int | None = None  # of the timer
+        self.features: dict[object, Feature] = {}  # by class
+        self.attempting: Feature | None = None
+        self.has_attempted = False
+        self.yields_until_ms = 0
+
+    def hide(self) -> None:
+        """Hide it from the garbage collector. Only the state may refer to it, which lets go of it at its exit."""
+        for each in (self, self.features, DUE):
+            hide_from_collector(each)
+
+    # --- the timer
+
+    def plan(self, due_ms: int | None = None) -> None:
+        """Set the timer for the first work. With ``due_ms``, only make sure that it is no later than that."""
+        if due_ms is None:
+            self._set_timer(self._first()[0])
+        elif self._due_ms is None or due_ms < self._due_ms:
+            self._set_timer(due_ms)
+
+    def run_first(self) -> None:
+        """Run what is due before the messages in the mailbox."""
+        put_first([DUE])
+
+    def on_due(self, server: Any) -> Any:
+        """Handle ``AgendaDue``."""
+        now_ms, timer_ms = self._writer.clock.unix_ms(), self._due_ms or 0
+        if self._timer is not None and cancel_timer(self._timer) is None and timer_ms - now_ms <= SKEW_MS:
+            now_ms = max(now_ms, timer_ms)  # else the clock was set back, or the time is too far for one timer
+        self._timer = self._due_ms = result = None
+        due_ms, feature = self._first()
+        if feature is not None and due_ms is not None and due_ms <= now_ms:
+            self.yields_until_ms = 0
+            result = feature.run_due(server, now_ms)
+        if not isinstance(result, CoroutineType):
+            self.plan()
+        return result
+
+    def on_clock_jump(self) -> None:
+        self.yields_until_ms = 0
+        self._set_timer(None)
+        self.plan()
+        for feature in self.features.values():
+            feature.on_clock_jump()
+
+    def _first(self) -> tuple[int | None, Feature | None]:
+        first_ms, first = 0, None
+        for feature in self.features.values():
+            if (due_ms := feature.next_due_ms()) is not None and (first is None or due_ms < first_ms):
+                first_ms, first = due_ms, feature
+        return None if first is None else max(first_ms, self.yields_until_ms), first
+
+    def _set_timer(self, due_ms: int | None) -> None:
+        if due_ms == self._due_ms:
+            return
+        if self._timer is not None:
+            cancel_timer(self._timer)
+        self._timer, self._due_ms = None, due_ms
+        if due_ms is not None:
+            self._timer = send_after(max(0, due_ms - self._writer.clock.unix_ms()) / 1000, self._state.pid, DUE)
+
+    # --- a handler that fails
+
+    async def watch(self, server: Any, handler: Awaitable[Any]) -> Any:
+        """Await the handler of an attempt. An exit signal fails it too, such as the crash of a linked task."""
+        try:
+            return await handler
+        except BaseException as error:
+            if (end := find_process_exit(error)) is not None and is_exiting() and is_failure(end.reason):
+                self.on_end(server, end.reason)
+            raise
+
+    def on_end(self, server: Any, reason: Any) -> Any:
+        """The server ends. If an attempt is the cause, commit its retry. Return the exit reason."""
+        if self.attempting is None or self._state.has_crashed or isinstance(reason, Superseded):
+            return reason
+        return self.attempting.on_failure(server, reason)
+
+    def roll_back(self, server: Any) -> object:
+        """Drop the failed handler's writes. Return the last settled attributes; its own are left to ``terminate``."""
+        state, settled = self._state, SimpleNamespace()
+        entries = server._durable.load(settled, state.encoded)
+        state.extra_fields.clear()
+        state.extra_fields.update(entries)
+        if state.rows is not None:
+            state.rows.discard()
+        return settled
+
+    def commit_failure(self, settled: object, reason: Any) -> Any:
+        """Commit what was written since ``roll_back``, and no more. Return a reason that no supervisor counts."""
+        self._state.take_state(settled)
+        self._state.has_crashed = True
+        if type(reason) is Crashed:
+            return TimerFailed(reason.kind, reason.text, reason.trace, reason.exception)
+        return reason
+
+    # --- the mark of another instance
+
+    @property
+    def has_rival(self) -> bool:
+        """Whether the store has lately refused this node's instance. A lost attempt then does not count."""
+        return self._yield_left_s() > -YIELD_S_MAX
+
+    def yields(self) -> bool:
+        """Return whether to leave marked work to a rival. If so, the agenda rests until ``yields_until_ms``."""
+        is_yielding = self._writer.misses_nodes and self._yield_left_s() > 0
+        self.yields_until_ms = self._writer.clock.unix_ms() + YIELD_CHECK_MS if is_yielding else 0
+        return is_yielding
+
+    def _yield_left_s(self) -> float:
+        entry = current_scheduler().node_local.get(RIVALS, {}).get(self._state.store_key)
+        return -YIELD_S_MAX if entry is None else entry[0] - self._writer.now_s()
+
+    def on_superseded(self) -> None:
+        """The store has refused this instance."""
+        if not self.has_attempted or self._yield_left_s() > 0:
+            return
+        rivals = current_scheduler().node_local.setdefault(RIVALS, {})
+        key, now_s = self._state.store_key, self._writer.now_s()
+        yield_s = min(2 * rivals[key][1], YIELD_S_MAX) if self.has_rival else YIELD_S_MIN
+        rivals.pop(key, None)
+        rivals[key] = now_s + yield_s, yield_s
+        while rivals[oldest := next(iter(rivals))][0] < now_s - YIELD_S_MAX or len(rivals) > RIVALS_MAX:
+            del rivals[oldest]
+
+    def on_exit(self) -> None:
+        self._set_timer(None)
+        for feature in self.features.values():
+            feature.on_exit()
+
+
+def is_failure(reason: Any) -> bool:
+    """Whether the running handler may be the cause of this exit reason."""
+    return not (is_expected(reason) or isinstance(reason, Superseded | Killed))

@@ -1,0 +1,341 @@
+"""Committer: commits the changes of all durable servers of a node in one transaction (group commit).
+
+    changes ── store.save([...]) ──> the replies that waited are sent ──> loads ──> queries
+        more changes meanwhile ──────> the next transaction
+
+A node sends its store one such request at a time, so a load or a query sees all changes that were made before it.
+While the store is unreachable, the committer retries and the servers keep running. Their callers wait until their calls
+time out, or are refused if the backlog is too large (native/process/durable_backlog.pxi).
+
+If the store refuses a change because another instance of the server has committed one, this instance is stale and
+stops. A revision check has the same effect. It runs before each reply while the instance may be stale (staleness.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from typing import Any, TypeVar, cast
+
+from zmqcluster.core import (
+    ChangeQueue,
+    CommitTracker,
+    LocalMessage,
+    current_scheduler,
+    on_confirmed_all,
+    on_saved_all,
+    on_store_late,
+)
+from zmqcluster.ids import Pid
+from zmqcluster.node_log import RateLimit
+from zmqcluster.otp.durable.change_batch import ChangeBatch
+from zmqcluster.otp.durable.load_batches import LoadBatches
+from zmqcluster.otp.durable.locked_changes import LockedChanges
+from zmqcluster.otp.durable.recent_commits import RecentCommits
+from zmqcluster.otp.durable.staleness import Staleness
+from zmqcluster.otp.durable.store_queries import Receiver, StoreQueries
+from zmqcluster.otp.durable.store_requests import StoreRequests
+from zmqcluster.otp.durable.store_stage import StoreStage
+from zmqcluster.otp.durable.write_set import WriteSet
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.process import send
+from zmqcluster.runtime.wall_clock import wall_clock
+from zmqcluster.stores.row_store import RowChange, RowStore, Stage
+from zmqcluster.stores.sql_store import RowLocked
+from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
+
+__all__ = ["ROWS_MAX", "Committer", "Wake"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+END_PAUSE_S = 0.002
+ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
+SAVED_BYTES_MAX = 16 * 1024 * 1024  # per transaction, plus one state, so that it fits the store's timeout
+STARTED_BYTES_MAX = 1024 * 1024  # loaded states handed to their servers per turn of the loop: a few milliseconds
+START_BYTES = 8 * 1024  # fixed cost of starting a server, as a size of state
+LOCKED = "%r: %s %r waits until another transaction unlocks its row, see pg_stat_activity. Other servers continue"
+WENT_BACK = (
+    "%r has gone back in time: %s. A backup was restored, rows were deleted, or a failover has lost commits. The %d "
+    "durable servers of this node end, and restart from the current contents of the store"
+)
+
+
+S = TypeVar("S", bound=CommitTracker)
+
+
+class Wake(LocalMessage):
+    """There is something to save or to load."""
+
+
+class Committer(ChangeQueue):
+    """The process of state_writer.py runs it.
+
+    Attributes:
+        row_store: the same store, for use unless ``stage`` is NO_ROWS.
+        on_mail, followed: subscribers. They get the committed changes that have letters, and the rows of one key.
+    """
+
+    def __init__(
+        self, store: Store, awake: Callable[[], Sequence[CommitTracker]], on_problem: Callable[[str], None]
+    ) -> None:
+        self.store, self.row_store = store, cast("RowStore", store)
+        self.clock = wall_clock()
+        self.now_s: Callable[[], float] = current_scheduler().loop.time
+        self.pid: Pid | None = None
+        self.requests = StoreRequests(store, self.clock.unix_ms, on_problem, self._on_late)
+        self._awake = awake
+        self._is_woken = False  # whether a Wake is in the mailbox
+        self._locked = LockedChanges(self.wake)
+        self.queries = StoreQueries(self.requests, self._locked, self.wake, ROWS_MAX)
+        self.stages = StoreStage(store, self.queries, self.now_s)
+        self._unanswered = self._no_changes = self._batch([], [])  # see ``save_last_changes``
+        self._checking: list[CommitTracker] = []  # those of the open request that have no change
+        self._loads: list[tuple[Key, Receiver[Saved]]] = []
+        self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
+        self._load_batches = LoadBatches(ROWS_MAX)
+        self.load_s = 0.0  # how long the last batch of loads has kept commits waiting
+        self.commits = RecentCommits()
+        self.kinds_with_rows: set[str] = set()
+        self.on_mail: Callable[[list[RowChange]], None] | None = None
+        self.followed: dict[Key, Callable[[Any, WriteSet], None]] = {}
+        self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
+        self._staleness = None if node().links is None else Staleness(self, node())
+        self._logged = RateLimit()
+
+    @property
+    def misses_nodes(self) -> bool:
+        """Whether a node that this one knows of is unreachable, and may still use the store."""
+        return self._staleness is not None and self._staleness.misses_nodes
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self.queued_count or self._loads or self.queries.has_waiting or self._locked.is_due)
+
+    @property
+    def stage(self) -> Stage:
+        """The upgrade stage of the store. It is read before the first load."""
+        return self.stages.present
+
+    @property
+    def has_loads(self) -> bool:
+        """Whether servers wait for their states."""
+        return self._is_loading or bool(self._loads)
+
+    @property
+    def backlog_count(self) -> int:
+        """How many servers wait for a commit or a revision check."""
+        return len({*self.queued(), *self._unanswered.states, *self._locked.states()})
+
+    def problem(self) -> str:
+        """Return what is wrong with the store, for the error of a call without a reply; "" if nothing is known."""
+        return self.requests.problem()
+
+    def may_log(self, topic: Hashable) -> bool:
+        """Whether a warning about ``topic`` is due: once a minute."""
+        return self._logged.allows(topic, self.clock.unix_ms())
+
+    # --- called by the servers of the node
+
+    def load(self, key: Key, loaded: Receiver[Saved]) -> None:
+        """Set ``loaded`` to what is saved of ``key``, after all changes that were made before."""
+        self._loads.append((key, loaded))
+        if len(self._loads) == 1:
+            self.wake()
+
+    def read(self, key: Key) -> asyncio.Future[Saved]:
+        """As ``load``, for a row that belongs to no server."""
+        loaded: asyncio.Future[Saved] = asyncio.get_running_loop().create_future()
+        self.load(key, loaded)
+        return loaded
+
+    def submit(self, change: Change) -> asyncio.Future[bool]:
+        """Add a change that no server has made to the next transaction. The result says whether it was accepted."""
+        answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        letters = change.rows.sent if isinstance(change, RowChange) else ()
+        self.add_change(change, len(change.state or b"") + sum(len(letter.body) for letter in letters), answer)
+        return answer
+
+    def _on_late(self, is_late: bool) -> None:
+        """While the store does not answer, drop the replies and loads that nobody waits for any more."""
+        self.is_late = is_late
+        if is_late:
+            on_store_late([*self._unanswered.states, *self._checking, *self.queued()])
+            self._loads = [(key, loaded) for key, loaded in self._loads if not loaded.done()]
+
+    def wake(self) -> None:
+        """Called when there is something to save or to load."""
+        if self.pid is not None and not self._is_woken:
+            self._is_woken = True
+            send(self.pid, Wake())
+
+    # --- called by its process
+
+    async def save_last_changes(self, has_servers: Callable[[], bool]) -> None:
+        """Repeat an interrupted request unchanged, because the store may have committed it; then save the rest."""
+        self.discard({state for state in self.queued() if state.only_checks and not state.is_awake})
+        try:
+            if self._unanswered.states:
+                await self._save_and_check(self._unanswered, self._no_changes)
+            while has_servers() or self.queued_count or self._locked or self.backlogs:
+                self.queries.take()
+                await self._save_changes()
+                await self._answer_queries()
+                await asyncio.sleep(END_PAUSE_S)
+        finally:
+            if self._staleness is not None:
+                self._staleness.close()
+            self._locked.close()
+            changed = (state for state in self.queued() if not state.only_checks)
+            unsaved = {*self._unanswered.states, *self._locked.states(), *changed}
+            if unsaved_count := len(unsaved):
+                text = "%r: the node ends before it has saved the last changes of %d servers"
+                log.error(text, self.store, unsaved_count)
+
+    async def save_and_load(self) -> None:
+        """Process the current queue only. Under load it never empties, so later work waits behind other messages."""
+        loads, self._loads = self._loads, []  # first: changes that were made before them are saved below
+        self._is_loading = bool(loads)
+        self.queries.take()
+        await self._save_changes()
+        if self._loads:
+            loads += self._take_independent_loads()
+            self._is_loading = bool(loads)
+        await self._load(loads)
+        self._is_loading = False
+        await self._answer_queries()
+        if self.queued_count or self._loads or self.queries.has_waiting:
+            self.wake()
+
+    async def _answer_queries(self) -> None:
+        try:
+            await self.queries.answer()
+        except RevisionsWentBack as error:  # from the check of a ``FencedDeletion``
+            self._end_all(error, [])
+
+    def _take_independent_loads(self) -> list[tuple[Key, Receiver[Saved]]]:
+        """Take the loads that came during a commit, except those that must follow a change that is still queued."""
+        changed = {state.store_key for state in self.queued()}
+        loads, self._loads = self._loads, [load for load in self._loads if load[0] in changed]
+        return [load for load in loads if load[0] not in changed]
+
+    async def check_revisions(self, states: list[S]) -> list[S]:
+        """Return those of these servers that are stale. Without any, the store can still detect a restore."""
+        if self._locked:  # the next try checks them
+            states = [state for state in states if state.store_key not in self._locked]
+        asked_s, batch = self.now_s(), self._batch([*states], [state.last_change(Change) for state in states])
+        try:
+            answers = await self.requests.ask(batch.check, batch.changes)
+        except RevisionsWentBack as error:
+            self._end_all(error, [])
+            return []
+        on_confirmed_all([state for state, answer in zip(states, answers, strict=True) if answer is True], asked_s)
+        return [state for state, answer in zip(states, answers, strict=True) if not answer]
+
+    async def _save_changes(self) -> None:
+        """Save all that has changed until now, in one transaction unless it would be too large.
+
+        A store with a ``batch_count`` gets smaller ones, so that it commits one while the servers of the last continue.
+        """
+        for batch in self._locked.take_due():
+            if not await self._save_and_check(batch, self._no_changes):
+                return
+        left_count = self.queued_count
+        while left_count > 0 and self._count_unlocked():
+            count_max = min(ROWS_MAX, getattr(self.store, "batch_count", ROWS_MAX))
+            if count_max < ROWS_MAX:  # equal parts overlap best
+                count_max = math.ceil(self.queued_count / math.ceil(self.queued_count / count_max))
+            states, changes, unchanged, checks = self.take_changes(count_max, SAVED_BYTES_MAX, Change)
+            left_count -= len(states) + len(unchanged)
+            if not await self._save_and_check(self._batch(states, changes), self._batch(unchanged, checks)):
+                return
+
+    def _count_unlocked(self) -> int:
+        """Take the servers out of the queue that wait for a locked row, and return how many are left."""
+        if locked := self._locked:
+            self.discard({s for s in self.queued() if locked.defers(s.store_key, partial(self.put_back, [s]))})
+        return self.queued_count
+
+    def _batch(self, states: list[CommitTracker], changes: list[Change]) -> ChangeBatch:
+        return ChangeBatch(self.store, self.now_s, states, changes)
+
+    async def _save_and_check(self, saving: ChangeBatch, checking: ChangeBatch) -> bool:
+        """Return False if the store has gone back in time, so that all servers stop."""
+        self.asked_s, self._unanswered, self._checking = self.now_s(), saving, checking.states
+        try:
+            if saving.states:
+                self._on_answers(saving, await self.requests.ask(saving.save, saving.changes))
+                self.commits.add(self.asked_s, self.now_s(), len(saving.states))
+            self._unanswered = self._no_changes
+            if checking.states:
+                self._on_answers(checking, await self.requests.ask(checking.check, checking.changes))
+        except RevisionsWentBack as error:
+            self._end_all(error, checking.states)
+            return False
+        except BaseException:  # the node stops
+            self.put_back(checking.states)
+            raise
+        finally:
+            self._checking = []
+        return True
+
+    def _end_all(self, error: RevisionsWentBack, checked: list[CommitTracker]) -> None:
+        """Stop every server, because its next change would overwrite the restored backup."""
+        awake, saving, self._unanswered = self._awake(), self._unanswered, self._no_changes
+        log.error(WENT_BACK, self.store, error, len(awake))
+        locked = self._locked.take_all()
+        states = [*saving.states, *checked, *self.queued(), *awake]
+        answers: dict[CommitTracker, bool | None] = dict.fromkeys(states, False)
+        if saving.has_failed:  # an earlier try, or a part of it, may be in the backup
+            answers.update(dict.fromkeys(saving.states))
+        answers.update(dict.fromkeys(locked))
+        self.discard(answers)
+        for state, answer in answers.items():
+            state.on_answer(answer)
+
+    def _on_answers(self, batch: ChangeBatch, answers: list[bool | Exception | None]) -> None:
+        if self.on_mail is not None and RowChange in map(type, batch.changes):
+            accepted = zip(batch.changes, answers, strict=True)
+            self.on_mail([c for c, answer in accepted if type(c) is RowChange and c.rows.sent and answer is True])
+        if answers.count(True) == len(batch.states):
+            on_saved_all(batch.states)
+            return
+        refused = set()
+        for position, (state, answer) in enumerate(zip(batch.states, answers, strict=True)):
+            if isinstance(answer, RowLocked):
+                self._locked.keep(batch, position)
+                if self.may_log(LOCKED):
+                    log.warning(LOCKED, self.store, *state.store_key)
+                continue
+            state.on_answer(answer, is_unsure=batch.has_lost_answer)
+            if isinstance(answer, Exception) or not answer:
+                refused.add(state)
+        self.discard(refused)  # their later changes build on the refused one
+
+    async def _load(self, loads: list[tuple[Key, Receiver[Saved]]]) -> None:
+        """Load one batch. The rest waits for the next pass, so that commits get their turn."""
+        count, began_s = self._load_batches.count, self.now_s()
+        part, self._loads[:0] = loads[:count], loads[count:]
+        if locked := self._locked:
+            wanted = (each for each in part if not each[1].done())
+            part = [each for each in wanted if not locked.defers(each[0], partial(self.load, *each))]
+        if not part:
+            return
+        load = getattr(self.store, "load_each", self.store.load)
+        found = await self.requests.ask(load, [key for key, _ in part])
+        self._load_batches.on_loaded(len(part), self.now_s() - began_s)
+        left_bytes = STARTED_BYTES_MAX
+        for (_, loaded), saved in zip(part, found, strict=True):
+            if loaded.done():
+                continue  # its server was killed
+            if isinstance(saved, Exception):
+                loaded.set_exception(saved)
+                continue
+            loaded.set_result(saved)
+            left_bytes -= START_BYTES + len(saved.state or b"")
+            if left_bytes < 0:
+                await asyncio.sleep(0)
+                left_bytes = STARTED_BYTES_MAX
+        self.load_s = self.now_s() - began_s
