@@ -62,13 +62,13 @@ async def call_worker(request: WorkerRequest) -> Any:
     while True:
         try:
             return await (request if retries is None else await retries.send())
-        except ClusterError as error:
+        except (ClusterError, TypeError) as error:
             if retries is None and type(error) is Overloaded:  # in a flood, as little as possible is done for it
                 raise
             if (steps := STEPS.get()) is not None and not steps.attempt.is_over and _is_other_release(request, error):
                 await steps.hold(f"it calls {request.starter.kind} {request.method.dest.key!r}: {str(error)!r:.300}")
             retries = retries or CallRetries(request)
-            if not await retries.may_retry(error):
+            if not isinstance(error, ClusterError) or not await retries.may_retry(error):
                 raise
 
 
