@@ -18,7 +18,7 @@ class Replies(Attributes):
         Fate.CONTESTED: Outcome(BOTH, Between(1, 12), SECOND),
         Fate.FORGOTTEN | Fate.FORGOTTEN_UNREACHABLE: Outcome(SECOND, 1, SECOND),
         Fate.FORGOTTEN_BY_COMMAND: Outcome(SECOND, Between(1, 2), SECOND),
-        Fate.FORGOTTEN_IN_HANDLER: Outcome(NOTHING, 1, [zc.ServerExited]),
+        Fate.FORGOTTEN_IN_HANDLER: Outcome(SECOND, 2, SECOND),
         Fate.RESTORED: Outcome(FIRST, 1, SECOND),
         Fate.METHOD_MISSING: Outcome(FIRST, 0, [zc.NoSuchMethod]),
         Fate.METHOD_CHANGED: Outcome(FIRST, 0, [TypeError]),
