@@ -34,8 +34,8 @@ from zmqcluster.otp.durable.known_keys import KEYS_MAX, KnownKeys
 from zmqcluster.otp.durable.pending_rows import PendingRows
 from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations, prefix_of
 from zmqcluster.otp.durable.rows.server_rows import reader_of
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import REPLIES, decode_or_keep
-from zmqcluster.otp.durable.tracked_state import TrackedState
 
 __all__ = ["ReplyRows", "RowsOfKey"]
 
@@ -79,7 +79,7 @@ class ReplyRows:
         *("_reader", "_rows", "_state", "_window_s"),
     )
 
-    def __init__(self, state: TrackedState, rows: PendingRows, window_s: float) -> None:
+    def __init__(self, state: SavedState, rows: PendingRows, window_s: float) -> None:
         self._state = state
         self._rows = rows
         self._reader = reader_of(state)

@@ -111,7 +111,7 @@ def _check(cursor: Cursor, life: int, revision: int, head: Head) -> LogPage | No
 async def _read_rows(key: Key, life: int, head: Head, cursor: Cursor, revision: int) -> LogPage:
     """The item before the cursor is read too, to compare it. A commit may have deleted rows since ``revision``."""
     writer = current_writer()
-    reader = RowReader(writer.store, key, life, writer.queries.ask)
+    reader = RowReader(writer.row_store, key, life, writer.queries.ask)
     position = head.start if cursor.next is None else cursor.next
     first = max(head.start, position - (cursor.checksum is not None))
     keys = position_key(first), position_key(head.end)

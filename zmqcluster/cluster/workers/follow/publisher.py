@@ -25,8 +25,8 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.stored_format import heads_of
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.otp.durable.tracked_state import TrackedState
 from zmqcluster.otp.durable.write_set import ROW_BYTES, WriteSet
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
@@ -165,7 +165,7 @@ class Publisher(GenServer):
 
     # --- pushes
 
-    def _on_commit(self, state: TrackedState, writes: WriteSet) -> None:
+    def _on_commit(self, state: SavedState, writes: WriteSet) -> None:
         """Called by the state writer, which a send could pause: the pushes of all workers leave after its turn."""
         name, heads = state.store_key.name, heads_of(state.extra_fields)
         for attribute, followers in self._followers[name].items():
@@ -173,7 +173,7 @@ class Publisher(GenServer):
             rows = [(key, value) for (of, key), value in writes.written.items() if of == collection and value]
             if collection is None or not rows:
                 continue
-            life, first = life_of(state.rows.life, collection), int.from_bytes(rows[0][0])
+            life, first = life_of(state.pending_rows().life, collection), int.from_bytes(rows[0][0])
             push = ((name, attribute), state.pid, life, first, [value for _, value in rows])
             if not self._pushes:
                 self._scheduler.loop.call_soon(self._send_pushes, context=self._scheduler.context)

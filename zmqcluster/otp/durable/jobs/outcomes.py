@@ -15,6 +15,7 @@ from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome
 from zmqcluster.otp.durable.rows.garbage import delete_later
 from zmqcluster.otp.durable.rows.reader import key_after
 from zmqcluster.otp.durable.rows.server_rows import reader_of
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.process import spawn
 
@@ -28,11 +29,11 @@ NO_REPLY = NoReply()
 
 
 class Outcomes:
-    """``state`` is the SavedState of the server."""
+    """The outcomes of one running server."""
 
     __slots__ = ("_state", "_timer", "_waiting")
 
-    def __init__(self, state: Any) -> None:
+    def __init__(self, state: SavedState) -> None:
         self._state = state
         self._waiting: dict[str, list[Call]] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -87,9 +88,11 @@ class Outcomes:
 
     async def _read(self, job_id: str, generation: int) -> Any:
         state = self._state
-        for key in [_key(each, job_id) for each in (generation, generation - 1) if each >= 0]:
-            for _, row in (await reader_of(state).page(ENDED, key, key_after(key), 1)).items:
-                return decode(row)
+        for each in (generation, generation - 1):
+            if each >= 0:
+                key = _key(each, job_id)
+                for _, row in (await reader_of(state).page(ENDED, key, key_after(key), 1)).items:
+                    return decode(row)
         if not await state.is_current():  # a later instance may have the job
             raise NotSaved(*state.store_key)
         return UNKNOWN

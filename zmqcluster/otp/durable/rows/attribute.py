@@ -16,6 +16,7 @@ from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.server_rows import rows_of
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS
 from zmqcluster.otp.durable.rows.table import Table
+from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["CollectionAttribute", "install_collections"]
 
@@ -58,16 +59,17 @@ class CollectionAttribute:
 
     def _rename(self, server: Any, old_name: str) -> bool:
         """Take over a collection that the class no longer declares, in ``code_change``, if this one is new."""
-        state = server._saved
-        if self.name not in (state.pending_rows().created or ()) or old_name in server._durable.collections:
+        state: SavedState = server._saved
+        rows = state.pending_rows()
+        if rows.created is None or self.name not in rows.created or old_name in server._durable.collections:
             return False
         heads = state.extra_fields[ROWS]
         unused = heads[self.name]
-        writes = state.rows.unsettled
+        writes = rows.unsettled
         if writes is not None and unused[1] in writes.collections():
             return False
         heads[self.name] = heads.pop(old_name)
-        state.rows.created.remove(self.name)
+        rows.created.remove(self.name)
         state.extra_fields[DROPPED] = state.extra_fields.get(DROPPED, 0) + 1  # the old name may be declared again
         return True
 

@@ -18,8 +18,8 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.errors import DecodeError, EncodeError, StateNotEncodable, UsageError
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.rows.reader import Row, RowReader
-from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS, START, decode_value, encode_value
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Page
 
 __all__ = ["VALUE_BYTES_MAX", "Collection", "Iteration", "RowId", "RowSource"]
@@ -52,7 +52,7 @@ class RowSource(RowReader, ABC):
         """Raise unless the rows that were just read belong to the state: their removal must not look like their end."""
 
     @abstractmethod
-    def writable(self, name: str) -> RowState:
+    def writable(self, name: str) -> SavedState:
         """Return the state that takes a write. Raises UsageError if the caller may not write."""
 
     def trimmed_to(self, name: str) -> int:
@@ -144,6 +144,7 @@ class Collection:
 
     def _put(self, collection: str, key: bytes, value: object, encoded: bytes | None) -> None:
         rows = self._source.writable(self._name).rows
+        assert rows is not None  # the source has created them
         rows.reserve(len(key) + len(encoded or b""), "a write to", self._name).put(collection, key, encoded)
         if rows.reads.values:
             rows.reads.on_written((collection, key), value)

@@ -14,9 +14,9 @@ from typing import Any
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
 from zmqcluster.otp.durable.rows.reader import Row, unread_range
-from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.rows.server_rows import reader_of, rows_of
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, Head
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Page
 
 __all__ = ["DELETED_ROWS_MAX", "collect_garbage", "delete_later", "drop"]
@@ -24,14 +24,14 @@ __all__ = ["DELETED_ROWS_MAX", "collect_garbage", "delete_later", "drop"]
 DELETED_ROWS_MAX = 1_000  # in one step
 
 
-def delete_later(state: RowState, collection: str, start: bytes, end: bytes) -> None:
+def delete_later(state: SavedState, collection: str, start: bytes, end: bytes) -> None:
     """Make a range garbage, as part of the running handler's change. It follows earlier garbage of its collection."""
     earlier = state.extra_fields.get(GARBAGE, {}).get(collection)
     state.put(GARBAGE, collection, [start if earlier is None else earlier[0], end])
     state.pending_rows().writes().callbacks.append(partial(_collect_soon, state))
 
 
-def drop(state: RowState, name: str) -> None:
+def drop(state: SavedState, name: str) -> None:
     """Remove a Log or a Table from the state, and make its rows garbage."""
     head = Head(*state.extra_fields[ROWS][name][:4])
     delete_later(state, head.collection, *head.key_range)
@@ -39,11 +39,11 @@ def drop(state: RowState, name: str) -> None:
     state.extra_fields[DROPPED] = state.extra_fields.get(DROPPED, 0) + 1
 
 
-def _collect_soon(state: RowState) -> None:
+def _collect_soon(state: SavedState) -> None:
     asyncio.get_running_loop().call_soon(collect_garbage, state)  # when the writer has handled the commit
 
 
-def collect_garbage(state: RowState) -> None:
+def collect_garbage(state: SavedState) -> None:
     """Begin a step, if there is garbage: ask the store where its next rows end."""
     rows = state.pending_rows()
     if GARBAGE in state.extra_fields and not rows.is_collecting and _server_of(state) is not None:
@@ -53,7 +53,7 @@ def collect_garbage(state: RowState) -> None:
         answer.add_done_callback(partial(_on_answer, state, collection, start, end))
 
 
-def _on_answer(state: RowState, collection: str, start: bytes, end: bytes, answer: asyncio.Future[Page[Row]]) -> None:
+def _on_answer(state: SavedState, collection: str, start: bytes, end: bytes, answer: asyncio.Future[Page[Row]]) -> None:
     state.pending_rows().is_collecting = False
     if answer.cancelled() or answer.exception() is not None or _server_of(state) is None:
         return  # the writer has logged an error, and the idle round retries
@@ -64,7 +64,7 @@ def _on_answer(state: RowState, collection: str, start: bytes, end: bytes, answe
         rows_of(state).after_handler = step
 
 
-def _delete(state: RowState, collection: str, start: bytes, end: bytes) -> None:
+def _delete(state: SavedState, collection: str, start: bytes, end: bytes) -> None:
     """Delete a range, if the garbage of its collection still begins with it."""
     server = _server_of(state)
     garbage_start, garbage_end = state.extra_fields.get(GARBAGE, {}).get(collection, (None, None))
@@ -78,6 +78,6 @@ def _delete(state: RowState, collection: str, start: bytes, end: bytes) -> None:
         state.take_state(server)
 
 
-def _server_of(state: RowState) -> Any:
+def _server_of(state: SavedState) -> Any:
     """Return the server, unless it starts or has crashed."""
     return None if state.has_crashed or not state.has_begun else current_scheduler().server_of(state.pid)

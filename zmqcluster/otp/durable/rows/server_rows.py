@@ -17,8 +17,8 @@ from zmqcluster.exits import Superseded
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import Collection, RowId, RowSource
 from zmqcluster.otp.durable.rows.reader import RowReader
-from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.rows.stored_format import ROWS, encode_value
+from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["WATCHED_MAX", "ServerRows", "reader_of", "rows_of"]
 
@@ -43,9 +43,9 @@ class ServerRows(RowSource):
 
     __slots__ = ("_of_rows", "_pending", "_reads", "_size_bytes", "_state", "after_handler", "values")
 
-    def __init__(self, state: RowState) -> None:
+    def __init__(self, state: SavedState) -> None:
         self._state, self._pending = state, state.pending_rows()
-        super().__init__(state.writer.store, state.store_key, self._pending.life, state.writer.queries.ask)
+        super().__init__(state.writer.row_store, state.store_key, self._pending.life, state.writer.queries.ask)
         self._reads: list[Coroutine[Any, Any, Any]] = []
         self.values: dict[int, ReadValue] = {}  # by id
         self._of_rows: dict[RowId, list[int]] = {}
@@ -70,7 +70,7 @@ class ServerRows(RowSource):
             reason = Superseded(*self.key)
             raise ProcessExit(reason) if self._state.is_running_now() else ServerExited(self._state.pid, reason)
 
-    def writable(self, name: str) -> RowState:
+    def writable(self, name: str) -> SavedState:
         """A task's write is saved as its change of an attribute is: with the handler, or else by the idle round."""
         state = self._state
         if state.is_running_now():
@@ -158,7 +158,7 @@ class ServerRows(RowSource):
                 )
 
 
-def rows_of(state: RowState) -> ServerRows:
+def rows_of(state: SavedState) -> ServerRows:
     """Return the source of a server. From now on each of its handlers is checked."""
     rows = state.pending_rows()
     if rows.reads is None:
@@ -167,9 +167,9 @@ def rows_of(state: RowState) -> ServerRows:
     return reads
 
 
-def reader_of(state: RowState) -> RowReader:
+def reader_of(state: SavedState) -> RowReader:
     """Return a reader for the internal rows of a server. Its answers may come from a later instance's rows."""
-    return RowReader(state.writer.store, state.store_key, state.pending_rows().life, state.writer.queries.ask)
+    return RowReader(state.writer.row_store, state.store_key, state.pending_rows().life, state.writer.queries.ask)
 
 
 def _differs(value: object, encoded: bytes) -> bool:

@@ -19,10 +19,10 @@ from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import Collection
 from zmqcluster.otp.durable.rows.garbage import drop
 from zmqcluster.otp.durable.rows.log import Log
-from zmqcluster.otp.durable.rows.row_state import RowState
 from zmqcluster.otp.durable.rows.server_rows import rows_of
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.rows.table import Table
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.stores.row_store import Stage
 
@@ -32,7 +32,7 @@ CLASSES: dict[str, type[Collection]] = {Log._TYPE: Log, Table._TYPE: Table}
 STAYS = "Its saved state stays as it is"
 
 
-def open_collections(state: RowState, fields: Any) -> None:
+def open_collections(state: SavedState, fields: Any) -> None:
     """Add the missing Logs and Tables to a loaded state that has the version of its class.
 
     Raises:
@@ -48,7 +48,8 @@ def open_collections(state: RowState, fields: Any) -> None:
 @contextmanager
 def changing_code(server: Any) -> Generator[None]:
     """Surrounds ``code_change``, which sees undeclared Logs and Tables too. If it raises, its writes are undone."""
-    state, fields = server._saved, server._durable
+    state: SavedState = server._saved
+    fields = server._durable
     if not fields.collections and ROWS not in state.extra_fields:
         yield
         return
@@ -78,7 +79,7 @@ def changing_code(server: Any) -> Generator[None]:
         rows.created, state.is_in_once = None, False
 
 
-def _create_missing(state: RowState, fields: Any) -> list[str]:
+def _create_missing(state: SavedState, fields: Any) -> list[str]:
     if fields.collections and state.writer.stage is Stage.NO_ROWS:
         name, attribute = next(iter(fields.collections.items()))
         raise ConfigError(
@@ -99,7 +100,7 @@ def _create_missing(state: RowState, fields: Any) -> list[str]:
     return missing
 
 
-def _check_moved(state: RowState, fields: Any, attributes: Container[str]) -> None:
+def _check_moved(state: SavedState, fields: Any, attributes: Container[str]) -> None:
     for name, attribute in fields.collections.items():
         if name in attributes:
             method = "extend" if attribute.cls is Log else "update"
@@ -111,7 +112,7 @@ def _check_moved(state: RowState, fields: Any, attributes: Container[str]) -> No
 
 
 def _show_undeclared(server: Any) -> list[str]:
-    state = server._saved
+    state: SavedState = server._saved
     heads = {
         name: head for name, head in heads_of(state.extra_fields).items() if name not in server._durable.collections
     }
@@ -120,7 +121,8 @@ def _show_undeclared(server: Any) -> list[str]:
 
 
 def _drop_deleted(server: Any, undeclared: list[str]) -> None:
-    state, fields = server._saved, server._durable
+    state: SavedState = server._saved
+    fields = server._durable
     for name in undeclared:
         if isinstance(vars(server).get(name), Collection):
             if name in fields.names_set:
@@ -130,7 +132,7 @@ def _drop_deleted(server: Any, undeclared: list[str]) -> None:
             drop(state, name)
 
 
-def _still_rows(state: RowState, fields: Any, name: str) -> UsageError:
+def _still_rows(state: SavedState, fields: Any, name: str) -> UsageError:
     saved_as = state.extra_fields[ROWS][name][0].title()
     return UsageError(
         f"{_place(state, fields, name)} was saved as a {saved_as}, and is now a plain attribute: raise the version "
@@ -138,5 +140,5 @@ def _still_rows(state: RowState, fields: Any, name: str) -> UsageError:
     )
 
 
-def _place(state: RowState, fields: Any, name: str) -> str:
+def _place(state: SavedState, fields: Any, name: str) -> str:
     return f"{fields.cls.__qualname__}.{name} of {state.store_key.name!r}"
