@@ -134,7 +134,7 @@ def figures() -> dict[str, list[float]]:
         "outcomes of ended jobs": [of("otp.durable.jobs.outcomes.KEPT_MS") / 1000],
         "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],
         "replies that a server keeps": [
-            of("otp.durable.once.WINDOW_S"),
+            of("otp.durable.reply_rows.WINDOW_S"),
             of("otp.durable.kept_replies.REPLIES_MAX"),
             of("otp.durable.reply_generations.SLICE_ROWS"),
         ],

@@ -124,7 +124,7 @@ class KeptReplies:
         self._entries.pop(REPLIES, None)
         self._entries.pop(RECORDS, None)
 
-    def note_dropped(self, stamp: int) -> None:
+    def record_dropped(self, stamp: int) -> None:
         """Record that a reply with this stamp is stored nowhere any more."""
         if stamp > self._entries.get(DROPPED, 0):
             self._entries[DROPPED] = stamp
@@ -160,7 +160,7 @@ class KeptReplies:
                 bare, separator, method = key.rpartition("\0")
                 uncopied.append((bare if separator and hash_of_method(method) == record.method else key, record, reply))
         if is_first:  # 0.1.0 has dropped the replies of the remaining records
-            self.note_dropped(max((record.stamp for record in found.values()), default=0))
+            self.record_dropped(max((record.stamp for record in found.values()), default=0))
         self._entries[RECORDS] = b"".join(records)
         return uncopied
 

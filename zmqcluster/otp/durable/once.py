@@ -1,7 +1,7 @@
 """Idempotent calls (``once``): the method runs once per key, and its change commits together with its reply.
 
-``Workers`` add the keyword TRY: the stamp of the call (kept_replies.py), and whether an earlier attempt may have run.
-Such a retry runs only if it is certain that no attempt has run. If an attempt changed the state and then refused the
+``Workers`` add the keyword TRY: the stamp of the call (kept_replies.py), and whether an earlier try may have run.
+Such a retry runs only if it is certain that no try has run. If a try changed the state and then refused the
 call, the retry gets the same refusal.
 
 A job's step numbers its calls, and the number is part of their keys (jobs/running_step.py). Such a key also counts
@@ -16,14 +16,14 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, NamedTuple
 
 from zmqcluster.core import ServerAction, failure_code, failure_error
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
-from zmqcluster.native.notes import Undecoded, warn_once
-from zmqcluster.otp.durable.agenda import Feature
+from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.kept_replies import (
     MISSING,
     REFUSED,
@@ -37,7 +37,6 @@ from zmqcluster.otp.durable.kept_replies import (
 from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations
 from zmqcluster.otp.durable.reply_rows import ReplyRows, RowsOfKey
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.runtime.process import is_duration
 from zmqcluster.stores.row_store import Stage
 
 __all__ = ["TOO_LATE", "TRY", "call_once"]
@@ -45,7 +44,6 @@ __all__ = ["TOO_LATE", "TRY", "call_once"]
 log = logging.getLogger("zmqcluster.durable")
 
 TRY = "@try"
-WINDOW_S = 86_400.0  # unless the class has ``once_window_s``
 TOO_LATE = "a server that has dropped the replies of that time"  # ``server`` of the CallTimeout that refuses a retry
 OTHER_ARGUMENTS = "%s %r: %s.once(%.100r) came again with other arguments. It did not run, and got the first reply"
 REORDERED = (
@@ -55,6 +53,8 @@ REORDERED = (
 )
 NO_REPLY_ROWS = RowsOfKey()
 NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
+
+Run = Callable[[], Any]
 
 
 class OnceCall(NamedTuple):
@@ -66,78 +66,46 @@ class OnceCall(NamedTuple):
     stamp: int
 
 
-class Replies(Feature):
-    __slots__ = ("rows",)
-
-    def __init__(self, state: SavedState) -> None:
-        self.rows = ReplyRows(state, state.pending_rows(), _window_s(state.fields))
-
-    def on_exit(self) -> None:
-        self.rows.close()
-
-
 def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *arguments: Any, **keywords: Any) -> Any:
     """Call a method, unless it has replied to a call with this key already. The result may be a coroutine."""
     state: SavedState = server._saved
     stamp, is_retry = keywords.pop(TRY, (0, False))
     call = OnceCall(name, key, hash_of_arguments(arguments, keywords), stamp)
     found = KeptReplies(state.extra_fields).find(name, key)
-    if found[0] is not MISSING:
-        _repeat_refusal(state, call, False, NO_REPLY_ROWS)
-        return _repeat_reply(state, call, found)
-    if GENERATIONS in state.extra_fields and not _reply_rows(state).is_new(key):
-        return _call_after_query(calls, server, call, is_retry, arguments, keywords)
-    _repeat_refusal(state, call, is_retry, NO_REPLY_ROWS)
-    if is_retry:
-        _check_retry(state, call)
-    return _run(calls, server, call, arguments, keywords)
+    run = partial(_run, calls, server, call, arguments, keywords)
+    if found[0] is MISSING and GENERATIONS in state.extra_fields and not state.feature(ReplyRows).is_new(key):
+        return _answer_after_query(state, call, is_retry, run)
+    return _answer(state, call, is_retry, run, found, NO_REPLY_ROWS)
 
 
-async def _call_after_query(
-    calls: dict[str, Any],
-    server: Any,
-    call: OnceCall,
-    is_retry: bool,
-    arguments: tuple[Any, ...],
-    keywords: dict[str, Any],
-) -> Any:
-    state: SavedState = server._saved
-    rows = await _read_rows(state, call.key)
-    found = rows.find(call.method, call.key)
+def _answer(state: SavedState, call: OnceCall, is_retry: bool, run: Run, found: Found, rows: RowsOfKey) -> Any:
+    """Repeat the stored refusal or reply. Else run the method, unless an earlier reply may have been dropped."""
     _repeat_refusal(state, call, is_retry and found[0] is MISSING, rows)
     if found[0] is not MISSING:
         return _repeat_reply(state, call, found)
-    if is_retry:
-        _check_retry(state, call)
-    reply = _run(calls, server, call, arguments, keywords)
+    if is_retry and KeptReplies(state.extra_fields).may_have_dropped(call.stamp):
+        raise Refusal(CallTimeout(TOO_LATE, None))
+    return run()
+
+
+async def _answer_after_query(state: SavedState, call: OnceCall, is_retry: bool, run: Run) -> Any:
+    rows = await _read_rows(state, call.key)
+    reply = _answer(state, call, is_retry, run, rows.find(call.method, call.key), rows)
     return await reply if inspect.iscoroutine(reply) else reply
 
 
 async def _read_rows(state: SavedState, key: str) -> RowsOfKey:
     writer, entries = state.writer, state.extra_fields
     if writer.stage is not Stage.NO_ROWS or await writer.stages.refresh() is not Stage.NO_ROWS:
-        return await _reply_rows(state).read(key)
+        return await state.feature(ReplyRows).read(key)
     problem = NO_TABLES % (*state.store_key, writer.store)
     if writer.stages.may_have_rows:
         raise Refusal(ConfigError(f"{problem}. The call did not run: give this node access to the tables of rows"))
     log.warning("%s: a call that repeats an earlier key may run again", problem)  # its state was imported without them
     generations = Generations.of(entries)
-    KeptReplies(entries).note_dropped(max(generations.stamp, generations.previous_stamp))
+    KeptReplies(entries).record_dropped(max(generations.stamp, generations.previous_stamp))
     del entries[GENERATIONS]
     return RowsOfKey()
-
-
-def _reply_rows(state: SavedState) -> ReplyRows:
-    return state.feature(Replies).rows
-
-
-def _window_s(fields: Any) -> float:
-    """A class of 0.1.0 may use this name for something else, so a wrong value is no error."""
-    window_s = fields.defaults.get("once_window_s", getattr(fields.cls, "once_window_s", WINDOW_S))
-    if is_duration(window_s):
-        return float(window_s)
-    warn_once(f"{fields.cls.__qualname__}.once_window_s is not a number of seconds, so replies are stored for a day")
-    return WINDOW_S
 
 
 def _repeat_reply(state: SavedState, call: OnceCall, found: Found) -> Any:
@@ -176,7 +144,7 @@ def _run(
 
 
 def _repeat_refusal(state: SavedState, call: OnceCall, is_retry: bool, rows: RowsOfKey) -> None:
-    """Raise the stored Refusal of an earlier attempt of this call, or of an earlier run of its step."""
+    """Raise the stored Refusal of an earlier try of this call, or of an earlier run of its step."""
     is_of_step = call.key.startswith(STEP_KEY)
     if not (is_retry or is_of_step):
         return
@@ -185,12 +153,6 @@ def _repeat_refusal(state: SavedState, call: OnceCall, is_retry: bool, rows: Row
         refused, record = rows.find(call.method, call.key + REFUSED)
     if record is not None and (is_of_step or record.stamp == call.stamp):
         raise Refusal(failure_error(refused[0], refused[1], current_pid()))
-
-
-def _check_retry(state: SavedState, call: OnceCall) -> None:
-    """Refuse a retry if the reply to an earlier attempt may have been dropped."""
-    if KeptReplies(state.extra_fields).may_have_dropped(call.stamp):
-        raise Refusal(CallTimeout(TOO_LATE, None))
 
 
 def _refuse_next_of_step(state: SavedState, call: OnceCall) -> None:
@@ -229,9 +191,11 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
 def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
     blob, stage = KeptReplies(state.extra_fields), state.writer.stage
     if stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
-        blob.note_dropped(blob.keep(*call, reply))
+        blob.record_dropped(blob.keep(*call, reply))
         return
-    _reply_rows(state).keep(call.key, ReplyRecord(0, hash_of_method(call.method), call.arguments, call.stamp), reply)
+    state.feature(ReplyRows).keep(
+        call.key, ReplyRecord(0, hash_of_method(call.method), call.arguments, call.stamp), reply
+    )
     if stage is Stage.UPGRADED:
         blob.clear()
     else:

@@ -20,6 +20,8 @@ from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import Call, current_scheduler, hash64
 from zmqcluster.errors import EncodeError, StateNotEncodable, StateTooLarge
 from zmqcluster.native.codec import encode_noted
+from zmqcluster.native.notes import warn_once
+from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.kept_replies import (
     ANY_METHOD,
     MISSING,
@@ -31,20 +33,30 @@ from zmqcluster.otp.durable.kept_replies import (
     hash_of_method,
 )
 from zmqcluster.otp.durable.known_keys import KEYS_MAX, KnownKeys
-from zmqcluster.otp.durable.pending_rows import PendingRows
 from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations, prefix_of
 from zmqcluster.otp.durable.rows.server_rows import reader_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import REPLIES, decode_or_keep
+from zmqcluster.runtime.process import is_duration
 
 __all__ = ["ReplyRows", "RowsOfKey"]
 
+WINDOW_S = 86_400.0  # unless the class has ``once_window_s``
 DIGEST_BYTES = 16
 DIGEST = slice(4, 4 + DIGEST_BYTES)  # of a row's key
 AFTER_ALL = b"\xff" * 32  # appended to a prefix, it is above each key with that prefix
 HEADER = struct.Struct(">Iq")
 PREFETCH_MAX = 256  # calls in the mailbox whose keys are looked up together
 ROWS_PER_QUERY = 64  # reading this many rows costs about as much as one query
+
+
+def _window_s(fields: Any) -> float:
+    """A class of 0.1.0 may use this name for something else, so a wrong value is no error."""
+    window_s = fields.defaults.get("once_window_s", getattr(fields.cls, "once_window_s", WINDOW_S))
+    if is_duration(window_s):
+        return float(window_s)
+    warn_once(f"{fields.cls.__qualname__}.once_window_s is not a number of seconds, so replies are stored for a day")
+    return WINDOW_S
 
 
 def _digest_of(key: str) -> bytes:
@@ -71,7 +83,7 @@ class RowsOfKey(dict[bytes, bytes]):
         return MISSING, None
 
 
-class ReplyRows:
+class ReplyRows(Feature):
     """The replies of one running server. Its state is settled between a ``keep`` and the next ``read``."""
 
     __slots__ = (
@@ -79,11 +91,11 @@ class ReplyRows:
         *("_reader", "_rows", "_state", "_window_s"),
     )
 
-    def __init__(self, state: SavedState, rows: PendingRows, window_s: float) -> None:
+    def __init__(self, state: SavedState) -> None:
         self._state = state
-        self._rows = rows
+        self._rows = state.pending_rows()
         self._reader = reader_of(state)
-        self._window_s = window_s
+        self._window_s = _window_s(state.fields)
         self._clock = hash64(f"{state.pid.node} {state.pid.incarnation}".encode()) >> 1
         self._known = KnownKeys()
         self._prefetched: dict[bytes, bool] = {}  # by digest: whether the key has rows
@@ -92,7 +104,7 @@ class ReplyRows:
         if GENERATIONS not in state.extra_fields:
             self._known.fill(())
 
-    def close(self) -> None:
+    def on_exit(self) -> None:
         self._known.clear()
 
     def is_new(self, key: str) -> bool:
@@ -129,7 +141,7 @@ class ReplyRows:
         """
         entries, writes = self._state.extra_fields, self._rows.writes()
         generations, blob = Generations.of(entries), KeptReplies(entries)
-        blob.note_dropped(generations.advance(self._clock, int(self._state.writer.now_s() * 1000), self._window_s))
+        blob.record_dropped(generations.advance(self._clock, int(self._state.writer.now_s() * 1000), self._window_s))
         for each in blob.take_uncopied(is_first=GENERATIONS not in entries):
             self._put(generations, *each)
         self._put(generations, key, record, reply)

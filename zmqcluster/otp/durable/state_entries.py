@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from zmqcluster.core import decode, encode
-from zmqcluster.native.codec import encode_noted, split_parts
+from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.notes import Undecoded
-from zmqcluster.otp.durable.state_format import noted_entries
+from zmqcluster.otp.durable.state_format import noted_entries, split_entries
 
 __all__ = ["FORMER_LIVES", "IMPORTING", "entry_of", "is_placeholder", "with_entries"]
 
@@ -26,19 +26,14 @@ def with_entries(state: bytes, changed: Mapping[str, object], removed: tuple[str
     """Return ``state`` with some entries set and others removed. Raises DecodeError."""
     if not changed and not any(name.encode() in state for name in removed):
         return state
-    kept = {name: Undecoded(content) for name, content in _stored_entries(state).items() if name not in removed}
+    noted_entries(state)  # which checks the notes
+    kept = {name: Undecoded(content) for name, content in split_entries(state).items() if name not in removed}
     return encode_noted({**kept, **changed})[0]
 
 
 def is_placeholder(state: bytes | None) -> bool:
     """Whether an unfinished import has written this state for a server that had none."""
     return state is not None and state.startswith(_PLACEHOLDER_START)
-
-
-def _stored_entries(state: bytes) -> dict[str, bytes]:
-    noted_entries(state)  # which checks it
-    parts = split_parts(state)
-    return {str(decode(name)): content for name, content in zip(parts[::2], parts[1::2], strict=True)}
 
 
 _PLACEHOLDER_START = encode({IMPORTING: None})[:-1]

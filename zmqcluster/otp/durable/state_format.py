@@ -27,6 +27,7 @@ __all__ = [
     "encode_state",
     "next_wake_ms",
     "noted_entries",
+    "split_entries",
 ]
 
 NOTES = "zc.notes"
@@ -68,13 +69,13 @@ def decode_entries(encoded: bytes) -> dict[str, Any]:
             pass  # it is raised again below, or belongs to one entry
     state = {name: decode_or_keep(content) for name, content in noted_entries(encoded).items()}
     if type(replies := state.get(REPLIES)) is Undecoded:
-        state[REPLIES] = {key: decode_or_keep(content) for key, content in _items(replies.content).items()}
+        state[REPLIES] = {key: decode_or_keep(content) for key, content in split_entries(replies.content).items()}
     return state
 
 
 def noted_entries(encoded: bytes) -> dict[str, bytes]:
     """Return the bytes of each entry, with its notes put back. Raises DecodeError."""
-    entries = _items(encoded)
+    entries = split_entries(encoded)
     if NOTES not in entries:
         return entries
     notes: Any = decode(entries.pop(NOTES))
@@ -87,7 +88,7 @@ def noted_entries(encoded: bytes) -> dict[str, bytes]:
     return entries
 
 
-def _items(encoded: bytes) -> dict[str, bytes]:
+def split_entries(encoded: bytes) -> dict[str, bytes]:
     is_dict = encoded[:1] in (b"\xde", b"\xdf") or b"\x80" <= encoded[:1] < b"\x90"
     parts = split_parts(encoded) if is_dict else []
     names: list[Any] = [decode(name) for name in parts[::2]]

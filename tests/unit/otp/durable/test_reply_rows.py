@@ -14,8 +14,9 @@ from tests.unit.otp.durable.slow_store import SlowStore
 from zmqcluster.core import current_scheduler
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable import kept_replies, known_keys, reply_generations
-from zmqcluster.otp.durable.once import TOO_LATE, TRY, WINDOW_S
+from zmqcluster.otp.durable.once import TOO_LATE, TRY
 from zmqcluster.otp.durable.reply_generations import SLICE_ROWS, Generations
+from zmqcluster.otp.durable.reply_rows import WINDOW_S
 from zmqcluster.otp.durable.state_format import decode_state, encode_state
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.wall_clock import WallClock

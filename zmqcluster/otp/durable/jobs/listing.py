@@ -11,7 +11,6 @@ from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord, Status, S
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.state_entries import entry_of
-from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 
@@ -23,7 +22,6 @@ __all__ = [
     "job_rows",
     "jobs_in",
     "records_in",
-    "rows_of_job",
     "saved_jobs",
     "with_steps",
 ]
@@ -115,8 +113,3 @@ async def job_rows(reader: RowReader, job_id: str, record: JobRecord) -> AsyncIt
         prefix, end = row_range(job_id)
         async for key, row in reader.scan(JOBS, (prefix, end)):
             yield key[len(prefix) :].decode(errors="surrogatepass"), row
-
-
-def rows_of_job(read: Any, key: Key, life: int, job_id: str, record: JobRecord) -> AsyncIterator[tuple[str, bytes]]:
-    store: Any = current_writer().store
-    return job_rows(RowReader(store, key, life, lambda _, wanted: read(wanted)), job_id, record)
