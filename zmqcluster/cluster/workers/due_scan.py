@@ -57,7 +57,7 @@ class DueScan:
     async def run(self) -> None:
         register(f"zmqcluster.due_scan:{self._waker.kind}")
         scheduler, me, now_s = self._scheduler, current_pid(), self._writer.now_s
-        self._directory.on_new_keys = lambda: scheduler.is_alive(me) and scheduler.deliver(me, NewKeys())
+        self._directory.on_new_keys = lambda: scheduler.deliver(me, NewKeys()) if scheduler.is_alive(me) else None
         scanned_s = now_s()
         next_s, soon_s = scanned_s + SCAN_S, scanned_s + GATHER_S if self._directory.shards_count else math.inf
         while True:

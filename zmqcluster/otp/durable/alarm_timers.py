@@ -123,15 +123,17 @@ class Alarms(DurableTimers):
     def _put(self, name: str, wake_ms: int | None, schedule: Schedule | None) -> None:
         if self._postponed:
             self._postponed.discard(name)
-        if name == self._ringing:
+        if is_ringing := name == self._ringing:
             self._ringing = None
         if self._loaded:
             self._loaded.discard(name)
-        self._size_bytes += _bytes_of(name) * ((wake_ms is not None) - (name in self._saved))
+        saved = self._saved
+        may_be_first = name in saved and not is_ringing and len(saved) <= SEARCHED_MAX
+        self._size_bytes += _bytes_of(name) * ((wake_ms is not None) - (name in saved))
         self._reset(name, wake_ms)
         self._state.put(REPEATS, name, schedule and [wake_ms, *schedule])
-        if self._state.has_begun and ((is_few := len(self._saved) <= SEARCHED_MAX) or wake_ms is not None):
-            self._state.agenda.plan(None if is_few else wake_ms)
+        if self._state.has_begun and (may_be_first or wake_ms is not None):
+            self._state.agenda.plan(None if may_be_first else wake_ms)
 
     # --- attempts
 
@@ -176,9 +178,9 @@ class Alarms(DurableTimers):
 
     def _finish(self, result: Any) -> Any:
         """Remove or advance the alarm after its handler has returned, unless the handler has reset or postponed it."""
-        name, self._ringing = self._ringing, None
+        name = self._ringing
         if self._postponed and name in self._postponed:
-            self._attempted = None
+            self._attempted = self._ringing = None
             self._state.put(MARKS[ALARMS], name, None)
         elif name is not None:
             self._advance(name)

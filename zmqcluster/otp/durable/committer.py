@@ -78,13 +78,14 @@ class Committer(ChangeQueue):
         on_mail, followed: subscribers. They get the committed changes that have letters, and the rows of one key.
     """
 
+    pid: Pid  # of that process
+
     def __init__(
         self, store: Store, awake: Callable[[], Sequence[CommitTracker]], on_problem: Callable[[str], None]
     ) -> None:
         self.store, self.row_store = store, cast("RowStore", store)
         self.clock = wall_clock()
         self.now_s: Callable[[], float] = current_scheduler().loop.time
-        self.pid: Pid | None = None
         self.requests = StoreRequests(store, self.clock.unix_ms, on_problem, self._on_late)
         self._awake = awake
         self._is_woken = False  # whether a Wake is in the mailbox
@@ -167,7 +168,7 @@ class Committer(ChangeQueue):
 
     def wake(self) -> None:
         """Called when there is something to save or to load."""
-        if self.pid is not None and not self._is_woken:
+        if not self._is_woken:
             self._is_woken = True
             send(self.pid, Wake())
 
@@ -203,9 +204,11 @@ class Committer(ChangeQueue):
         if self._loads:
             loads += self._take_independent_loads()
             self._is_loading = bool(loads)
-        await self._load(loads)
-        self._is_loading = False
-        await self._answer_queries()
+        if loads:
+            await self._load(loads)
+            self._is_loading = False
+        if self.queries.has_waiting:
+            await self._answer_queries()
         if self.queued_count or self._loads or self.queries.has_waiting:
             self.wake()
 
@@ -297,8 +300,9 @@ class Committer(ChangeQueue):
 
     def _on_answers(self, batch: ChangeBatch, answers: list[bool | Exception | None]) -> None:
         if self.on_mail is not None and RowChange in map(type, batch.changes):
-            accepted = zip(batch.changes, answers, strict=True)
-            self.on_mail([c for c, answer in accepted if type(c) is RowChange and c.rows.sent and answer is True])
+            sent = zip(batch.changes, answers, strict=True)
+            if mail := [each for each, answer in sent if type(each) is RowChange and each.rows.sent and answer is True]:
+                self.on_mail(mail)
         if answers.count(True) == len(batch.states):
             on_saved_all(batch.states)
             return

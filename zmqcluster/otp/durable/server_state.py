@@ -20,6 +20,7 @@ from zmqcluster.core import (
     current_scheduler,
     exit_first,
     new_pair,
+    put_first,
 )
 from zmqcluster.errors import NotSaved, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
@@ -166,7 +167,8 @@ class ServerState(SavedState):
         self.has_begun = True
         if self.is_stored and self.confirmed_s <= self.writer.forgotten_s:  # it may be the one that was forgotten
             self.check_now()
-        self.writer.orphaned_casts.give(self.store_key)
+        if self.writer.orphaned_casts and (casts := self.writer.orphaned_casts.pop(self.store_key, None)):
+            put_first(casts)
 
     def _begin_features(self) -> None:
         for entry, feature in FEATURES.items():

@@ -18,7 +18,8 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.otp.durable.awake_servers import AWAKE, awake_servers
 from zmqcluster.otp.durable.committer import Committer, Wake
-from zmqcluster.otp.durable.orphaned_casts import OrphanedCasts
+from zmqcluster.otp.durable.lost_casts import lost_casts
+from zmqcluster.otp.durable.orphans import Orphans
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
 from zmqcluster.otp.durable.row_sweep import RowSweep
 from zmqcluster.otp.durable.saved_state import SavedState
@@ -36,6 +37,7 @@ __all__ = ["CHECK_S", "END_S_MAX", "LISTENER", "StateWriter", "current_writer"]
 
 LISTENER = "zmqcluster.store_problems"
 DUPLICATE_ENDED = "duplicate ended"  # message to the listeners of other nodes
+NOT_RESTARTED = "it has crashed, and was not restarted on this node"
 END_S_MAX = 5.0  # longest time that ``forget`` waits for an instance to stop
 
 
@@ -74,7 +76,7 @@ class StateWriter(Committer):
         self._is_duplicate_told = False
         self.forgotten_s = -math.inf  # when this node was last told of a ``forget``
         self.refused: dict[Key, SavedState] = {}  # stale servers until they exit, which is later if they trap exits
-        self.orphaned_casts = OrphanedCasts()
+        self.orphaned_casts = Orphans[object](lambda key, casts: lost_casts().report(*key, len(casts), NOT_RESTARTED))
         finish_before_stop(lambda: not (self.count_work() or self.backlogs))
 
     def count_work(self, kinds: Container[str] | None = None) -> int:

@@ -5,6 +5,10 @@
 
 The node serves after START_S at the latest, with the schema that the store has then. Clients and the hidden nodes of
 commands change nothing.
+
+Release 0.1.0 keeps the schedule of a repeating alarm, but removes the alarm when it has rung, so the worker is never
+due. The repair makes it due, and it resumes its schedule when it starts. Release 0.2 left a marker for each kind with
+repeating alarms. The marker also records a finished search, so one that was killed is repeated by the next node.
 """
 
 from __future__ import annotations
@@ -12,9 +16,12 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from zmqcluster.errors import ConfigError
+from zmqcluster.core import encode
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import ConfigError, DecodeError
+from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, stalled_repeats
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.stalled_alarms import repair_stalled_alarms
+from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import fail_program
@@ -22,6 +29,7 @@ from zmqcluster.runtime.old_nodes import find_old_nodes
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.sql_store import SqlStore
+from zmqcluster.stores.store import Change, Key
 
 __all__ = ["StoreUpgrade", "change_to_upgraded"]
 
@@ -29,6 +37,9 @@ log = logging.getLogger("zmqcluster.durable")
 
 START_S = 2.0  # enough for a small store, which is thus migrated also by a program that ends at once
 RETRY_S = 5.0
+MARKER = "zc.repeats"  # the kind of the markers, whose names are kinds of servers
+SEARCHED = encode({"searched": True})
+AT_ONCE_MS = 1
 BESIDE_OLD_NODES = (
     "{0} runs zmqcluster 0.1.0, and would be locked out of {1!r} if this node migrated it. Stop all nodes of 0.1.0 "
     "first, or upgrade them to 0.2.0. If they use another store, run: python -m zmqcluster upgrade --force"
@@ -102,3 +113,21 @@ async def change_to_upgraded(stores: list[RowStore]) -> list[Stage]:
     if (stage := await store.change_stage(Stage.NEW, Stage.UPGRADED)) is Stage.SHARED:
         stage = await store.change_stage(Stage.SHARED, Stage.UPGRADED)
     return [stage]
+
+
+async def repair_stalled_alarms(writer: Committer, *, is_final: bool) -> None:
+    """``is_final``: release 0.1.0 is locked out, so no later search is needed."""
+    store, me = writer.store, f"repair {current_pid()!r} {current_pid().incarnation}"
+    for kind, marker in [each async for each in store.states(MARKER) if each[1].state != SEARCHED]:
+        async for name, saved in store.states(kind):
+            if _is_stalled(saved.state):  # the change is refused if the worker has started meanwhile
+                await writer.submit(Change(Key(kind, name), me, *saved, AT_ONCE_MS))
+        if is_final:
+            await writer.submit(Change(Key(MARKER, kind), me, marker.revision, marker.version, SEARCHED))
+
+
+def _is_stalled(state: bytes | None) -> bool:
+    try:
+        return bool(stalled_repeats({table: entry_of(state, table) or {} for table in (REPEATS, ALARMS)}))
+    except DecodeError:
+        return False  # its worker cannot start either

@@ -66,7 +66,6 @@ class Sweeper:
                 delay_s = max(CHECK_S, min([now_s - self.used_s, *awake_s]))
         if self._timer is not None:
             cancel_timer(self._timer)
-        assert self._writer.pid is not None
         self._timer = send_after(delay_s, self._writer.pid, CheckDue())
 
     async def run(self) -> None:

@@ -65,7 +65,6 @@ class Enqueuer:
         self._writer = current_writer()
         self._writer.on_mail = on_mail
         pid = self._writer.pid
-        assert pid is not None
         self._sender = Key(SENDER_KIND, pid.node)
         self._life = hash64(f"{pid!r} {pid.incarnation}".encode())  # makes the ids of its letters unique
         self._clock = [0, 0]

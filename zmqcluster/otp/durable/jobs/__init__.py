@@ -1,7 +1,7 @@
 """Jobs: work beside the mailbox of a durable server, which resumes after a loss without repeating finished steps.
 
     a handler ──start──> commit ──> attempt ──step──> commit ──> ... ──returns or raises──> commit of the outcome
-                                       ├── sleeps for long ──> a timer, or the alarm clock ──> next attempt
+                                       ├── sleeps for long ──> the agenda, or the waker ──> next attempt
                                        └── is lost with its worker or node ──> the next instance ──> next attempt
 
 Rule: only the server's handlers change what is stored. An attempt talks only to the instance that runs it, and to that

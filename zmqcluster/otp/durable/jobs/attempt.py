@@ -7,13 +7,13 @@ crashes, the attempt waits without one, and the next instance adopts it: see ser
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, NamedTuple, NoReturn
 
 from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
 from zmqcluster.errors import MailboxFull, NoProcessError, NotSaved, Overloaded, ProcessExit, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.jobs.node_jobs import NodeJobs
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, Status
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -26,6 +26,8 @@ CALL, CAST, SAVE = "@job call", "@job cast", "@job save"
 OVER = Shutdown("the attempt of the job is over")
 RETRY_S = 0.05  # between two tries of a call that the server has not taken
 HELD_CASTS_MAX = 10_000  # while its server restarts
+
+OnExit = Callable[["Attempt"], None]
 
 
 class Pause(NamedTuple):
@@ -62,9 +64,9 @@ class Attempt(UndroppableMessage):
     """
 
     def __init__(
-        self, state: SavedState, node: NodeJobs, job: JobFunction, job_id: str, number: int, origin: bytes | JobRecord
+        self, state: SavedState, on_exit: OnExit, job: JobFunction, job_id: str, number: int, origin: bytes | JobRecord
     ) -> None:
-        self._places = node
+        self._give_up_place = on_exit
         self.function = job
         self.id = job_id
         self.number = number
@@ -82,13 +84,6 @@ class Attempt(UndroppableMessage):
 
     # --- called by its server
 
-    def launch(self) -> None:
-        """Its number is committed."""
-        self._places.count(self.kind, "started" if self.number == 1 else "resumed")
-        if self.state is not None:
-            self.is_launched = self.state.agenda.has_attempted = True
-            self._places.launch(self)
-
     def spawn(self) -> None:
         self._pid = spawn(self.function.run, self)
         at_end(self._pid, Attempt, self._on_exit)
@@ -96,8 +91,9 @@ class Attempt(UndroppableMessage):
     def stop(self) -> None:
         """End the attempt without a word to its server."""
         self.is_over, self.state = True, None
-        self._places.queued.pop(self, None)
-        if self._pid is not None and not self.has_exited:
+        if self._pid is None:
+            self._give_up_place(self)
+        elif not self.has_exited:
             exit(self._pid, Kill() if (process_info(self._pid) or {}).get("trap_exits") else OVER)
 
     def adopt(self, state: SavedState) -> None:
@@ -116,7 +112,7 @@ class Attempt(UndroppableMessage):
         self.is_over = self.has_exited = True
         if self.state is not None:
             send(self.state.pid, self)
-        self._places.on_exit(self)
+        self._give_up_place(self)
 
     # --- called by the job
 

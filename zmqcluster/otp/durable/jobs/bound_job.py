@@ -169,7 +169,7 @@ class BoundJob(Generic[P, R_co]):
         call = self._call(CANCEL, "")
         await (call if job_id is None else call.once(f"{self._method.name} {job_id}"))(self._method.name, job_id)
 
-    def _call(self, name: str, advice: str) -> SavedState:
+    def _call(self, name: str, advice: str) -> Any:
         if self._bind is None:
             raise UsageError(f"this method of the job {self._method.name} is for callers, not for `self`: {advice}")
         return self._bind(name)

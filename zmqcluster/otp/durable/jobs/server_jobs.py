@@ -11,9 +11,8 @@ import logging
 from functools import partial
 from typing import Any
 
-from zmqcluster.core import Scheduler, current_scheduler, hash64
+from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.jobs.attempt import Attempt, JobFunction, Pause, held
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
@@ -33,7 +32,6 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import TIMEOUTS
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Stage
-from zmqcluster.stores.store import Key
 
 __all__ = ["ServerJobs", "check_store"]
 
@@ -41,8 +39,6 @@ log = logging.getLogger("zmqcluster.durable")
 
 JOBS_MAX = 1_000  # unfinished ones of a server
 JOB_BYTES = 896  # memory of a record and an attempt; with ROW_BYTES, a start counts as 1 KiB
-ORPHAN_S = 5.0  # how long attempts wait for the restart of their server
-ORPHANS: NodeKey[dict[Key, list[Attempt]]] = NodeKey("durable.jobs.orphans")
 WAITS = "%s %r: the job %s (%s) waits for a release that can run it: %s"
 LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
 # Positions in the saved list of a JobRecord, which is changed in place.
@@ -137,7 +133,7 @@ class ServerJobs(Feature):
             self._state.agenda.run_first()
 
     def next_due_ms(self) -> int | None:
-        if self._state.is_leaving:
+        if JOBS not in self._state.extra_fields or self._state.is_leaving:
             return None
         times = (entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts)
         return -1 if self._is_new else min(times, default=None)
@@ -193,8 +189,8 @@ class ServerJobs(Feature):
     def _begin_attempt(self, function: JobFunction, job_id: str, number: int, origin: bytes | JobRecord) -> None:
         state = self._state
         writes = state.pending_rows().writes()
-        attempt = self._attempts[job_id] = Attempt(state, self._node_jobs, function, job_id, number, origin)
-        writes.callbacks.append(attempt.launch)
+        attempt = self._attempts[job_id] = Attempt(state, self._node_jobs.on_exit, function, job_id, number, origin)
+        writes.callbacks.append(partial(self._node_jobs.on_committed, attempt))
 
     def _lost(self, job_id: str, entry: Entry, now_ms: int, is_counted: bool) -> Pause:
         state = self._state
@@ -264,13 +260,10 @@ class ServerJobs(Feature):
             else:
                 attempt.stop()
         if orphans:
-            scheduler, key = current_scheduler(), self._state.store_key
-            kept = scheduler.node_local.setdefault(ORPHANS, {}).setdefault(key, [])
-            kept += orphans
-            scheduler.loop.call_later(ORPHAN_S, _stop_orphans, scheduler, key, kept, context=scheduler.context.copy())
+            self._node_jobs.orphans.keep(self._state.store_key, orphans)
 
     def _adopt_orphans(self) -> None:
-        for attempt in current_scheduler().node_local.get(ORPHANS, {}).pop(self._state.store_key, ()):
+        for attempt in self._node_jobs.orphans.pop(self._state.store_key, ()):
             if self.is_current(attempt.id, attempt.number):
                 self._attempts[attempt.id] = attempt
                 attempt.adopt(self._state)
@@ -280,11 +273,3 @@ class ServerJobs(Feature):
 
 def _over(job_id: str, number: int) -> Refusal:
     return Refusal(UsageError(f"attempt {number} of the job {job_id} is over: its call did not run"))
-
-
-def _stop_orphans(scheduler: Scheduler, key: Key, orphans: list[Attempt]) -> None:
-    """Their server has not restarted on this node, unless it has taken them."""
-    table = scheduler.node_local[ORPHANS]
-    if scheduler.process_count and table.get(key) is orphans:  # else the node has stopped, and they with it
-        for attempt in table.pop(key):
-            attempt.stop()

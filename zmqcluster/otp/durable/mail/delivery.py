@@ -131,7 +131,7 @@ class Delivery:
         """Schedule the retry of a letter whose handler has raised, or give up."""
         attempts, problem = self.body.attempts + (not self.is_counted), _text_of(error)
         self.body = self.body._replace(attempts=attempts)
-        if self._state.writer.may_log((self.letter.to.kind, self.body.method, type(error))):
+        if self._state.writer.may_log((self.letter.to.kind, self.body.method, type(error).__name__)):
             log.error(FAILED, *self._about(), attempts, 1 if self.body.error else attempts_max, problem, trace)
         if attempts >= attempts_max or self.body.error:
             self.give_up(error)
