@@ -140,7 +140,7 @@ def test_a_held_step_backs_off_cannot_be_caught_and_lets_the_others_finish():
     class Ledger(zc.GenServer, durable="two releases"):
         count: int = 0
 
-    old_ledgers = zc.Workers(Ledger)
+    old_ledgers = zc.Workers(Ledger, shards=8)
 
     class Ledger(zc.GenServer, durable="two releases"):
         count: int = 0
@@ -171,7 +171,7 @@ def test_a_held_step_backs_off_cannot_be_caught_and_lets_the_others_finish():
         async def checkout(order):
             await asyncio.gather(zc.step("reserve", reserve), zc.step("pay", pay))
 
-    ledgers, orders = zc.Workers(Ledger), zc.Workers(Order)
+    ledgers, orders = zc.Workers(Ledger, shards=8), zc.Workers(Order)
     with running(old_ledgers, orders) as cluster:
         cluster.run_on("a", lambda: old_ledgers.start("x"))
         cluster.run_on("a", orders["x"].place)

@@ -85,7 +85,7 @@ class Waker:
     def __init__(self, kind: str) -> None:
         self.kind = kind
         self.starter: WorkerStarter | None = None
-        self.starts_max = 0
+        self.starts_max = self._due_count = 0
         self.has_workers = False
         self.sent_count = self.parked_count = 0
         self.inboxes = InboxScan(kind, self._on_inboxes)
@@ -240,10 +240,11 @@ class Waker:
     # --- starts
 
     async def start(self, name: str) -> bool:
-        """Have a worker started, and wait until there is room for another. Return False if the node is overloaded."""
+        """Have a worker started; after each batch, wait for its turn. Return False if the node is overloaded."""
         self._queue_start(name, NO_HINT)
         self._start_next()
-        while len(self._unstarted) >= self.starts_max:
+        self._due_count += 1
+        while not self._due_count % self.starts_max and name in self._unstarted:  # hints may keep the queue full
             await asyncio.sleep(ROOM_PAUSE_S)
         return not self._is_overloaded
 
