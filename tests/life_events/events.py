@@ -125,22 +125,20 @@ def long_partition(life: Life) -> None:
 
 @event(Fate.CONTESTED)
 def partition_with_calls_on_both_sides(life: Life) -> None:
-    async def keep_touching(host: str) -> None:
+    async def keep_touching() -> None:
         while life.left_s > -30:
             with suppress(zc.ClusterError):
                 await life.worker.touch()
-                writers.append(host)
             await asyncio.sleep(2)
 
-    writers: list[str] = []
     life.begin()
     life.until_due_in(DETECTION_S + 1)
     split(life)
     for host in HOSTS:
-        life.cluster.spawn(host, keep_touching, host)
+        life.cluster.spawn(host, keep_touching)
         life.run(1)
     life.run(40)
-    assert sum(one != following for one, following in pairwise(writers)) > 10
+    assert life.Owner.starts.count(KEY) >= 8, "the instances have not superseded each other"
     life.cluster.heal()
     life.until_nothing_is_stored(BACKOFF_S_MAX)
 

@@ -11,11 +11,13 @@ import zmqcluster as zc
 def define_owner(kind: str, idle_s: float | None) -> Any:
     class Owner(zc.GenServer):
         sleep_after_s: ClassVar = idle_s
+        starts: ClassVar[list[str]] = []  # the key of each instance
         touches: int = 0
         key = ""
 
         def init(self) -> Any:
             self.key = zc.own_key()
+            self.starts.append(self.key)
             return super().init()
 
         @zc.call

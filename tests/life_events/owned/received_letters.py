@@ -15,7 +15,7 @@ class ReceivedLetters(Attributes):
         Fate.STOPPED_IN_COMMIT | Fate.LOST_IN_COMMIT: Outcome(BOTH, 1, NOTHING),
         Fate.MOVED_IN_HANDLER | Fate.STOPPED_IN_HANDLER: Outcome(BOTH, 1, NOTHING),
         Fate.LOST_IN_HANDLER | Fate.RESTORED: Outcome(BOTH, 2, NOTHING),
-        Fate.DOUBLED | Fate.DOUBLED_IN_HANDLER: Outcome(BOTH, Between(1, 3), NOTHING),
+        Fate.DOUBLED | Fate.DOUBLED_IN_HANDLER: Outcome(BOTH, Between(1, 4), NOTHING),  # nobody yields to the first two
         Fate.CONTESTED: Outcome(BOTH, Between(1, 12), NOTHING),
         Fate.FORGOTTEN | Fate.FORGOTTEN_BY_COMMAND: Outcome(SECOND, 1, NOTHING),
         Fate.FORGOTTEN_UNREACHABLE: Outcome(SECOND, Between(1, 3), NOTHING),

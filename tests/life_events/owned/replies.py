@@ -5,7 +5,7 @@ Seen: the caller's answer. In the end both calls are repeated, and exactly those
 
 import zmqcluster as zc
 from tests.life_events.owned.attributes import Attributes
-from tests.life_events.promises import BOTH, FIRST, NOTHING, SECOND, Between, Fate, Outcome
+from tests.life_events.promises import BOTH, FIRST, SECOND, Between, Fate, Outcome
 
 
 class Replies(Attributes):
