@@ -88,7 +88,7 @@ def ask(url: str, method: str, *arguments: object):
 def test_a_commit_that_cannot_succeed_fails_alone(url, setup, cause, monkeypatch) -> None:
     monkeypatch.setattr(batch, "WORK_S", 600.0 if "ALTER ROLE" in setup else 0.4)
     monkeypatch.setattr(store_requests, "LATE_S", 0.1)
-    monkeypatch.setattr(store_requests, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(store_requests, "GRACE_S", 0.2)
     sql(url, setup)
 
     async def main() -> None:
@@ -109,7 +109,7 @@ def test_a_commit_that_cannot_succeed_fails_alone(url, setup, cause, monkeypatch
 def test_a_locked_row_delays_only_its_worker_and_loses_no_cast(url, monkeypatch) -> None:
     monkeypatch.setattr("zmqcluster.stores.postgres.store.LOCK_MS", 100)
     monkeypatch.setattr(store_requests, "LATE_S", 0.1)
-    monkeypatch.setattr(store_requests, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(store_requests, "GRACE_S", 0.2)
 
     async def main() -> None:
         purses = zc.Workers(Purse)

@@ -1,6 +1,6 @@
 """ChangeBatch: the changes of one request to the store, through all of its retries. It adds two rules to the store's.
 
-- A refusal proves that a change is not saved only if it answers the first attempt. After any other, an earlier attempt
+- A refusal proves that a change is not saved only if it answers the first try. After any other, an earlier try
   may have been committed, and another instance may have built on it.
 - A store accepts everybody for a key without a row, and it removes old tombstones. An instance that the store has not
   confirmed for UNCONFIRMED_S may have missed its tombstone, so it is refused if its row is gone.
@@ -32,11 +32,11 @@ class ChangeBatch:
         self._now_s = now_s
         self.states = states
         self.changes = changes
-        self.has_failed = False  # an attempt to save has raised
+        self.has_failed = False  # a try to save has raised
         self.has_lost_answer = False  # one has timed out, lost its connection, or was interrupted
 
     def part(self, position: int, after: ChangeBatch | None) -> ChangeBatch:
-        """Return a batch for further attempts to save one change: ``after`` with that change added, or a new one."""
+        """Return a batch for further tries to save one change: ``after`` with that change added, or a new one."""
         part = after or ChangeBatch(self._store, self._now_s, [], [])
         part.states.append(self.states[position])
         part.changes.append(self.changes[position])
@@ -45,7 +45,7 @@ class ChangeBatch:
         return part
 
     async def save(self, changes: list[Change]) -> list[bool | RowLocked | None]:
-        """As ``Store.save``. None is the answer to a refused change that an earlier attempt may have saved.
+        """As ``Store.save``. None is the answer to a refused change that an earlier try may have saved.
 
         RowLocked is the answer to a single change, and is raised for several.
         """

@@ -21,7 +21,7 @@ class FencedDeletion:
     def __init__(self, instance: SavedState) -> None:
         self._instance = instance
         self._found = Saved(0, 0, None)
-        self._tombstone: Change | None = None  # from its first attempt on
+        self._tombstone: Change | None = None  # from its first try on
 
     async def run(self) -> Saved | None:
         """Return what was saved before; None if the instance is stale, and stops."""

@@ -15,7 +15,7 @@ from zmqcluster.otp.durable.change_batch import ChangeBatch
 
 __all__ = ["LockedChanges"]
 
-RETRY_S = 0.25  # all servers wait while an attempt fails, which takes PostgreSQL 20 ms
+RETRY_S = 0.25  # all servers wait while a try fails, which takes PostgreSQL 20 ms
 
 
 class LockedChanges:
@@ -44,7 +44,7 @@ class LockedChanges:
         self._timer = self._timer or asyncio.get_running_loop().call_later(RETRY_S, self._on_timer)
 
     def defers(self, key: Hashable, ask_again: Callable[[], object]) -> bool:
-        """Return whether a change of ``key`` is kept. If so, ``ask_again`` is called before its next attempt."""
+        """Return whether a change of ``key`` is kept. If so, ``ask_again`` is called before its next try."""
         if key in self._batches:
             self._deferred.setdefault(key, []).append(ask_again)
         return key in self._batches

@@ -35,8 +35,8 @@ SLOW_S = 5.0  # a slower request is logged as a warning
 LATE_S = 1.0  # a slower request is named in timeout errors, and makes backlogged servers refuse calls
 OUTAGE_MS = 5_000  # minimum time between two log lines about outages: a flapping store fails every other request
 HEARD_S_MAX = 15.0  # how long a problem reported by another node is valid; that node repeats it at each retry
-PATIENCE_S = 2.0  # for which a request that times out is retried at least, though all others wait
-IMPATIENT_S = 10.0  # after a row was given up, others get no such time: many may be locked together
+GRACE_S = 2.0  # for which a request that times out is retried at least, though all others wait
+FAIL_FAST_S = 10.0  # after a row was given up, others get no such time: many may be locked together
 SINGLES_MAX = 32  # a timeout takes far longer than an answer, so a request is split into many parts at once
 PROBE = Key("zc.probes", "store")  # it never has a state
 
@@ -50,7 +50,7 @@ class StoreRequests:
 
     Args:
         unix_ms: returns the present time.
-        on_problem: called with ``problem()`` after each failed attempt.
+        on_problem: called with ``problem()`` after each failed try.
         on_late: called with True every LATE_S while a request has no answer, then once with False.
     """
 
@@ -67,7 +67,7 @@ class StoreRequests:
         self._on_late = on_late
         self._timer: asyncio.TimerHandle | None = None  # runs while a request has no answer
         self._is_late = False
-        self._late_count = 0  # how often the timer has fired during the current attempt
+        self._late_count = 0  # how often the timer has fired during the current try
         self._asked_ms: int | None = None  # when the request began that has no answer yet
         self._failure = ""
         self._logged = RateLimit()  # of what the store refuses
@@ -76,7 +76,7 @@ class StoreRequests:
         self._heard: dict[str, tuple[int, str]] = {}  # by node: when it reported a problem, and the text
         self._breaker = RequestBreaker()
         self._suspect_since_s = 0.0  # the start of the open request, or the last sign of an outage since
-        self._impatient_until_s = -math.inf
+        self._fail_fast_until_s = -math.inf
 
     def problem(self) -> str:
         """Return a sentence on which store fails, since when and why, as seen by any node; "" if none fails."""
@@ -156,7 +156,7 @@ class StoreRequests:
                     return problem
                 self._on_failure(problem, began_ms)
                 faults_count = faults_count + 1 if await self._is_at_fault(problem) else 0
-                if (faults_count and len(rows) > 1) or (faults_count > 1 and self._has_waited(PATIENCE_S)):
+                if (faults_count and len(rows) > 1) or (faults_count > 1 and self._has_waited(GRACE_S)):
                     self._on_success()
                     return problem
                 await asyncio.sleep(0 if faults_count == 1 else pause_s)
@@ -191,11 +191,11 @@ class StoreRequests:
         return await self._store.save([Change(keys[0], f"probe {self._unix_ms()}", found.revision, 1, None)])
 
     def _has_waited(self, wait_s: float) -> bool:
-        return _now_s() >= self._suspect_since_s + wait_s or _now_s() < self._impatient_until_s
+        return _now_s() >= self._suspect_since_s + wait_s or _now_s() < self._fail_fast_until_s
 
     def _give_up(self, request: Request[R, T], row: R, cause: str) -> StoreTimeout:
         now_s, (sort, key) = _now_s(), _subject(request, row)
-        self._impatient_until_s = now_s + IMPATIENT_S
+        self._fail_fast_until_s = now_s + FAIL_FAST_S
         self._breaker.on_timeout((sort, key), cause, now_s - self._suspect_since_s, now_s)
         if self._logged.allows(cause, self._unix_ms()):
             server = f" for {key.kind} {key.name!r}" if isinstance(key, Key) else ""
