@@ -29,18 +29,15 @@ def chunks(first: int, count: int) -> dict[str, range | list[int]]:
 
 @pytest.fixture
 def quiet() -> Iterator[None]:
-    """Switch logging off: formatting the thousands of warnings about faults takes a third of the time."""
+    """Switch logging off: formatting the thousands of warnings about faults takes a third of the time.
+
+    Also collect garbage less often, because nearly all objects of a run live until its end.
+    """
+    thresholds = gc.get_threshold()
+    gc.set_threshold(100_000)
     logging.disable(logging.CRITICAL)
     yield
     logging.disable(logging.NOTSET)
-
-
-@pytest.fixture
-def few_collections() -> Iterator[None]:
-    """Collect garbage about once for each run of a campaign, whose objects nearly all live until its end."""
-    thresholds = gc.get_threshold()
-    gc.set_threshold(100_000)
-    yield
     gc.set_threshold(*thresholds)
 
 

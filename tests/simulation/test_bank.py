@@ -12,7 +12,7 @@ from tests.simulation.bank_faults import Bank
 
 SEEDS_PER_BUG = 200  # at most
 
-pytestmark = pytest.mark.usefixtures("quiet", "few_collections")
+pytestmark = pytest.mark.usefixtures("quiet")
 
 
 def test_faults_then_money_is_constant_and_each_letter_counts_once(seeds: Iterable[int]) -> None:

@@ -16,7 +16,7 @@ from zmqcluster.otp.durable.pending_rows import PendingRows
 SEEDS_PER_BUG = 200  # at most
 SEEDS_STEP = 10  # a run takes four nodes and a long virtual time, so CI takes every tenth seed
 
-pytestmark = pytest.mark.usefixtures("quiet", "few_collections")
+pytestmark = pytest.mark.usefixtures("quiet")
 
 
 def test_faults_then_each_reader_has_each_item_once_and_in_order() -> None:

@@ -12,7 +12,7 @@ from tests.simulation.job_faults import Jobs
 
 SEEDS_PER_BUG = 200  # at most
 
-pytestmark = pytest.mark.usefixtures("quiet", "few_collections")
+pytestmark = pytest.mark.usefixtures("quiet")
 
 
 def test_faults_then_each_step_is_recorded_once_and_nothing_is_left(seeds: Sequence[int]) -> None:

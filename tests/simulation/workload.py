@@ -19,7 +19,8 @@ from zmqcluster.testing.simulated_store import Commit
 
 __all__ = ["Workload"]
 
-BURSTS_MAX = 40  # of calls
+BURSTS_COUNT = 2  # of calls in the run without faults, over whose commits the faults are spread
+BURSTS_MAX = 40
 PAUSES_S = (0.005, 0.02, 0.05, 0.1, 0.2, 0.8)
 IDLE_S = 2.5  # the workers go to sleep, some with work that is not due yet
 IDLE_SHARE = 0.05
@@ -122,7 +123,7 @@ class Workload:
     async def scenario(self) -> None:
         """It ends with a kill: no later call makes up for the hints, timers and pushes that the node takes with it."""
         self._is_calling, faults = True, self.faults
-        for _ in range(BURSTS_MAX):
+        for _ in range(BURSTS_MAX if faults.planned else BURSTS_COUNT):
             if self.awake and [each.kind for each in faults.active] == ["stop_after_lost_answer"]:
                 self.call_through_stop(self.chance.choice(self.awake))
                 await asyncio.sleep(1.0)
@@ -130,7 +131,7 @@ class Workload:
                 self.call_some()
                 await self._pause()
             self.check()
-            if len(faults.begun) == len(faults.planned) and not faults.active:
+            if len(faults.begun) == len(faults.planned) > 0 and not faults.active:
                 break
         if faults.planned:
             self.call_some()

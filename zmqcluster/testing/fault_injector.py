@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import TypeVar
 
+from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
 from zmqcluster.testing.fault_plan import Fault
 from zmqcluster.testing.scenario_run import ScenarioRun
 from zmqcluster.testing.simulated_store import Commit, CommitFault, Failure
@@ -22,6 +24,7 @@ Steps = Generator[Wait, None, T]
 
 HUNG_S = 30.0  # until a request without an answer times out
 RECONNECT_S = 1.5  # after that, so that a successor can commit before the retry arrives
+JOIN_ROUND_TRIP_MS = 100  # so that workers move within a second of a join, while they are still busy
 SHOWN_KEYS_MAX = 3
 
 
@@ -56,6 +59,8 @@ class FaultInjector:
                     if (name == fault.nodes[0]) == (fault.size > 0):
                         self._simulation.set_clock(name, abs(fault.size))
         absent = [fault.nodes[0] for fault in self.planned if fault.kind == "join"]
+        if absent:
+            self._simulation.timing = replace(self._simulation.timing, round_trip_ms=JOIN_ROUND_TRIP_MS)
         return [name for name in self._simulation.names if name not in absent]
 
     def begin(self) -> None:
@@ -198,7 +203,9 @@ class FaultInjector:
     def join(self, fault: Fault) -> Steps[None]:
         yield lambda: self.commits_count >= fault.commits_count
         self._report(fault, f"{fault.nodes[0]} joins the cluster, so that workers may move")
+        self.active.append(fault)
         self._start(fault.nodes[0])
+        yield (STABLE_DIGESTS + 2) * self._simulation.timing.digest_ms / 1000
 
     def freeze(self, fault: Fault) -> Steps[None]:
         yield from self._pause(fault, "{} is frozen for {}", self._simulation.stall)

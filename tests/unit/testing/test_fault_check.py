@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.support.layouts import both_layouts
+from tests.support.layouts import both_layouts, node_of, with_shards
 from tests.unit.testing.faulty_programs import DAY_S, accounts, check_mail, check_transfer, sent, users
 from zmqcluster.testing import FaultRun, check_faults
 from zmqcluster.testing.fault_plan import WEIGHTS, faults_of
@@ -86,6 +86,22 @@ def test_default_seeds_have_every_kind_of_fault() -> None:
     check_transfer("on_commit", setup=runs.append)
     assert {fault.kind for run in runs for fault, _ in run.faults.begun} == {*WEIGHTS, "clock", "lossy_store"}
     assert not any(run.interruption for run in runs)
+
+
+def test_join_moves_workers() -> None:
+    seed = next(seed for seed in range(2_000) if [each.kind for each in faults_of(seed, "abc", 1)] == ["join"])
+    keys, moved = [str(number) for number in range(12)], []
+
+    async def homes() -> list[str | None]:
+        await asyncio.gather(*(accounts[key].deposit(1) for key in keys))
+        return [node_of(accounts, key) for key in keys]
+
+    async def invariant(before: list[str | None]) -> None:
+        moved.append(await homes() != before)
+
+    with with_shards(8):
+        check_faults(homes, accounts, invariant=invariant, seeds=[seed], kill_at_commits=False)
+    assert moved == [False, True]
 
 
 def test_failure_is_shrunk_and_its_line_replays_it(monkeypatch: pytest.MonkeyPatch) -> None:
