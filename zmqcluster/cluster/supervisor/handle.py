@@ -17,7 +17,7 @@ A child that exits is restarted on its node according to its ``restart``. After 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, TypeVar, TypeVarTuple, Unpack, cast, overload
@@ -73,7 +73,7 @@ from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import Via, is_alive, monitor, receive, spawn
 
-__all__ = ["ChildState", "ClusterSupervisor"]
+__all__ = ["ChildState", "ClusterSupervisor", "start_each"]
 
 if TYPE_CHECKING:
     from zmqcluster.otp.server.start_types import Init  # pyright: ignore[reportMissingModuleSource]
@@ -275,21 +275,11 @@ class ClusterSupervisor:
         """
         await let_others_run(current_scheduler())  # there may be no children to wait for
         found: dict[str, S] = {}
-        problems: list[Exception] = []
-        waiting = iter(children.items())
 
-        async def ensure_next() -> None:
-            for child_id, args in waiting:
-                via = None if name is None else name(child_id)
-                try:
-                    found[child_id] = await self.ensure(child_id, cast(Any, server), *args, name=via, **options)
-                except Exception as problem:
-                    problem.add_note(f"child {child_id!r}")
-                    problems.append(problem)
+        async def ensure(child_id: str, via: Via | None) -> None:
+            found[child_id] = await self.ensure(child_id, cast(Any, server), *children[child_id], name=via, **options)
 
-        await asyncio.gather(*(ensure_next() for _ in range(min(CALLS_MAX, len(children)))))
-        if problems:
-            raise ExceptionGroup(f"{len(problems)} of {len(children)} children did not start", problems)
+        await start_each(lambda child_id: ensure(child_id, None if name is None else name(child_id)), children)
         return {child_id: found[child_id] for child_id in children}
 
     async def terminate(self, child_id: str, *, timeout_s: float = 5.0) -> bool:
@@ -498,6 +488,25 @@ def _is_behind(found: object, pid: Pid, supervisor: ReplicatedSupervisor) -> boo
     if isinstance(found, Pid):
         return found != pid and found.node not in supervisor.members.accepting
     return found is None
+
+
+async def start_each(start: Callable[[str], Awaitable[object]], ids: Collection[str]) -> None:
+    """Await ``start`` for each id, many at a time. Raises as ``ClusterSupervisor.start_many``."""
+    problems: list[Exception] = []
+    waiting = iter(ids)
+
+    async def start_next() -> None:
+        for child_id in waiting:
+            starting = start(child_id)  # an error here is the caller's, not the child's
+            try:
+                await starting
+            except Exception as problem:
+                problem.add_note(f"child {child_id!r}")
+                problems.append(problem)
+
+    await asyncio.gather(*(start_next() for _ in range(min(CALLS_MAX, len(ids)))))
+    if problems:
+        raise ExceptionGroup(f"{len(problems)} of {len(ids)} children did not start", problems)
 
 
 async def _wait_for_name(name: Via, child_id: str, pid: Pid, supervisor: ReplicatedSupervisor) -> None:

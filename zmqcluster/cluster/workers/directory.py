@@ -69,7 +69,7 @@ class Directory(WorkerLookup):
         if self.in_use != (shards, former):
             shards_before, self.in_use = self.in_use[0], (shards, former)
             layouts = [self.layout_for(each) for each in (*former, shards)]
-            self.layout = SwitchingLayout(self.starter, layouts, holder_of) if former else layouts[-1]
+            self.layout = SwitchingLayout(self.starter.named, layouts, holder_of) if former else layouts[-1]
             has_begun, has_ended = former and shards != shards_before, not former and shards == shards_before
             if has_begun or has_ended:  # else a joining node learns the layout, and may not have met the hosts yet
                 self.on_new_keys()

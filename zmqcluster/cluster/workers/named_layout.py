@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
 from typing import Any
 
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES
-from zmqcluster.cluster.supervisor.handle import CALLS_MAX, ClusterSupervisor, ManyOptions
+from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.workers.remote_start import start_remotely
 from zmqcluster.core import current_scheduler
 from zmqcluster.ids import Pid
@@ -19,9 +16,9 @@ from zmqcluster.protocol.replication.keys import encode_key
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.store import Key
 
-__all__ = ["START_S_MAX", "NamedLayout", "check_reachable", "start_each"]
+__all__ = ["START_S_MAX", "NamedLayout", "check_reachable"]
 
-START_S_MAX = 5.0  # timeout of one attempt to start a worker, unless ``timeout_s`` is an option
+START_S_MAX = 5.0  # timeout of one try to start a worker, unless ``timeout_s`` is an option
 
 
 class NamedLayout:
@@ -53,43 +50,17 @@ class NamedLayout:
         return None if pid is None else pid.node
 
     async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
-        name, attempt_s = RegistryVia(self._kind, key), self._options.get("timeout_s", timeout_s)
+        name, try_s = RegistryVia(self._kind, key), self._options.get("timeout_s", timeout_s)
         if node().is_client():
-            await start_remotely(name, key, attempt_s)
+            await start_remotely(name, key, try_s)
         else:
             await check_reachable(self._kind, key, timeout_s)
-            options: Any = {**self._options, "timeout_s": attempt_s, "name": name}
+            options: Any = {**self._options, "timeout_s": try_s, "name": name}
             await self._supervisor.ensure(key, self._server, **options)
         return self.find(key)
-
-    async def start_many(self, keys: Iterable[str]) -> None:
-        if node().is_client():
-            await start_each(self.start, keys)
-            return
-        name = partial(RegistryVia, self._kind)
-        await self._supervisor.start_many(self._server, dict.fromkeys(keys, ()), name=name, **self._options)
 
 
 async def check_reachable(kind: str, key: str, timeout_s: float) -> None:
     """Raise StateUnreachable if the state is in the memory of nodes that cannot be reached."""
     if (check := getattr(node().store, "check_reachable", None)) is not None:
         await check(Key(kind, key), timeout_s)
-
-
-async def start_each(start: Callable[[str, float], Awaitable[object]], keys: Iterable[str]) -> None:
-    """Call ``start`` for each key, many at a time. Raises as ``ClusterSupervisor.start_many``."""
-    unique = list(dict.fromkeys(keys))
-    problems: list[Exception] = []
-    waiting = iter(unique)
-
-    async def start_next() -> None:
-        for key in waiting:
-            try:
-                await start(key, START_S_MAX)
-            except Exception as problem:
-                problem.add_note(f"child {key!r}")
-                problems.append(problem)
-
-    await asyncio.gather(*(start_next() for _ in unique[:CALLS_MAX]))
-    if problems:
-        raise ExceptionGroup(f"{len(problems)} of {len(unique)} children did not start", problems)

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
-from zmqcluster.cluster.workers.named_layout import START_S_MAX, NamedLayout, start_each
+from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions, start_each
+from zmqcluster.cluster.workers.named_layout import START_S_MAX, NamedLayout
 from zmqcluster.cluster.workers.via import DIRECTORIES, Layout, LayoutChanged, WorkerVia
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import CallTimeout
 from zmqcluster.ids import Pid
+from zmqcluster.runtime.current_node import node
 
 __all__ = ["SHUTDOWN_S", "WorkerStarter"]
 
@@ -51,13 +54,16 @@ class WorkerStarter:
                 raise CallTimeout(WorkerVia(self.kind, key), timeout_s)
 
     async def start_many(self, keys: Iterable[str]) -> None:
-        keys = list(keys)
-        try:
-            await self.layout.start_many(keys)
-        except ExceptionGroup as group:
-            if group.subgroup(LayoutChanged) is None:
-                raise
-            await start_each(self.start, keys)
+        children = dict.fromkeys(keys, ())
+        if self.layout is self.named and not node().is_client():
+            name = partial(RegistryVia, self.kind)
+            try:
+                await self.supervisor.start_many(self.server, children, name=name, **self.options)
+                return
+            except ExceptionGroup as group:
+                if group.subgroup(LayoutChanged) is None:
+                    raise
+        await start_each(self.start, children)
 
     def limit_of_wait(self, timeout_s: float | None) -> float | None:
         """Return how long a call with this timeout may wait for its worker to start."""

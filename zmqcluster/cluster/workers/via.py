@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Protocol
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
@@ -45,9 +44,6 @@ class Layout(Protocol):
 
         With ``lazily`` it may return None as soon as ``whereis`` has a place at which a message starts the worker.
         """
-
-    async def start_many(self, keys: Iterable[str]) -> None:
-        """Start these workers. Raises as ``ClusterSupervisor.start_many``."""
 
 
 class HasLayout(Protocol):

@@ -7,7 +7,6 @@ after a refused message, for several casts, and by ``Workers.start``.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
 from contextlib import suppress
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
@@ -16,7 +15,7 @@ from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.make_spec import checked_id
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX, shard_id
-from zmqcluster.cluster.workers.named_layout import check_reachable, start_each
+from zmqcluster.cluster.workers.named_layout import check_reachable
 from zmqcluster.cluster.workers.remote_start import start_remotely
 from zmqcluster.cluster.workers.route import PAUSES_S
 from zmqcluster.cluster.workers.shards.ids import address_prefix, shard_of
@@ -187,6 +186,3 @@ class ShardedLayout:
             shutdown_s=SHARD_SHUTDOWN_S,
             timeout_s=timeout_s,
         )
-
-    async def start_many(self, keys: Iterable[str]) -> None:
-        await start_each(self.start, keys)

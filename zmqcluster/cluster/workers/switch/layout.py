@@ -6,12 +6,10 @@ the records of the cluster supervisor instead: see ``holder_of`` in server.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
-from zmqcluster.cluster.workers.named_layout import start_each
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
-from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Layout, Place
 from zmqcluster.ids import Pid
 
@@ -22,6 +20,7 @@ class SwitchingLayout:
     """See ``Layout``.
 
     Args:
+        named: the layout without shards.
         layouts: the former ones, and last the new one.
         holder_of: returns the number of shards of the layout that may start a key; None if none may yet.
     """
@@ -29,8 +28,8 @@ class SwitchingLayout:
     shards = -1
     tables = None  # see ShardedLayout
 
-    def __init__(self, starter: WorkerStarter, layouts: list[Layout], holder_of: Callable[[str], int | None]) -> None:
-        self._starter = starter
+    def __init__(self, named: Layout, layouts: list[Layout], holder_of: Callable[[str], int | None]) -> None:
+        self._named = named
         self._new = layouts[-1]
         self._sharded = [layout for layout in layouts if isinstance(layout, ShardedLayout)]
         self._holder_of = holder_of
@@ -39,8 +38,8 @@ class SwitchingLayout:
         """Return the layout in which a sender looks for this key."""
         if key.startswith(SHARD_PREFIX):
             return self._sharded[-1]  # which refuses it; the registry has a shard under this name
-        if self._starter.named.find(key) is not None:
-            return self._starter.named
+        if self._named.find(key) is not None:
+            return self._named
         return next((layout for layout in self._sharded if layout.node_of(key) is not None), self._new)
 
     def whereis(self, key: str) -> Place | None:
@@ -64,9 +63,6 @@ class SwitchingLayout:
 
     async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
         layout = self.layout_of(key)
-        if layout is self._starter.named and (pid := layout.find(key)) is not None:
+        if layout is self._named and (pid := layout.find(key)) is not None:
             return pid  # it may be no child, but a worker that still drains after its shard has ended
         return await layout.start(key, timeout_s)
-
-    async def start_many(self, keys: Iterable[str]) -> None:
-        await start_each(self._starter.start, keys)
