@@ -14,7 +14,7 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from zmqcluster import _core
 from zmqcluster.cluster.supervisor import waiting_starts
-from zmqcluster.cluster.workers import send_budget, start_slots
+from zmqcluster.cluster.workers import route, send_budget
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.shards import local_shards
 from zmqcluster.otp.durable import staleness
@@ -242,8 +242,8 @@ def test_casts_outlast_refused_starts(world: World, monkeypatch) -> None:
 
 @only_without_shards
 def test_few_routes_ask_for_a_start_at_a_time(world: World, monkeypatch) -> None:
-    monkeypatch.setattr(start_slots, "FIRST_MAX", 20)
-    monkeypatch.setattr(start_slots, "RETRIES_MAX", 5)
+    monkeypatch.setattr(route, "FIRST_STARTS_MAX", 20)
+    monkeypatch.setattr(route, "RETRIED_STARTS_MAX", 5)
     start, asking, counts = carts._starter.start, set(), []
 
     async def counted_start(key: str, *, lazily: bool = False) -> None:

@@ -189,7 +189,7 @@ async def _call(
         raise UsageError(f"{starter.server.__name__}.{name} was not called: {error}") from None
     if isinstance(method, CastMethod):
         await starter.start(key.name, limit_s)  # so that the caller learns of a worker that cannot start
-        current_send_queue().cast(via, starter.start, name, arguments, keywords)
+        current_send_queue().cast(via, starter, name, arguments, keywords)
         return {}
     reply = await WorkerCall(starter, method.bind(via)).within(limit_s)(*arguments, **keywords)
     return {"reply": encode_noted(reply)[0]}

@@ -165,7 +165,7 @@ class CallRetries:
         turn = scheduler.promise(via, left_s)
         sent: list[tuple[Place, Any]] = []
         as_caller = with_this_sender(lambda place: sent.append((place, self._send_to(place))))
-        route = current_send_queue().route(via, self._starter.start)
+        route = current_send_queue().route(via, self._starter)
         try:
             await route.wait_for_turn(Outgoing(self._number, as_caller, contextvars.copy_context(), turn), self._ended)
         except BaseException as error:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from asyncio import CancelledError
+from functools import partial
 from typing import Any
 
 from zmqcluster.cluster.registry.via import RegistryVia
@@ -28,24 +29,10 @@ from zmqcluster.runtime.overload import report_overload
 
 __all__ = ["start_for_call"]
 
-QUEUES: NodeKey[dict[tuple[str, str | None], HostQueue]] = NodeKey("workers.start_queues")  # by kind and host
+QUEUES: NodeKey[dict[tuple[str, str | None], StartQueue]] = NodeKey("workers.start_queues")  # by kind and host
 WATCHED_QUEUE_MIN = 8  # in a shorter queue a start is late for a reason of its own
 WATCHES_MAX = 3  # requests for a start whose call has timed out
 TIMER_ERROR_S = 0.005  # a timeout may come so much earlier than the clock of the loop says
-
-
-class HostQueue(StartQueue):
-    """The starts that this node has asked of one host. It exists while there are any."""
-
-    def __init__(self, kind: str, host: str | None) -> None:
-        super().__init__(kind)
-        self._name = kind, host
-        self._queues = current_scheduler().node_local.setdefault(QUEUES, {})
-        self._queues[self._name] = self
-
-    def _on_idle(self) -> None:
-        if self._queues.get(self._name) is self:
-            del self._queues[self._name]
 
 
 class CallTicket(Ticket):
@@ -71,9 +58,9 @@ async def start_for_call(starter: WorkerStarter, key: str, timeout_s: float | No
     scheduler, is_client = current_scheduler(), node().is_client()
     supervisor: Any = scheduler.node_local.get(SUPERVISORS[starter.supervisor.scope])
     host = None if supervisor is None else supervisor.selection.chosen(key)
-    queue = scheduler.node_local.get(QUEUES, {}).get((starter.kind, host))
-    if queue is None:
-        queue = HostQueue(starter.kind, host)
+    queues, name = scheduler.node_local.setdefault(QUEUES, {}), (starter.kind, host)
+    if (queue := queues.get(name)) is None:
+        queue = queues[name] = StartQueue(starter.kind, on_idle=partial(queues.pop, name))
     elif ahead_count := queue.refuses(limit_s):
         raise Overloaded(WorkerVia(starter.kind, key), timeout_s, ahead_count, SLOW_STARTS_CAUSE)
     ticket, left_s = CallTicket(limit_s), limit_s

@@ -42,7 +42,7 @@ class WorkerHandle:
     def _cast(self, method: CastMethod[...], /, *arguments: Any, **keywords: Any) -> None:
         starter = self._starter
         via = WorkerVia(starter.kind, self._key)
-        current_send_queue().cast(via, starter.start, method.name, arguments, keywords)
+        current_send_queue().cast(via, starter, method.name, arguments, keywords)
 
     def __repr__(self) -> str:
         return f"Workers({self._starter.server.__name__})[{self._key!r}]"

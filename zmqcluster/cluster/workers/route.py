@@ -18,11 +18,11 @@ import asyncio
 import contextvars
 import copy
 from collections import Counter, OrderedDict
-from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from zmqcluster.cluster.workers.send_budget import CAST_BYTES, SendBudget
-from zmqcluster.cluster.workers.start_slots import StartSlots
+from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Place, WorkerVia, node_at
 from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import Call, current_scheduler, is_exiting
@@ -45,29 +45,37 @@ from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 
-__all__ = ["MAYBE_DONE", "NOT_DONE", "PAUSES_S", "Outgoing", "Start", "WorkerRoute"]
+__all__ = ["MAYBE_DONE", "NOT_DONE", "PAUSES_S", "Outgoing", "StartSlots", "WorkerRoute"]
 
 NOT_DONE = (NoProcessError, NotRegistered, NotSaved, NoMember)  # errors of a call that had no effect
 MAYBE_DONE = (NoConnectionError, CallTimeout)
-PAUSES_S = (0.0, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)  # backoff between attempts
+PAUSES_S = (0.0, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)  # backoff between tries
 BUSY_PAUSE_S = 0.002  # while the connection is busy
 SENT_MAX = 256  # queued casts that may be in flight at once: each crash returns all of them to the queue
 SENT_BYTES_MAX = 8 * 1024 * 1024  # of large unconfirmed casts, by ``bytes_of``: they must not fill the worker's node
 SMALL_BYTES_MAX = 2 * CAST_BYTES  # the budget alone limits such casts
-REFUSED_PAUSE_S = 0.5  # between two attempts to start a worker whose node is overloaded
+REFUSED_PAUSE_S = 0.5  # between two tries to start a worker whose node is overloaded
+FIRST_STARTS_MAX, RETRIED_STARTS_MAX = 1_000, 256
 
 
-class Start(Protocol):
-    """See ``WorkerStarter.start``."""
+class StartSlots:
+    """Limit on concurrent requests to start workers of one kind.
 
-    def __call__(self, key: str, *, lazily: bool = ...) -> Awaitable[Pid | None]: ...
+    After an outage thousands of routes have casts. If all asked at once, their requests would time out in the
+    supervisor's mailbox, and their retries would keep it full. A route whose last request has timed out, or was
+    refused, takes one of ``retries``, so new routes do not wait behind it.
+    """
+
+    def __init__(self) -> None:
+        self.first = asyncio.Semaphore(FIRST_STARTS_MAX)
+        self.retries = asyncio.Semaphore(RETRIED_STARTS_MAX)
 
 
 class Outgoing(NamedTuple):
     """A cast or a call that may have to wait.
 
     Attributes:
-        number: sequence number on this node, assigned at the first attempt.
+        number: sequence number on this node, assigned at the first try.
         send: sends it to a pid, as its sender. Returns the call, or the receipt.
         turn: for a call, the promise that it has been sent.
         size_bytes: the memory of a cast, see send_budget.py.
@@ -84,14 +92,13 @@ class WorkerRoute:
     """The queue of one node for one worker. It exists as long as it has messages.
 
     Args:
-        start: starts the worker, given its key.
         on_change: called with the route and the change of ``casts_count``, even if that is 0.
     """
 
     def __init__(
         self,
         via: WorkerVia,
-        start: Start,
+        starter: WorkerStarter,
         on_change: Callable[[WorkerRoute, int], None],
         budget: SendBudget,
         slots: StartSlots,
@@ -102,7 +109,7 @@ class WorkerRoute:
         self._budget = budget
         self._slots = slots
         self._is_start_late = False
-        self._start = start
+        self._starter = starter
         self._on_change = on_change
         self._waiting: OrderedDict[int, Outgoing] = OrderedDict()  # by number
         self._is_sorted = True
@@ -114,7 +121,7 @@ class WorkerRoute:
         self._is_pumping = False
         self._answered: asyncio.Future[None] | None = None  # done when at most ``_awaited_count`` are unconfirmed
         self._awaited_count = 0
-        self._tries_count = 0  # attempts to start the worker since it last took a message
+        self._tries_count = 0  # tries to start the worker since it last took a message
         self._lost: Counter[tuple[str, bool]] | None = None  # by reason and whether it is certain; not reported yet
         self._no_member: NoMember | None = None  # why the last start failed
 
@@ -312,7 +319,7 @@ class WorkerRoute:
             try:
                 if self._waiting:
                     may_use_address = not self.casts_count and self._ended is None and self._tries_count == 1
-                    self._found = await self._start(self.via.key, lazily=may_use_address)
+                    self._found = await self._starter.start(self.via.key, lazily=may_use_address)
                     if type(self._ended) is tuple:  # its shard takes messages again
                         self._ended = None
             except Overloaded as error:

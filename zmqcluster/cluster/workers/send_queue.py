@@ -9,9 +9,9 @@ from collections import Counter, defaultdict
 from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.workers.route import Outgoing, Start, WorkerRoute
+from zmqcluster.cluster.workers.route import Outgoing, StartSlots, WorkerRoute
 from zmqcluster.cluster.workers.send_budget import CAST_BYTES, SendBudget, bytes_of
-from zmqcluster.cluster.workers.start_slots import StartSlots
+from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Place, WorkerVia
 from zmqcluster.core import (
     cast_with_receipt,
@@ -43,7 +43,7 @@ class SendQueue:
     """Finds and removes the routes, and counts their casts.
 
     Attributes:
-        numbers: sequence numbers of messages, in the order of their first attempts.
+        numbers: sequence numbers of messages, in the order of their first tries.
         closed: the kinds whose ``Workers`` have stopped on this node.
     """
 
@@ -63,15 +63,15 @@ class SendQueue:
         self._stamp = max(self._stamp + 1, int((scheduler.loop.time() if scheduler.virtual else time.time()) * 1e6))
         return self._stamp
 
-    def route(self, via: WorkerVia, start: Start) -> WorkerRoute:
+    def route(self, via: WorkerVia, starter: WorkerStarter) -> WorkerRoute:
         """Return the route to a worker; the caller must give it a message at once."""
         route = self.routes.get(via)
         if route is None:
-            route = self.routes[via] = WorkerRoute(via, start, self._on_change, self.budget, self._slots[via.scope])
+            route = self.routes[via] = WorkerRoute(via, starter, self._on_change, self.budget, self._slots[via.scope])
         return route
 
     def cast(
-        self, via: WorkerVia, start: Start, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
+        self, via: WorkerVia, starter: WorkerStarter, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
     ) -> None:
         """Cast to a worker. The arguments are copied, because the cast may be sent later, or again.
 
@@ -87,7 +87,7 @@ class SendQueue:
         pid, size_bytes = via.whereis(), CAST_BYTES + bytes_of(arguments, keywords)
         send = partial(_send_cast, method, copy_arguments(arguments), copy_keywords(keywords))
         outgoing = Outgoing(next(self.numbers), with_this_sender(send), contextvars.copy_context(), None, size_bytes)
-        route = self.route(via, start)
+        route = self.route(via, starter)
         route.cast(outgoing, pid)
         if budget.casts_bytes > budget.free_bytes:
             budget.throttle(route, pid if isinstance(pid, Pid) else None)

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from itertools import chain
 
 from zmqcluster.cluster.workers.start_times import StartTimes
@@ -60,15 +61,16 @@ class Ticket:
 
 
 class StartQueue:
-    """The starts of one kind of workers on one node.
+    """The starts of one kind of workers on one node. It is idle when nothing waits, and nothing was refused lately.
 
     Attributes:
         is_long: whether starts wait for each other, as of the last check.
     """
 
-    def __init__(self, kind: str) -> None:
+    def __init__(self, kind: str, on_idle: Callable[[], object] = lambda: None) -> None:
         self.is_long = False
         self._kind = kind
+        self._on_idle = on_idle
         self._scheduler = current_scheduler()
         self._time = self._scheduler.loop.time
         self._rule = AdmissionRule()
@@ -208,6 +210,3 @@ class StartQueue:
 
     def _set_long(self, is_long: bool) -> None:
         self.is_long = is_long
-
-    def _on_idle(self) -> None:
-        """Nothing waits, and nothing has been refused lately."""
