@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 
 import zmqcluster as zc
 from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.shards.ids import shard_of
+from zmqcluster.cluster.workers.shards.layout import shard_of
 from zmqcluster.testing import SimulatedStore, Simulation
 
 KIND = "test/sharded"
@@ -94,5 +94,5 @@ def key_on(cluster: Simulation, name: str, prefix: str = "x", workers: Any = met
     """Return a key that was never used, and whose shard runs on this node."""
     cluster.run_on(name, lambda: workers.start_many(KEYS))
     cluster.run_ms(100)
-    numbers = cluster.at(name, lambda: directory_of(KIND).sharded(SHARDS).numbers_here())
+    numbers = cluster.at(name, lambda: sorted(directory_of(KIND).sharded(SHARDS).local.pids))
     return next(key for number in itertools.count() if shard_of(key := f"{prefix}{number}", SHARDS) in numbers)

@@ -30,8 +30,7 @@ from zmqcluster.cluster.workers.call_retries import CallRetries
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.shards import local_shards
-from zmqcluster.cluster.workers.shards.ids import address_prefix, shard_of
-from zmqcluster.cluster.workers.shards.layout import ShardedLayout
+from zmqcluster.cluster.workers.shards.layout import ShardedLayout, address_prefix, shard_of
 from zmqcluster.core import STATE_WRITER, encode
 from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.testing import Simulation

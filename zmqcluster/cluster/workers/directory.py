@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import cast
+from typing import Any, cast
 
 from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.cluster.workers.send_queue import current_send_queue
-from zmqcluster.cluster.workers.shards.address import Addresses
-from zmqcluster.cluster.workers.shards.layout import ShardedLayout
+from zmqcluster.cluster.workers.shards.layout import ShardedLayout, address_prefix
 from zmqcluster.cluster.workers.shards.local_shards import LocalShards
+from zmqcluster.cluster.workers.shards.worker_start import WorkerStart
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.switch.layout import SwitchingLayout
 from zmqcluster.cluster.workers.via import DIRECTORIES, Layout
@@ -52,9 +52,7 @@ class Directory(WorkerLookup):
         self._sharded: dict[int, ShardedLayout] = {}  # by the number of shards
         self.in_use: tuple[int, tuple[int, ...]] = shards, ()
         self.layout: Layout = self.layout_for(shards)
-
-    def open(self) -> None:
-        self._scheduler.node_local[DIRECTORIES[self.starter.kind]] = self
+        self._scheduler.node_local[DIRECTORIES[starter.kind]] = self
 
     def close(self) -> None:
         node_local, key = self._scheduler.node_local, DIRECTORIES[self.starter.kind]
@@ -95,8 +93,9 @@ class Directory(WorkerLookup):
     def sharded(self, shards: int) -> ShardedLayout:
         """Return the layout with this number of shards, whether or not it is in force."""
         if shards not in self._sharded:
-            self._sharded[shards] = ShardedLayout(self.starter, shards)
-            Addresses.of(self._scheduler).add(self.starter.kind, self)
+            addresses = self._scheduler.addresses = self._scheduler.addresses or Addresses()
+            addresses.add(self.starter.kind, self)
+            self._sharded[shards] = ShardedLayout(self.starter, LocalShards(self.starter, shards, addresses.starts))
         return self._sharded[shards]
 
     @property
@@ -112,7 +111,7 @@ class Directory(WorkerLookup):
     @property
     def has_leaving(self) -> bool:
         """Whether workers still drain after their shard has stopped."""
-        return any(layout.local.has_leaving for layout in self._sharded.values())
+        return any(layout.local.leaving for layout in self._sharded.values())
 
     def stop_finishing(self, reason: object) -> None:
         """See ``LocalShards.stop_finishing``."""
@@ -141,3 +140,48 @@ class Directory(WorkerLookup):
     def on_end(self, key: str, pid: Pid, reason: object) -> None:
         for layout in self._sharded.values():
             layout.local.on_end(key, pid, reason)
+
+
+class Addresses:
+    """The hook of the core for workers in shards, which have neither a registered name nor a link.
+
+    It calls ``find`` for a peer's message to a name that no process has; after None, a call fails with NoProcessError.
+    It calls ``on_end`` when a durable server has ended.
+
+    Attributes:
+        starts: the workers of all kinds whose ``init`` has not returned yet.
+    """
+
+    def __init__(self) -> None:
+        self.starts: dict[Pid, WorkerStart] = {}
+        self._by_prefix: dict[str, Directory] = {}
+        self._by_kind: dict[str, Directory] = {}
+
+    def add(self, kind: str, directory: Directory) -> None:
+        self._by_prefix[address_prefix(kind)] = self._by_kind[kind] = directory
+
+    def find(self, name: str) -> Pid | None:
+        prefix, _, key = name.partition("/")
+        directory = self._by_prefix.get(prefix)
+        return None if directory is None or not key else directory.on_message(key)
+
+    def refuses(self, name: str, timeout_s: float) -> int:
+        """Return the number of starts ahead, if a call would start this worker too late; else 0."""
+        prefix, _, key = name.partition("/")
+        directory = self._by_prefix.get(prefix)
+        return 0 if directory is None else directory.refuses(key, timeout_s)
+
+    def running(self, name: str) -> Pid | None:
+        """As ``find``, but start nothing."""
+        prefix, _, key = name.partition("/")
+        directory = self._by_prefix.get(prefix)
+        return None if directory is None else directory.layout.find(key)
+
+    def on_end(self, server: Any, pid: Pid, reason: object) -> Exception | None:
+        """Return the error for the calls in the mailbox, if this is a worker that has failed to start."""
+        if (start := self.starts.pop(pid, None)) is not None:
+            return start.on_end(pid, reason)
+        state = getattr(server, "_saved", None)
+        if state is not None and (directory := self._by_kind.get(state.store_key.kind)) is not None:
+            directory.on_end(state.store_key.name, pid, reason)
+        return None

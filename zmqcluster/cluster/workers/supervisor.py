@@ -59,7 +59,6 @@ class WorkersSupervisor(Supervisor):
         kind = starter.kind
         self._kind, self._scope, self._limit_s = kind, starter.supervisor.scope, starter.shutdown_s
         directory = self._directory = Directory(starter, shards)
-        directory.open()
         at_end(current_pid(), Directory, lambda _: directory.close())
         queue = current_send_queue()
         at_end(current_pid(), type(queue), lambda _: queue.abandon(kind))  # if ``terminate`` is cut short

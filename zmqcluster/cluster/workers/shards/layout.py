@@ -18,7 +18,6 @@ from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX,
 from zmqcluster.cluster.workers.named_layout import check_reachable
 from zmqcluster.cluster.workers.remote_start import start_remotely
 from zmqcluster.cluster.workers.route import PAUSES_S
-from zmqcluster.cluster.workers.shards.ids import address_prefix, shard_of
 from zmqcluster.cluster.workers.shards.local_shards import LocalShards
 from zmqcluster.cluster.workers.shards.shard import Shard
 from zmqcluster.cluster.workers.shards.warm_up import WarmUp
@@ -26,6 +25,7 @@ from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import Place
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import (
+    WORKER_PREFIX,
     CallTimeout,
     ConfigError,
     NameTimeout,
@@ -39,24 +39,30 @@ from zmqcluster.protocol.replication.entries import PID
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 
-__all__ = ["ShardedLayout"]
+__all__ = ["ShardedLayout", "address_prefix", "shard_of"]
 
 SHARD_SHUTDOWN_S = 60.0  # a shard limits the time of its workers itself, but it may have very many to stop
-PAUSE_S_MAX = 0.05  # between two attempts while a shard moves, or an earlier instance drains
+PAUSE_S_MAX = 0.05  # between two tries while a shard moves, or an earlier instance drains
 MOVE_S = 0.1  # the longest wait for a shard that fails over, moves or restarts, before the supervisor is asked
 
 
+def shard_of(key: str, count: int) -> int:
+    """Return the number of a key's shard. This and the addresses are part of the wire format."""
+    return hash64(key) % count
+
+
+def address_prefix(kind: str) -> str:
+    """The address of a worker is this prefix, a slash, and its key. The prefix has no slash."""
+    return WORKER_PREFIX + kind.replace("%", "%25").replace("/", "%2F")
+
+
 class ShardedLayout:
-    """See ``Layout``.
+    """See ``Layout``."""
 
-    Attributes:
-        tables: see ``LocalShards``.
-    """
-
-    def __init__(self, starter: WorkerStarter, shards: int) -> None:
-        self.shards = shards
-        self.local = LocalShards(starter, shards)
-        self.tables = self.local.tables
+    def __init__(self, starter: WorkerStarter, local: LocalShards) -> None:
+        self.shards = shards = len(local.tables)
+        self.local = local
+        self.tables = local.tables
         self._starter = starter
         self._kind = starter.kind
         self._registry = REGISTRIES[starter.kind]
@@ -69,13 +75,6 @@ class ShardedLayout:
 
     def shard_of(self, key: str) -> int:
         return shard_of(key, self.shards)
-
-    def is_here(self, key: str) -> bool:
-        """Whether the shard of a key is open on this node."""
-        return self.tables[self.shard_of(key)] is not None
-
-    def numbers_here(self) -> list[int]:
-        return sorted(self.local.pids)
 
     def whereis(self, key: str) -> Place | None:
         number = hash64(key) % self.shards
@@ -99,10 +98,7 @@ class ShardedLayout:
         return self._starter.named.find(key)
 
     def node_of(self, key: str) -> str | None:
-        return self.node_of_shard(self.shard_of(key))
-
-    def node_of_shard(self, number: int) -> str | None:
-        shard = self._pid_of(number)
+        shard = self._pid_of(self.shard_of(key))
         return None if shard is None else shard.node
 
     def _pid_of(self, number: int) -> Pid | None:

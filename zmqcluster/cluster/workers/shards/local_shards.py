@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from zmqcluster.cluster.registry.via import RegistryVia
@@ -27,7 +26,6 @@ from zmqcluster.cluster.supervisor.loading_children import RELOAD_S
 from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.supervisor.waiting_starts import LATE_MAX, WAITING_MAX
-from zmqcluster.cluster.workers.shards.address import Addresses
 from zmqcluster.cluster.workers.shards.init_pacing import InitPacing
 from zmqcluster.cluster.workers.shards.restarts import WorkerRestarts
 from zmqcluster.cluster.workers.shards.worker_start import ShardsQueue, WorkerStart
@@ -58,9 +56,11 @@ class LocalShards:
         pids: the processes of the open shards, by number.
     """
 
-    def __init__(self, starter: WorkerStarter, count: int) -> None:
+    def __init__(self, starter: WorkerStarter, count: int, starts: dict[Pid, WorkerStart]) -> None:
         self.tables: list[Table | None] = [None] * count
         self.pids: dict[int, Pid] = {}
+        self.leaving: dict[int, Table] = {}  # the workers of closed shards; no table is empty
+        self.starts = starts  # see ``Addresses``
         self.queue: StartQueue = ShardsQueue(starter.kind)
         self.pacing = InitPacing()
         self._count = count
@@ -68,21 +68,15 @@ class LocalShards:
         self._behaviour = starter.server._behaviour_table()
         self._registry = REGISTRIES[starter.kind]
         self._scheduler = current_scheduler()
-        self._starts = Addresses.of(self._scheduler).starts
         self._awake = awake_servers(starter.kind)
         self._restarts = WorkerRestarts(starter)
-        self._leaving: dict[int, Table] = {}  # the workers of closed shards; no table is empty
-        self._finishing: dict[Pid, Pid] = {}  # those of them without an exit signal, each with its former shard
+        self._finishing: dict[Pid, Pid] = {}  # those of ``leaving`` without an exit signal, each with its former shard
         self._departures = Departures(f"Workers of {starter.kind!r}", self._depart)
         self._paused: set[str] = set()  # keys that wait for their restart
 
     @property
     def workers_count(self) -> int:
-        return sum(len(table or ()) for table in (*self.tables, *self._leaving.values()))
-
-    @property
-    def has_leaving(self) -> bool:
-        return bool(self._leaving)
+        return sum(len(table or ()) for table in (*self.tables, *self.leaving.values()))
 
     # --- workers
 
@@ -102,7 +96,7 @@ class LocalShards:
             start = WorkerStart(self, self._starter.server, key)
             shard = self.pids[number]
             pid = self._scheduler.start_server(self._behaviour, start.server, start.initialise(), parent=shard)
-            table[key], self._starts[pid], start.ticket.pid = pid, start, pid
+            table[key], self.starts[pid], start.ticket.pid = pid, start, pid
             self.queue.add(start.ticket)
         return pid
 
@@ -111,18 +105,15 @@ class LocalShards:
         table = self.tables[hash64(key) % self._count]
         return 0 if table is None or key in table else self.queue.refuses(timeout_s)
 
-    def is_starting(self, pid: Pid) -> bool:
-        return pid in self._starts
-
     def _may_start(self, number: int, key: str) -> bool:
         names = self._scheduler.node_local.get(self._registry)
-        if names is None or key in names.view or key in self._paused or key in self._leaving.get(number, ()):
+        if names is None or key in names.view or key in self._paused or key in self.leaving.get(number, ()):
             return False
-        return not key.startswith(SHARD_PREFIX) and (len(self._starts) < LATE_MAX or not self._is_full())
+        return not key.startswith(SHARD_PREFIX) and (len(self.starts) < LATE_MAX or not self._is_full())
 
     def _is_full(self) -> bool:
         writer = self._scheduler.node_local.get(STATE_WRITER)
-        return len(self._starts) >= (LATE_MAX if writer is not None and writer.is_late else WAITING_MAX)
+        return len(self.starts) >= (LATE_MAX if writer is not None and writer.is_late else WAITING_MAX)
 
     def refusal(self) -> Overloaded | None:
         """Return the error for a start, if too many workers of this node wait for their states."""
@@ -130,12 +121,10 @@ class LocalShards:
             return None
         problem = current_writer().problem().rstrip(".") or "it is slow"
         report_overload(self._scheduler, "store_backlog", self._starter.kind)
-        return Overloaded(
-            self._starter.kind, None, len(self._starts), f"too many starts wait for the store ({problem})"
-        )
+        return Overloaded(self._starter.kind, None, len(self.starts), f"too many starts wait for the store ({problem})")
 
     def on_started(self, key: str, pid: Pid) -> None:
-        del self._starts[pid]
+        del self.starts[pid]
         table = self.tables[hash64(key) % self._count]
         if table is not None and key in table:
             table[key] = pid  # the object that its state has too
@@ -159,13 +148,13 @@ class LocalShards:
         if table is not None and table.get(key) == pid:
             del table[key]
             return self._scheduler.is_alive(self.pids[number])
-        table = self._leaving.get(number)
+        table = self.leaving.get(number)
         if table is not None and table.get(key) == pid:
             del table[key]
             self._finishing.pop(pid, None)
             self._departures.discard(pid)
             if not table:
-                del self._leaving[number]
+                del self.leaving[number]
         return False
 
     def _pause(self, key: str, pause_s: float, then: Callable[[str], None]) -> None:
@@ -176,7 +165,7 @@ class LocalShards:
     def _restart(self, key: str) -> None:
         self._paused.discard(key)
         pid = self.find_or_start(key)
-        if pid is not None and isinstance(start := self._starts.get(pid), WorkerStart):
+        if pid is not None and (start := self.starts.get(pid)) is not None:
             start.is_restart = True
 
     def _later(self, delay_s: float, function: Callable[..., None], *arguments: Any) -> None:
@@ -211,7 +200,7 @@ class LocalShards:
         del self.pids[number]
         self._awake.count_shards(-1)
         if table:
-            self._leaving.setdefault(number, {}).update(table)
+            self.leaving.setdefault(number, {}).update(table)
         return table
 
     async def close(self, number: int, shard: Pid, reason: object) -> None:
@@ -228,11 +217,11 @@ class LocalShards:
                         self._scheduler.exit(shard, pid, reason)
                 del workers[:STOPS_AT_ONCE]
                 await self._scheduler.spawn_task(_do_nothing())  # it runs after them; ``sleep(0)`` would overtake
-            await wait_until(lambda: number not in self._leaving, min(GRACE_S, self._starter.shutdown_s))
+            await wait_until(lambda: number not in self.leaving, min(GRACE_S, self._starter.shutdown_s))
         finally:
             for _, pid in workers:  # the shard was killed
                 self._scheduler.exit(shard, pid, Kill())
-            if busy := {key: pid for key, pid in self._leaving.get(number, {}).items() if table.get(key) == pid}:
+            if busy := {key: pid for key, pid in self.leaving.get(number, {}).items() if table.get(key) == pid}:
                 self._limit_drain(shard, [pid for pid in busy.values() if pid not in self._finishing], GRACE_S)
                 self._register(busy)
 
@@ -255,13 +244,10 @@ class LocalShards:
             for pid in pids:
                 step(pid)
 
-        delay_s, kill = -used_s, partial(self._kill_worker, shard)
-        for share, step in zip(DRAIN_SHARES, (hurry_drain, end_drain, kill), strict=True):
+        delay_s, steps = -used_s, (hurry_drain, end_drain, lambda pid: self._scheduler.exit(shard, pid, Kill()))
+        for share, step in zip(DRAIN_SHARES, steps, strict=True):
             delay_s += share * self._starter.shutdown_s
             self._later(max(delay_s, 0.0), for_each, step)
-
-    def _kill_worker(self, shard: Pid, pid: Pid) -> None:
-        self._scheduler.exit(shard, pid, Kill())
 
     def _register(self, busy: Table) -> None:
         """Publish the names before the shard's exit is, so that its next node has them first."""

@@ -49,7 +49,7 @@ class Shard(GenServer):
         if pid is None and (refusal := self._local.refusal()) is not None:
             caller().fail(refusal)  # a Refusal would turn it into a timeout
             return NoReply()
-        return pid, pid is not None and self._local.is_starting(pid)
+        return pid, pid in self._local.starts
 
     def unlisted_count(self) -> int:
         """Return the number of its workers, which a supervision tree shows in place of them."""

@@ -44,7 +44,7 @@ class SwitchingLayout:
 
     def whereis(self, key: str) -> Place | None:
         layout = self.layout_of(key)
-        is_here = isinstance(layout, ShardedLayout) and layout.is_here(key)
+        is_here = isinstance(layout, ShardedLayout) and layout.shard_of(key) in layout.local.pids
         return self.on_message(key) if is_here else layout.whereis(key)
 
     def on_message(self, key: str) -> Pid | None:

@@ -27,7 +27,7 @@ from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, sha
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import RetryLater, StartProcess, SupervisorHello
 from zmqcluster.cluster.supervisor.server import NO_REPLY, Ensure, HostOptions, SupervisorServer
 from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.shards.ids import shard_of
+from zmqcluster.cluster.workers.shards.layout import shard_of
 from zmqcluster.cluster.workers.switch.former_children import FormerChildren
 from zmqcluster.cluster.workers.switch.protocol.agreement import LayoutAgreement, LayoutReport
 from zmqcluster.cluster.workers.via import LayoutChanged
