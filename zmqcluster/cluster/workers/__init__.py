@@ -17,10 +17,11 @@ from inspect import signature
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
 
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
+from zmqcluster.cluster.supervisor.make_spec import ChildSettings
+from zmqcluster.cluster.supervisor.protocol.placement import Affinity, OnLabels
 from zmqcluster.cluster.workers.follow.publisher import publisher_specs
 from zmqcluster.cluster.workers.handle import handle_template
 from zmqcluster.cluster.workers.mail.relay import PREFIX
-from zmqcluster.cluster.workers.shards.options import check_shards
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
 from zmqcluster.cluster.workers.switch.server import LayoutServer
@@ -31,10 +32,11 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
 
-__all__ = ["Workers"]
+__all__ = ["SHARDS_MAX", "Workers"]
 
 S = TypeVar("S", bound=GenServer)
 
+SHARDS_MAX = 65_536  # every node has a record and a name of each shard
 WOKEN_MAX = 1_000  # workers that the waker starts at the same time
 CLASS_SETTINGS = ("sleep_after_s", "once_window_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
 
@@ -80,10 +82,9 @@ class Workers(HandleSource, Generic[S]):
         self.names = WorkerNames(server._durable.kind)
         self.supervisor = supervisor or ClusterSupervisor(server._durable.kind)
         self.shards = shards
+        self._starter = WorkerStarter(server, self.supervisor, options, max_awake)
         if shards is not None:
-            check_shards(shards, server, self.supervisor, options)
-        self._starter = WorkerStarter(server, self.supervisor, options)
-        self._starter.max_awake = max_awake
+            _check_shards(shards, self._starter)
         super().__init__(handle_template(self._starter))
 
     def child_spec(self) -> ChildSpec:
@@ -129,6 +130,22 @@ class Workers(HandleSource, Generic[S]):
 
     def __repr__(self) -> str:
         return f"Workers({self.server.__name__})"
+
+
+def _check_shards(shards: object, starter: WorkerStarter) -> None:
+    """Raise ConfigError unless these workers can run in shards. ``ensure`` never sees their options."""
+    if type(shards) is not int or not 1 <= shards <= SHARDS_MAX:
+        raise ConfigError(f"shards is None, or an int from 1 to {SHARDS_MAX}, such as 1024; not {shards!r}")
+    placement: object = starter.supervisor.distribution
+    while placement is not None:
+        if isinstance(placement, Affinity) or (isinstance(placement, OnLabels) and placement.depends_on_child):
+            raise ConfigError(
+                f"{placement!r} places each worker by its key, but with shards= a worker runs on the node of its "
+                'shard. Remove shards=, or give all workers the same labels: OnLabels("gpu")'
+            )
+        placement = getattr(placement, "among", None)
+    server = starter.server
+    ChildSettings(server.__name__, server, starter.restart, starter.shutdown_s, *starter.restart_limit)
 
 
 def _unknown_option(server: type[GenServer], kind: str, option: str) -> str:

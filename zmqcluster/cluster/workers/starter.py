@@ -16,22 +16,26 @@ from zmqcluster.errors import CallTimeout
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.current_node import node
 
-__all__ = ["SHUTDOWN_S", "WorkerStarter"]
+__all__ = ["WorkerStarter"]
 
-SHUTDOWN_S = 5.0  # the default of ``ClusterSupervisor.ensure``
+SHUTDOWN_S, MAX_RESTARTS, MAX_SECONDS = 5.0, 3, 5.0  # the defaults of ``ClusterSupervisor.ensure``
 CHANGED_PAUSE_S = 0.005  # before a start is retried in another layout
 
 
 class WorkerStarter:
     """``options`` are those of ``ClusterSupervisor.ensure``. The nodes of a simulation share this object."""
 
-    def __init__(self, server: type[Any], supervisor: ClusterSupervisor, options: ManyOptions) -> None:
+    def __init__(
+        self, server: type[Any], supervisor: ClusterSupervisor, options: ManyOptions, max_awake: int | None
+    ) -> None:
         self.server = server
         self.kind: str = server._durable.kind
         self.supervisor = supervisor
-        self.options: ManyOptions = {"restart": "transient", **options}
+        self.options = options.copy()
+        self.restart = self.options.setdefault("restart", "transient")
+        self.restart_limit = options.get("max_restarts", MAX_RESTARTS), options.get("max_seconds", MAX_SECONDS)
         self.shutdown_s = options.get("shutdown_s", SHUTDOWN_S)
-        self.max_awake: int | None = None
+        self.max_awake = max_awake
         self.named = NamedLayout(server, supervisor, self.options)
         self.directory_key = DIRECTORIES[self.kind]
 

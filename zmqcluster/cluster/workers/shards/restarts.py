@@ -12,11 +12,10 @@ from zmqcluster.exits import Superseded
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.protocol.restart_policy import restarts, with_restart
 
-__all__ = ["MAX_RESTARTS", "MAX_SECONDS", "WorkerRestarts"]
+__all__ = ["WorkerRestarts"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
-MAX_RESTARTS, MAX_SECONDS = 3, 5.0  # the defaults of ``ClusterSupervisor.ensure``
 FAILED = "%s: child %r has failed, it exceeded its restart limit and will start again at the next call: %r"
 
 
@@ -24,11 +23,9 @@ class WorkerRestarts:
     """Remembers only the workers that have crashed recently."""
 
     def __init__(self, starter: WorkerStarter) -> None:
-        options = starter.options
         self._name = PREFIX + starter.supervisor.scope
-        self._restart = options.get("restart", "transient")
-        self._max_restarts = options.get("max_restarts", MAX_RESTARTS)
-        self._window_s = options.get("max_seconds", MAX_SECONDS)
+        self._restart = starter.restart
+        self._max_restarts, self._window_s = starter.restart_limit
         self._backoff = starter.supervisor.backoff
         self._scheduler = current_scheduler()
         # By key, the least recent first: the times of its restarts, its last pause, and when that ended.
