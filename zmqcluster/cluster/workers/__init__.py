@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.supervisor.make_spec import ChildSettings
 from zmqcluster.cluster.supervisor.protocol.placement import Affinity, OnLabels
-from zmqcluster.cluster.workers.follow.publisher import publisher_specs
+from zmqcluster.cluster.workers.follow.publisher import PUBLISHER, Publisher, names_of_logs
 from zmqcluster.cluster.workers.handle import handle_template
 from zmqcluster.cluster.workers.mail.relay import PREFIX
 from zmqcluster.cluster.workers.starter import WorkerStarter
@@ -92,7 +92,9 @@ class Workers(HandleSource, Generic[S]):
         replica = self.supervisor.child_spec(revives=True)
         replica = replace(replica, server=LayoutServer, args=(*replica.args, self.names.scope))
         children = [self.names, replica, waker]
-        return self._spec(children + publisher_specs(self.server))
+        if names_of_logs(self.server):
+            children.append(ChildSpec("Publisher", Publisher, (self.names.scope,), name=PUBLISHER + self.names.scope))
+        return self._spec(children)
 
     def client_spec(self) -> ChildSpec:
         """Return the child spec for the node of ``zc.client``, which needs only the names of the workers."""

@@ -10,7 +10,7 @@ from itertools import count
 
 from zmqcluster.cluster.workers.follow.feed import Feed
 from zmqcluster.cluster.workers.follow.log_pages import Address
-from zmqcluster.cluster.workers.follow.publisher import FOLLOWER, PUBLISHER, Push, bytes_of, nodes_that_follow, tell
+from zmqcluster.cluster.workers.follow.publisher import FOLLOWER, PUBLISHER, Push, bytes_of, tell
 from zmqcluster.cluster.workers.follow.read_queue import ReadQueue
 from zmqcluster.core import LocalMessage, current_scheduler
 from zmqcluster.core import self as current_pid
@@ -137,7 +137,7 @@ class Follower:
     def _announce(self, removed: list[Address]) -> None:
         """Tell the publishers what has changed. One that has missed a message is told everything."""
         added, self._added = self._added, []
-        for peer in nodes_that_follow() if self.feeds and not self._scheduler.has_left else ():
+        for peer in node().nodes("this", "connected") if self.feeds and not self._scheduler.has_left else ():
             is_all = peer not in self._informed
             if is_all or added or removed:
                 self._informed.pop(peer, None)

@@ -22,7 +22,6 @@ from zmqcluster.core import Call, Down, NoReply, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import LinkBusy, NotRegistered
 from zmqcluster.ids import Pid
-from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.stored_format import heads_of
 from zmqcluster.otp.durable.saved_state import SavedState
@@ -33,18 +32,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import monitor, send, spawn
 from zmqcluster.stores.store import Key
 
-__all__ = [
-    "FOLLOWER",
-    "PUBLISHER",
-    "READ_S_MAX",
-    "Publisher",
-    "Push",
-    "bytes_of",
-    "names_of_logs",
-    "nodes_that_follow",
-    "publisher_specs",
-    "tell",
-]
+__all__ = ["FOLLOWER", "PUBLISHER", "READ_S_MAX", "Publisher", "Push", "bytes_of", "names_of_logs", "tell"]
 
 PUBLISHER, FOLLOWER = "zmqcluster.publisher:", "zmqcluster.follower:"  # and the kind: the names of the processes
 PUSH_BYTES_MAX = 1024 * 1024  # to one node in one turn of the event loop
@@ -56,17 +44,6 @@ Push = tuple[Address, Pid, int, int, list[bytes]]
 
 def names_of_logs(server: type[Any]) -> list[str]:
     return [name for name, attribute in server._durable.collections.items() if attribute.cls is Log]
-
-
-def publisher_specs(server: type[Any]) -> list[ChildSpec]:
-    """Return the further children of the ``Workers`` of a class: none, unless it has a Log."""
-    kind = server._durable.kind
-    return [ChildSpec("Publisher", Publisher, (kind,), name=PUBLISHER + kind)] if names_of_logs(server) else []
-
-
-def nodes_that_follow() -> list[str]:
-    """Return this node, and the connected ones of a release that has Logs."""
-    return [current_scheduler().node, *filter(is_connected, node().nodes("connected"))]
 
 
 def tell(name: str, peer: str, message: object) -> bool:
@@ -96,7 +73,7 @@ class Publisher(GenServer):
         self._pushes: dict[Pid, list[Push]] = {}  # of this turn
         self._reading: set[str] = set()  # the nodes for which a read is running
         at_end(current_pid(), Publisher, self._on_exit)
-        for peer in nodes_that_follow():
+        for peer in node().nodes("this", "connected"):
             tell(FOLLOWER + kind, peer, ("started", self._scheduler.node))
 
     def handle_info(self, message: Any) -> None:

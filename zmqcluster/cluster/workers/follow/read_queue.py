@@ -12,9 +12,7 @@ from typing import NamedTuple
 
 from zmqcluster.cluster.workers.follow.log_pages import Address, Cursor, LogPage, read_pages
 from zmqcluster.cluster.workers.follow.publisher import PUBLISHER, READ_S_MAX
-from zmqcluster.cluster.workers.mail.relay import is_connected
-from zmqcluster.core import current_scheduler, hash64
-from zmqcluster.errors import ClusterError
+from zmqcluster.cluster.workers.mail.relay import ask_hosts
 from zmqcluster.runtime.current_node import node
 
 __all__ = ["ReadQueue"]
@@ -74,26 +72,19 @@ class ReadQueue:
                 read.on_page(page)
 
     async def _ask_hosts(self, wanted: list[tuple[Address, Cursor]]) -> list[LogPage]:
-        """Return the pages of the first cursors. Each node has its own order of hosts, which spreads the load."""
-        me, warned_from_s = current_scheduler().node, asyncio.get_running_loop().time() + READ_S_MAX
+        """Return the pages of the first cursors."""
+        request = [(address, tuple(cursor)) for address, cursor in wanted]
+        warned_from_s = asyncio.get_running_loop().time() + READ_S_MAX
         hosts = list(self.hosts)
         while True:
             self._has_new_host.clear()
-            for host in sorted(hosts, key=lambda host: (host != self._host, hash64(f"{me} {host}".encode()))):
-                if is_connected(host) and (pages := await self._ask_host(host, wanted)):
-                    self._host = host
-                    return pages
+            host, pages = await ask_hosts(PUBLISHER + self._kind, hosts, self._host, request, READ_S_MAX)
+            if pages:
+                self._host = host
+                return [LogPage(Cursor(*cursor), *others) for cursor, *others in pages]
             if asyncio.get_running_loop().time() >= warned_from_s:
                 warned_from_s = math.inf
                 log.warning(NO_HOST, self._kind)
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._has_new_host.wait(), RETRY_S)
             hosts = list(self.hosts) or node().nodes("connected")  # a busy connection may have lost a host's answer
-
-    async def _ask_host(self, host: str, wanted: list[tuple[Address, Cursor]]) -> list[LogPage]:
-        request = [(address, tuple(cursor)) for address, cursor in wanted]
-        try:
-            pages = await current_scheduler().call((PUBLISHER + self._kind, host), request, READ_S_MAX)
-        except ClusterError:  # that node, or its store, is lost
-            return []
-        return [LogPage(Cursor(*cursor), *others) for cursor, *others in pages]

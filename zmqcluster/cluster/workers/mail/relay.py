@@ -6,13 +6,14 @@ The node does not know which peers run them, so it asks one after another, and s
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Any
 
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ClusterError
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import register
 
-__all__ = ["PREFIX", "Relay", "is_connected"]
+__all__ = ["PREFIX", "Relay", "ask_hosts", "is_connected"]
 
 PREFIX = "zmqcluster.bell:"  # of the name of a WakerServer: part of the wire format
 ANSWER_S_MAX = 1.0
@@ -21,6 +22,19 @@ ANSWER_S_MAX = 1.0
 def is_connected(peer: str) -> bool:
     links = node().links
     return links is not None and peer in links.up
+
+
+async def ask_hosts(name: str, hosts: list[str], first: str, request: object, timeout_s: float) -> tuple[str, Any]:
+    """Call ``name`` on one host after another until a reply is true. Return that host and its reply, or "" and None.
+
+    After ``first``, each node has its own order, which spreads the load.
+    """
+    scheduler = current_scheduler()
+    for host in sorted(hosts, key=lambda host: (host != first, hash64(f"{scheduler.node} {host}".encode()))):
+        with suppress(ClusterError):  # that node, or its store, is lost
+            if is_connected(host) and (reply := await scheduler.call((name, host), request, timeout_s)):
+                return host, reply
+    return "", None
 
 
 class Relay:
@@ -42,21 +56,7 @@ class Relay:
         try:
             while self.hints:
                 hints, self.hints = self.hints, {}
-                if not await self._is_accepted(self._peer, hints):
-                    self._peer = await self._find_peer(hints)
+                peers = node().nodes("connected")  # if none accepts, the hints are left to the scan
+                self._peer, _ = await ask_hosts(PREFIX + self._kind, peers, self._peer, hints, ANSWER_S_MAX)
         finally:
             self._is_running = False
-
-    async def _find_peer(self, hints: dict[str, int]) -> str:
-        """Each node has its own order, which spreads the load. If no peer accepts, the hints are left to the scan."""
-        me = current_scheduler().node
-        for peer in sorted(node().nodes("connected"), key=lambda peer: hash64(f"{me} {peer}".encode())):
-            if peer != self._peer and await self._is_accepted(peer, hints):
-                return peer
-        return ""
-
-    async def _is_accepted(self, peer: str, hints: dict[str, int]) -> bool:
-        with suppress(ClusterError):
-            waker = (PREFIX + self._kind, peer)
-            return is_connected(peer) and await current_scheduler().call(waker, hints, ANSWER_S_MAX)
-        return False
