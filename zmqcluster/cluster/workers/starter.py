@@ -8,16 +8,22 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.replica import replica_core
+from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions, start_each
-from zmqcluster.cluster.workers.named_layout import START_S_MAX, NamedLayout
+from zmqcluster.cluster.workers.remote_start import start_remotely
 from zmqcluster.cluster.workers.via import DIRECTORIES, Layout, LayoutChanged, WorkerVia
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import CallTimeout
 from zmqcluster.ids import Pid
+from zmqcluster.protocol.replication.entries import PID
+from zmqcluster.protocol.replication.keys import encode_key
 from zmqcluster.runtime.current_node import node
+from zmqcluster.stores.store import Key
 
-__all__ = ["WorkerStarter"]
+__all__ = ["START_S_MAX", "WorkerStarter", "check_reachable"]
 
+START_S_MAX = 5.0  # timeout of one try to start a worker, unless ``timeout_s`` is an option
 SHUTDOWN_S, MAX_RESTARTS, MAX_SECONDS = 5.0, 3, 5.0  # the defaults of ``ClusterSupervisor.ensure``
 CHANGED_PAUSE_S = 0.005  # before a start is retried in another layout
 
@@ -36,7 +42,7 @@ class WorkerStarter:
         self.restart_limit = options.get("max_restarts", MAX_RESTARTS), options.get("max_seconds", MAX_SECONDS)
         self.shutdown_s = options.get("shutdown_s", SHUTDOWN_S)
         self.max_awake = max_awake
-        self.named = NamedLayout(server, supervisor, self.options)
+        self.named = NamedLayout(self)
         self.directory_key = DIRECTORIES[self.kind]
 
     @property
@@ -72,3 +78,46 @@ class WorkerStarter:
     def limit_of_wait(self, timeout_s: float | None) -> float | None:
         """Return how long a call with this timeout may wait for its worker to start."""
         return None if timeout_s is None else max(timeout_s, self.options.get("timeout_s", 0.0))
+
+
+class NamedLayout:
+    """The ``Layout`` without shards: each worker is a child of the cluster supervisor, with a name in the registry."""
+
+    shards = 0
+    tables = None  # see ShardedLayout
+
+    def __init__(self, starter: WorkerStarter) -> None:
+        self._starter = starter
+        self._registry = REGISTRIES[starter.kind]
+
+    def find(self, key: str) -> Pid | None:
+        scheduler = current_scheduler()
+        try:
+            names = scheduler.node_local[self._registry]
+        except KeyError:
+            names = replica_core(self._registry)
+        entry = scheduler.live_entry(names.view, key if type(key) is str else encode_key(key))
+        return None if entry is None else entry[PID]
+
+    whereis = find
+
+    def node_of(self, key: str) -> str | None:
+        pid = self.find(key)
+        return None if pid is None else pid.node
+
+    async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
+        starter = self._starter
+        name, try_s = RegistryVia(starter.kind, key), starter.options.get("timeout_s", timeout_s)
+        if node().is_client():
+            await start_remotely(name, key, try_s)
+        else:
+            await check_reachable(starter.kind, key, timeout_s)
+            options: Any = {**starter.options, "timeout_s": try_s, "name": name}
+            await starter.supervisor.ensure(key, starter.server, **options)
+        return self.find(key)
+
+
+async def check_reachable(kind: str, key: str, timeout_s: float) -> None:
+    """Raise StateUnreachable if the state is in the memory of nodes that cannot be reached."""
+    if (check := getattr(node().store, "check_reachable", None)) is not None:
+        await check(Key(kind, key), timeout_s)

@@ -15,13 +15,12 @@ from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.make_spec import checked_id
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX, shard_id
-from zmqcluster.cluster.workers.named_layout import check_reachable
 from zmqcluster.cluster.workers.remote_start import start_remotely
 from zmqcluster.cluster.workers.route import PAUSES_S
 from zmqcluster.cluster.workers.shards.local_shards import LocalShards
 from zmqcluster.cluster.workers.shards.shard import Shard
 from zmqcluster.cluster.workers.shards.warm_up import WarmUp
-from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.starter import WorkerStarter, check_reachable
 from zmqcluster.cluster.workers.via import Place
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import (

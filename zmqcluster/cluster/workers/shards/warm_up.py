@@ -13,7 +13,7 @@ from contextlib import suppress
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.cluster.supervisor.handle import CALLS_MAX
-from zmqcluster.cluster.workers.named_layout import START_S_MAX
+from zmqcluster.cluster.workers.starter import START_S_MAX
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
 from zmqcluster.runtime.fairness import let_others_run
