@@ -12,6 +12,7 @@ workers of another. A wait times out when the remaining work has not shrunk for 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
@@ -23,7 +24,6 @@ from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.call_starts import start_for_call
 from zmqcluster.cluster.workers.directory import Directory, directory_of
-from zmqcluster.cluster.workers.drain_timeout import DrainTimeout
 from zmqcluster.cluster.workers.remote_start import START_FOR_CALL, START_FOR_CLIENT
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
@@ -48,6 +48,8 @@ Refused = tuple[int, str]  # the ``queue_length`` and the ``cause`` of an Overlo
 
 # The supervisors that have not taken the first two steps, by kind.
 RUNNING: NodeKey[dict[str, WorkersSupervisor]] = NodeKey("workers.running")
+LIMITS_MAX = 4  # overall deadline, as a multiple of ``shutdown_s``: 20 s by default; Kubernetes kills after 30 s
+PAUSE_S_MIN, PAUSE_S_MAX = 0.001, 0.05
 
 
 class WorkersSupervisor(Supervisor):
@@ -105,13 +107,32 @@ class WorkersSupervisor(Supervisor):
                 await call
 
 
+class DrainTimeout:
+    """Timeout for draining work: it restarts at each new lowest amount, up to an overall deadline."""
+
+    def __init__(self, stopping: list[WorkersSupervisor]) -> None:
+        self._limit_s = max(each._limit_s for each in stopping)
+        self._began_s = self._progress_s = asyncio.get_running_loop().time()
+        self._lowest = math.inf
+
+    async def lasts(self, amount: int) -> bool:
+        """Record the remaining work. Return False if the wait has timed out, else True after a short pause."""
+        now_s = asyncio.get_running_loop().time()
+        if amount < self._lowest:
+            self._lowest, self._progress_s = amount, now_s
+        if now_s - self._progress_s >= self._limit_s or now_s - self._began_s >= LIMITS_MAX * self._limit_s:
+            return False
+        await asyncio.sleep(min(max((now_s - self._began_s) / 4, PAUSE_S_MIN), PAUSE_S_MAX))
+        return True
+
+
 def _running() -> dict[str, WorkersSupervisor]:
     return current_scheduler().node_local.setdefault(RUNNING, {})
 
 
 async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
     """Take the first two steps."""
-    kinds, timeout = [each._kind for each in stopping], DrainTimeout(max(each._limit_s for each in stopping))
+    kinds, timeout = [each._kind for each in stopping], DrainTimeout(stopping)
     while True:
         replicas = [replica for each in stopping if (replica := each._replica()) is not None]
         work = await _work_of_stopping({peer for replica in replicas for peer in replica.peers}, kinds)
@@ -146,7 +167,7 @@ async def _stop_leaving(directories: list[Directory]) -> None:
 
 async def _wait_for_casts(stopping: list[WorkersSupervisor]) -> None:
     """Wait for the casts that are not confirmed yet."""
-    counts, timeout = current_send_queue().casts_counts, DrainTimeout(max(each._limit_s for each in stopping))
+    counts, timeout = current_send_queue().casts_counts, DrainTimeout(stopping)
     while waiting := [each for each in stopping if counts[each._kind] and not each._has_given_up]:
         if not await timeout.lasts(sum(counts[each._kind] for each in waiting)):
             for each in waiting:

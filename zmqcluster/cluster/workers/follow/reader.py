@@ -11,7 +11,7 @@ from zlib import crc32
 
 from zmqcluster.cluster.workers.follow.feed import UNCHECKED, Place, Waiter
 from zmqcluster.cluster.workers.follow.follower import STOPPED, follower_of
-from zmqcluster.cluster.workers.follow.log_pages import CORRUPT, REPLACED, TRIMMED, Address, Cursor, LogPage
+from zmqcluster.cluster.workers.follow.log_pages import CORRUPT, REPLACED, TRIMMED, Cursor, LogPage
 from zmqcluster.cluster.workers.follow.publisher import names_of_logs
 from zmqcluster.core import is_in_durable
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError, LogReplaced, LogTrimmed, NoMember, UsageError
@@ -35,15 +35,16 @@ def log_properties(server: type[Any]) -> dict[str, property]:
 class WorkerLog:
     """A Log on a handle of ``Workers``. Type checkers see a ``Log``, where ``follow`` is described."""
 
-    __slots__ = ("_address", "_kind")
+    __slots__ = ("_address", "_kind", "_title")
 
     def __init__(self, kind: str, name: str, attribute: str) -> None:
         self._kind = kind
         self._address = (name, attribute)
+        self._title = f"{kind}[{name!r}].{attribute}"
 
     def follow(self, after: int | str | None = None) -> Reader:
         number, mark = parse_position(after)
-        return Reader(self._kind, self._address, Cursor(None if number is None else number + 1, *(mark or ())))
+        return Reader(self, Cursor(None if number is None else number + 1, *(mark or ())))
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"outside of its worker, a Log has only follow(): use {name} in a handler, and call that")
@@ -52,15 +53,16 @@ class WorkerLog:
         raise UsageError(f"write `async for position, item in workers[key].{self._address[1]}.follow()`")
 
     def __repr__(self) -> str:
-        return f"<Log {_describe(self._kind, self._address)}>"
+        return f"<Log {self._title}>"
 
 
 class Reader(Iteration[tuple[Position, Any]]):
     """After a timeout, a cancellation or an error, the next read continues at the same item."""
 
-    def __init__(self, kind: str, address: Address, cursor: Cursor) -> None:
-        self._kind = kind
-        self._address = address
+    def __init__(self, log: WorkerLog, cursor: Cursor) -> None:
+        self._kind = log._kind
+        self._address = log._address
+        self._log = log._title
         self._page = LogPage(cursor, [])
         self._taken_count = 0  # of its items
         self._version = UNCHECKED
@@ -124,13 +126,5 @@ class Reader(Iteration[tuple[Position, Any]]):
             return DecodeError(0, f"{page.detail}, in {self._log}")
         return (NoMember if page.problem == STOPPED else ConfigError)(f"{self._log} cannot be read: {page.detail}")
 
-    @property
-    def _log(self) -> str:
-        return _describe(self._kind, self._address)
-
     def __repr__(self) -> str:
         return f"<reader of {self._log}>"
-
-
-def _describe(kind: str, address: Address) -> str:
-    return f"{kind}[{address[0]!r}].{address[1]}"

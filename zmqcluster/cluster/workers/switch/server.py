@@ -127,7 +127,7 @@ class LayoutServer(SupervisorServer):
             super()._start(order)
             table = self._supervisor.table
             if len(table.children) - len(table.tombstones) >= OUTGROWN_COUNT and not self._has_outgrown:
-                self._note_size()
+                self._warn_of_size()
         elif run is not None:
             self.perform(self._children.terminate(run, self.now_ms()))
             send(self._me, SpawnFailed(order.run, Shutdown("terminated")))
@@ -236,7 +236,7 @@ class LayoutServer(SupervisorServer):
             )
             log.warning(DIFFERING, self.kind, _setting(self.agreement.shards), _setting(self.agreement.wanted), others)
 
-    def _note_size(self) -> None:
+    def _warn_of_size(self) -> None:
         self._has_outgrown = True
         if not self.agreement.wanted and not self.agreement.shards:
             log.warning(OUTGROWN, self.kind, self._supervisor.requests.count(), self._directory.starter.server.__name__)
