@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, ClassVar
@@ -12,6 +13,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from tests.unit.otp.durable.slow_store import saved_fields
+from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
@@ -369,3 +371,21 @@ def test_a_paused_instance_neither_answers_nor_rings_from_its_old_state(cluster:
     cluster.resume(home)
     cluster.run_ms(3_000)
     assert found == [[1]] and rings == []
+
+
+def test_kill_during_a_stop_leaves_no_call_unawaited(monkeypatch, recwarn) -> None:
+    asked, wait_for_peers = [], WorkersSupervisor._wait_for_peers
+
+    async def record(supervisor: WorkersSupervisor, peers: tuple[str, ...]) -> None:
+        asked.extend(peers)
+        await wait_for_peers(supervisor, peers)
+
+    monkeypatch.setattr(WorkersSupervisor, "_wait_for_peers", record)
+    with running() as cluster:
+        cluster.stop("a", wait=False)
+        cluster.eventually(lambda: len(asked) == 2, 1_000, step_ms=0.01)
+        cluster.crash("a")
+    del cluster
+    for _ in range(3):  # finalizers keep a part of the node alive until a later collection
+        gc.collect()
+    assert [str(warning.message) for warning in recwarn] == []

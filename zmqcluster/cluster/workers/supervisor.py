@@ -102,9 +102,13 @@ class WorkersSupervisor(Supervisor):
                 with suppress(ClusterError):
                     registry = (registry_server.PREFIX + self._kind, peer)
                     calls.append(scheduler.call(registry, (), self._limit_s, "$get_statistics"))
-        for call in calls:
-            with suppress(ClusterError):  # that node stops too, or is lost
-                await call
+        try:
+            for call in calls:
+                with suppress(ClusterError):  # that node stops too, or is lost
+                    await call
+        finally:
+            for call in calls:
+                call.cancel()  # after a kill, the others would warn that they were never awaited
 
 
 class DrainTimeout:
