@@ -76,6 +76,7 @@ class Inbox(Feature):
         self._letters: deque[Letter] = deque()
         self._held: dict[Key, int] = {}  # senders whose first letter waits, and until when
         self._misfits: dict[Key, int] = {}  # by sender: how often this release could not handle that letter
+        self._is_yielding = False  # at the last mark that it has found
         self._is_hinted = False  # the store may have letters that were not read
         self._is_waiting = False  # for a page, or for the commit that precedes an attempt
         self._turns_count = 0  # of TURN in the mailbox
@@ -173,7 +174,7 @@ class Inbox(Feature):
         """Nothing is left to handle now."""
         self._suspects_count, self._returned = 0, None
         self._misfits = {sender: count for sender, count in self._misfits.items() if sender in self._held}
-        if self._state.agenda.yields_until_ms <= self._state.writer.clock.unix_ms():  # else a commit stops the rival
+        if not (self._held and self._is_yielding):  # else the commit would stop the rival
             self._state.extra_fields.pop(DELIVERING, None)
         self._state.agenda.plan()
 
@@ -189,7 +190,8 @@ class Inbox(Feature):
                 self._park_malformed(letter, error)
                 continue
             if delivery.body.is_running:
-                if self._state.agenda.yields():
+                self._is_yielding = self._state.agenda.yields()
+                if self._is_yielding:
                     self._held[letter.sender] = self._state.agenda.yields_until_ms
                     self._letters.clear()
                     self._is_hinted = False
