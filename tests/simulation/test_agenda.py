@@ -4,7 +4,7 @@ import asyncio
 import gc
 import weakref
 from contextlib import contextmanager
-from functools import partial
+from functools import partial, wraps
 from itertools import pairwise
 
 import pytest
@@ -202,3 +202,151 @@ def test_another_member_wakes_the_workers_of_one_whose_scan_fails():
     with running(zc.Workers(Reminder), nodes=2, store=HalfBlindStore(1)) as cluster:
         cluster.run_on("b", lambda: cluster.store.save(changes))
         cluster.eventually(lambda: len(rung) == 20, 2 * SCAN_S * 1000 + 500)
+
+
+def test_due_alarms_run_before_a_later_call_and_one_in_the_past_starves_no_other():
+    handled = []
+
+    class Auction(zc.GenServer, durable="auctions with alarms"):
+        count: int = 0
+
+        @zc.call
+        async def open(self):
+            self.opened = zc.now()
+            for number, name in enumerate(("poll", "warn", "close")):
+                zc.set_alarm(name, 0.1 * number)
+            await asyncio.sleep(1)
+
+        @zc.call
+        def bid(self):
+            handled.append("bid")
+
+        def handle_info(self, alarm):
+            handled.append(alarm.name)
+            if alarm.name == "poll" and len(handled) < 5:
+                zc.set_alarm("poll", at=self.opened)
+
+    auctions = zc.Workers(Auction)
+    with running(auctions) as cluster:
+        cluster.spawn("a", auctions["x"].open)
+        cluster.run_ms(800)
+        cluster.run_on("a", auctions["x"].bid)
+        cluster.run_ms(100)
+    assert handled == ["poll", "warn", "close", "bid", "poll"]
+
+
+def test_overdue_alarms_share_a_mark_and_keep_their_order_after_one_loss():
+    begun = []
+
+    class Calendar(zc.GenServer, durable="calendars"):
+        count: int = 0
+
+        def handle_info(self, alarm):
+            begun.append((int(alarm.name), alarm.attempt))
+            return asyncio.sleep(60) if begun == [(49, 1)] else None
+
+    state = zc.encode({"count": 0, "zc.alarms": {str(number): 50 - number for number in range(50)}})
+    with running(zc.Workers(Calendar)) as cluster:
+        cluster.run_on("a", lambda: cluster.store.save([Change(Key("calendars", "x"), "test", 0, 1, state, 1)]))
+        cluster.eventually(lambda: begun, 6_000)
+        (saved,) = cluster.run_on("a", lambda: cluster.store.load([Key("calendars", "x")]))
+        assert len(zc.decode(saved.state)["zc.alarms.marks"]) == 50
+        cluster.crash("a")
+        cluster.restart("a")
+        cluster.run_ms(7_000)
+    assert begun[1:] == [(number, 1) for number in reversed(range(50))]
+
+
+def test_a_node_that_is_back_does_not_yield_because_another_one_is_missing():
+    ticks = []
+
+    class Ticker(zc.GenServer, durable="tickers"):
+        count: int = 0
+
+        @zc.call
+        def begin(self):
+            self.tick.start()
+
+        @zc.job
+        async def tick(ticker):
+            for number in range(999):
+                await zc.step(str(number), asyncio.sleep, 1)
+                ticks.append((zc.now().timestamp(), zc.node().name[0]))
+
+    tickers = zc.Workers(Ticker)
+    with running(tickers, nodes=3) as cluster:
+        cluster.crash("c")
+        cluster.run_ms(15_000)
+        cluster.run_on("a", tickers["x"].begin)
+        cluster.run_ms(3_000)
+        cluster.stall(home := ticks[-1][1])
+        cluster.run_ms(25_000)
+        cluster.resume(home)
+        cluster.run_ms(90_000)
+    assert ticks[-1][1] == home and max(later[0] - earlier[0] for earlier, later in pairwise(ticks)) < 10
+
+
+@pytest.mark.parametrize("entry", [{"zc.alarms": {"x": 1}}, {"zc.jobs": {"id": ["gone", "sleeping", 1, 1, 1]}}])
+def test_a_sleeping_worker_is_started_for_held_work_with_the_backoff(entry):
+    starts = []
+
+    class RolledBack(zc.GenServer, durable="rolled back"):
+        sleep_after_s = 1.0
+        count: int = 0
+
+        def init(self):
+            starts.append(zc.own_key())
+
+    change = Change(Key("rolled back", "x"), "test", 0, 1, zc.encode({"count": 0, **entry}), 1)
+    with running(zc.Workers(RolledBack)) as cluster:
+        cluster.run_on("a", lambda: cluster.store.save([change]))
+        cluster.run_ms(300_000)
+        assert 2 <= len(starts) <= 8 and change.key in cluster.store.alarms
+
+
+@pytest.mark.parametrize(("method", "statuses"), [("refund", ["waiting"]), ("charge", [])])
+def test_a_new_keyword_holds_a_job_and_a_type_error_of_the_handler_does_not(method, statuses):
+    def logged(function):
+        return wraps(function)(lambda *arguments, **keywords: function(*arguments, **keywords))
+
+    class Api:
+        def charge(self, cents):
+            pass
+
+    async def call():
+        await getattr(new["y"], method)(why="gift")
+
+    def release(is_new):
+        class Till(zc.GenServer, durable="decorated tills"):
+            count: int = 0
+
+            def refund(self):
+                pass
+
+            if is_new:
+
+                def refund(self, why=""):
+                    pass
+
+            refund = zc.call(logged(refund))
+
+            @zc.call(raises=TypeError)
+            def charge(self, why=""):
+                Api().charge()
+
+            @zc.call
+            def begin(self):
+                self.pay.start()
+
+            @zc.job
+            async def pay(till):
+                await zc.step("pay", call)
+
+        return zc.Workers(Till, shards=8)
+
+    old, new = release(False), release(True)
+    with running(old) as cluster:
+        cluster.run_on("a", lambda: old.start("y"))
+        cluster.run_on("a", old["x"].begin)
+        cluster.run_ms(1_000)
+        assert [job.status for job in cluster.run_on("a", lambda: old["x"].pay.list())] == statuses

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 from zmqcluster.cluster.workers.call_retries import CallRetries
@@ -13,7 +12,7 @@ from zmqcluster.core import BoundCall, WorkerRequest, request_of, speed_up_calls
 from zmqcluster.errors import ClusterError, DecodeError, NoSuchMethod, Overloaded
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.steps import STEPS
-from zmqcluster.otp.durable.retry_rules import misfit
+from zmqcluster.otp.durable.retry_rules import is_misfit_error, misfit
 from zmqcluster.stores.store import Key
 
 __all__ = ["WorkerCall"]
@@ -79,9 +78,8 @@ def _is_other_release(request: WorkerRequest, error: Exception) -> bool:
         return error.method == name
     if isinstance(error, DecodeError):
         return error.problem.startswith("unknown tag")
-    if not isinstance(error, TypeError) or not re.search(rf"\b{re.escape(name)}\(\) (got|takes|missing) ", str(error)):
-        return False  # only Python's own text tells that the method has not begun
-    return not misfit(getattr(request.starter.server, name).function, len(request.arguments), *request.keywords or ())
+    function = getattr(request.starter.server, name).function
+    return is_misfit_error(error, function) and not misfit(function, len(request.arguments), *request.keywords or ())
 
 
 call_worker.__qualname__ = "WorkerCall.__call__"  # in warnings, and see running_step.py

@@ -15,7 +15,7 @@ learns this when the store refuses its instance. Its next instances then leave m
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from types import CoroutineType, SimpleNamespace
 from typing import Any
 
@@ -37,7 +37,7 @@ from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX
 from zmqcluster.runtime.process import cancel_timer, send_after
 from zmqcluster.stores.store import Key
 
-__all__ = ["SKEW_MS", "Agenda", "AgendaDue", "Feature", "is_failure"]
+__all__ = ["SKEW_MS", "Agenda", "AgendaDue", "Feature", "Work", "is_failure"]
 
 SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
 YIELD_S_MIN, YIELD_S_MAX = 60.0, BACKOFF_MS_MAX / 1000
@@ -52,6 +52,7 @@ class AgendaDue(UndroppableMessage):
 
 
 DUE = AgendaDue()
+Work = Callable[[Any], Any]  # it gets the server, and returns what a handler would
 
 
 class Feature:
@@ -71,8 +72,9 @@ class Feature:
         """Return the Unix time of its next work. It calls ``Agenda.plan`` when that changes."""
         return None
 
-    def run_due(self, server: Any, now_ms: int) -> Any:
-        """Do work that is due, as a handler. If the result is a coroutine, that calls ``Agenda.plan`` at its end."""
+    def due_work(self, now_ms: int) -> list[Work]:
+        """Return what is due, in order. Work that returns a coroutine calls ``Agenda.proceed`` at its end."""
+        return []
 
     def on_clock_jump(self) -> None:
         """The wall clock was set. Another process calls this."""
@@ -91,13 +93,17 @@ class Feature:
 class Agenda:
     """``attempting`` is the feature that has last run a handler; ``has_attempted`` is also true after a job's start."""
 
-    __slots__ = ("_due_ms", "_state", "_timer", "_writer", "attempting", "features", "has_attempted", "yields_until_ms")
+    __slots__ = (
+        *("_due_ms", "_round", "_state", "_timer", "_writer"),
+        *("attempting", "features", "has_attempted", "yields_until_ms"),
+    )
 
     def __init__(self, state: CommitTracker, writer: Committer) -> None:
         self._state = state
         self._writer = writer
         self._timer: Ref | None = None
         self._due_ms: int | None = None  # of the timer
+        self._round: list[Work] | None = None  # the next is the last
         self.features: dict[object, Feature] = {}  # by class
         self.attempting: Feature | None = None
         self.has_attempted = False
@@ -113,7 +119,8 @@ class Agenda:
     def plan(self, due_ms: int | None = None) -> None:
         """Set the timer for the first work. With ``due_ms``, only make sure that it is no later than that."""
         if due_ms is None:
-            self._set_timer(self._first()[0])
+            times = [time_ms for each in self.features.values() if (time_ms := each.next_due_ms()) is not None]
+            self._set_timer(max(min(times), self.yields_until_ms) if times else None)
         elif self._due_ms is None or due_ms < self._due_ms:
             self._set_timer(due_ms)
 
@@ -122,18 +129,27 @@ class Agenda:
         put_first([DUE])
 
     def on_due(self, server: Any) -> Any:
-        """Handle ``AgendaDue``."""
-        now_ms, timer_ms = self._writer.clock.unix_ms(), self._due_ms or 0
-        if self._timer is not None and cancel_timer(self._timer) is None and timer_ms - now_ms <= SKEW_MS:
-            now_ms = max(now_ms, timer_ms)  # else the clock was set back, or the time is too far for one timer
-        self._timer = self._due_ms = result = None
-        due_ms, feature = self._first()
-        if feature is not None and due_ms is not None and due_ms <= now_ms:
-            self.yields_until_ms = 0
-            result = feature.run_due(server, now_ms)
+        """Handle ``AgendaDue``. All that is due makes one round, each piece a handler, ahead of other messages."""
+        if not self._round:
+            now_ms, timer_ms = self._writer.clock.unix_ms(), self._due_ms or 0
+            if self._timer is not None and cancel_timer(self._timer) is None and timer_ms - now_ms <= SKEW_MS:
+                now_ms = max(now_ms, timer_ms)  # else the clock was set back, or the time is too far for one timer
+            self._timer = self._due_ms = None
+            if now_ms >= self.yields_until_ms:
+                self.yields_until_ms = 0
+                self._round = [work for each in self.features.values() for work in each.due_work(now_ms)][::-1]
+        result = self._round.pop()(server) if self._round else None
         if not isinstance(result, CoroutineType):
-            self.plan()
+            self.proceed()
         return result
+
+    def proceed(self) -> None:
+        if self._state.is_refused or self.yields_until_ms or not self._round:
+            self._round = None
+            self._set_timer(None)  # it may have fired during the round
+            self.plan()
+        else:
+            self.run_first()
 
     def on_clock_jump(self) -> None:
         self.yields_until_ms = 0
@@ -141,13 +157,6 @@ class Agenda:
         self.plan()
         for feature in self.features.values():
             feature.on_clock_jump()
-
-    def _first(self) -> tuple[int | None, Feature | None]:
-        first_ms, first = 0, None
-        for feature in self.features.values():
-            if (due_ms := feature.next_due_ms()) is not None and (first is None or due_ms < first_ms):
-                first_ms, first = due_ms, feature
-        return None if first is None else max(first_ms, self.yields_until_ms), first
 
     def _set_timer(self, due_ms: int | None) -> None:
         if due_ms == self._due_ms:
@@ -202,13 +211,16 @@ class Agenda:
 
     def yields(self) -> bool:
         """Return whether to leave marked work to a rival. If so, the agenda rests until ``yields_until_ms``."""
-        is_yielding = self._writer.misses_nodes and self._yield_left_s() > 0
+        is_yielding = self._yield_left_s() > 0
         self.yields_until_ms = self._writer.clock.unix_ms() + YIELD_CHECK_MS if is_yielding else 0
         return is_yielding
 
     def _yield_left_s(self) -> float:
         entry = current_scheduler().node_local.get(RIVALS, {}).get(self._state.store_key)
-        return -YIELD_S_MAX if entry is None else entry[0] - self._writer.now_s()
+        if entry is None:
+            return -YIELD_S_MAX
+        left_s = entry[0] - self._writer.now_s()
+        return left_s if self._writer.is_cut_off_since(entry[0] - entry[1]) else min(left_s, 0.0)
 
     def on_superseded(self) -> None:
         """The store has refused this instance."""
@@ -216,7 +228,7 @@ class Agenda:
             return
         rivals = current_scheduler().node_local.setdefault(RIVALS, {})
         key, now_s = self._state.store_key, self._writer.now_s()
-        yield_s = min(2 * rivals[key][1], YIELD_S_MAX) if self.has_rival else YIELD_S_MIN
+        yield_s = min(2 * rivals[key][1], YIELD_S_MAX) if self.has_rival and rivals[key][0] <= now_s else YIELD_S_MIN
         rivals.pop(key, None)
         rivals[key] = now_s + yield_s, yield_s
         while rivals[oldest := next(iter(rivals))][0] < now_s - YIELD_S_MAX or len(rivals) > RIVALS_MAX:

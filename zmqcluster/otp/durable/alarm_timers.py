@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import logging
 from dataclasses import dataclass, field
+from functools import partial
+from operator import itemgetter
 from types import CoroutineType
 from typing import Any
 
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import hide_from_collector, message
 from zmqcluster.errors import CommitTooLarge
-from zmqcluster.otp.durable.agenda import SKEW_MS
+from zmqcluster.otp.durable.agenda import SKEW_MS, Work
 from zmqcluster.otp.durable.alarm_schedule import Schedule
 from zmqcluster.otp.durable.alarm_tables import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
 from zmqcluster.otp.durable.durable_timers import DurableTimers
-from zmqcluster.otp.durable.retry_rules import backoff_ms
+from zmqcluster.otp.durable.idle_round import ASLEEP
+from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["Alarm", "Alarms"]
@@ -146,9 +149,21 @@ class Alarms(DurableTimers):
     def next_due_ms(self) -> int | None:
         return max(min(waiting.values()), self._held[1]) if (waiting := self._waiting()) else None
 
-    def run_due(self, server: Any, now_ms: int) -> Any:
-        waiting = self._waiting()
-        name = min(waiting, key=waiting.__getitem__)
+    def due_work(self, now_ms: int) -> list[Work]:
+        due = [each for each in self._waiting().items() if each[1] <= now_ms] if self._held[1] <= now_ms else []
+        return [partial(self._run, *each, now_ms) for each in sorted(due, key=itemgetter(1))]
+
+    def on_shutdown(self, reason: Any) -> None:
+        """A server that falls asleep with held alarms is not started for them at each scan."""
+        now_ms = self._state.writer.clock.unix_ms()
+        for name, wake_ms in list(self._saved.items()) if self._held[0] and reason == ASLEEP else ():
+            if wake_ms <= now_ms:
+                at_ms = attempts_of(self._state.extra_fields, ALARMS, name, wake_ms)[0]
+                self._retry_after(name, min(now_ms - at_ms, BACKOFF_MS_MAX), 0)
+
+    def _run(self, name: str, wake_ms: int, now_ms: int, server: Any) -> Any:
+        if self._saved.get(name) != wake_ms or self._held[1] > now_ms:
+            return None  # an earlier one of the round has cancelled or moved it, or was held
         if not server._handles_info():
             self._held = self._held[0] + 1, now_ms + backoff_ms(self._held[0] + 2)
             if self._state.writer.may_log((self._state.store_key.kind, HELD)):
@@ -164,10 +179,10 @@ class Alarms(DurableTimers):
         if result is None and await self._prepare(server, name):
             result = self._ring(server, name)
         if isinstance(result, CoroutineType):
+            self._state.agenda.plan()  # so that the next alarm gets its place among the messages
             result = await self._state.agenda.watch(server, result)
         self._finish(result)
-        if not self._state.is_refused:
-            self._state.agenda.plan()
+        self._state.agenda.proceed()
         return result
 
     def _ring(self, server: Any, name: str) -> Any:

@@ -106,10 +106,9 @@ class Committer(ChangeQueue):
         self._staleness = None if node().links is None else Staleness(self, node())
         self._logged = RateLimit()
 
-    @property
-    def misses_nodes(self) -> bool:
-        """Whether a node that this one knows of is unreachable, and may still use the store."""
-        return self._staleness is not None and self._staleness.misses_nodes
+    def is_cut_off_since(self, since_s: float) -> bool:
+        """Whether a node is missing, and none has come back since shortly before that time."""
+        return self._staleness is not None and self._staleness.is_cut_off_since(since_s)
 
     @property
     def has_work(self) -> bool:

@@ -1,12 +1,14 @@
 """DurableTimers: the attempts of alarms and of the timeouts of a state machine, by the rules of agenda.py.
 
 A timer stays saved until its handler has returned. One that comes due while its server runs has had no attempt yet, so
-it needs no mark, and costs one commit. One that was overdue at the server's start costs two.
+it needs no mark, and costs one commit. Those that were overdue at the server's start are marked together, and after
+a loss one by one.
 """
 
 from __future__ import annotations
 
 import logging
+from itertools import islice
 from typing import Any, ClassVar
 
 from zmqcluster.exits import Crashed
@@ -19,6 +21,7 @@ __all__ = ["DurableTimers"]
 
 log = logging.getLogger("zmqcluster.durable")
 
+MARKED_MAX = 100  # in one commit
 LOGGED_EVERY = 100  # attempts between two log lines: about eight hours
 FAILED = (
     "%s %r: attempt %d of the %s %r has failed, and is retried with pauses that grow to %d s. "
@@ -36,7 +39,7 @@ class DurableTimers(Feature):
 
     def __init__(self, state: SavedState) -> None:
         self._state = state
-        self._overdue: set[str] | None = None  # at the start of the server
+        self._overdue: dict[str, bool] | None = None  # at the start of the server: whether it has marked them
         self._attempted: tuple[str, int] | None = None  # the name and the time of the last one
         # Whether the restart itself may reset the failing timer. Then there is no backoff, so max_restarts must apply.
         self._may_loop = False
@@ -56,7 +59,8 @@ class DurableTimers(Feature):
             for name, (due_ms, *_) in list(state.extra_fields.get(table, {}).items()):
                 if name not in self._saved or self._due_ms(name) != due_ms:
                     state.put(table, name, None)
-        self._overdue = {name for name in self._saved if self._due_ms(name) <= now_ms} or None
+        overdue = [name for name in self._saved if self._due_ms(name) <= now_ms]
+        self._overdue = dict.fromkeys(sorted(overdue, key=self._due_ms), False) or None
 
     def _reset(self, name: str, entry: Any) -> None:
         """Set or remove a timer, and forget its attempts."""
@@ -65,23 +69,31 @@ class DurableTimers(Feature):
             if table in self._state.extra_fields:
                 self._state.put(table, name, None)
         if self._overdue:
-            self._overdue.discard(name)
+            self._overdue.pop(name, None)
 
     # --- before an attempt
 
     def _needs_mark(self, name: str) -> bool:
-        return name in (self._overdue or ()) or name in self._state.extra_fields.get(MARKS[self.table], ())
+        if self._overdue and name in self._overdue:
+            return not self._overdue[name]
+        return name in self._state.extra_fields.get(MARKS[self.table], ())
 
     async def _prepare(self, server: Any, name: str) -> bool:
         """Commit the mark, or else check the revision. Return whether the attempt may begin."""
-        state, marks = self._state, MARKS[self.table]
-        _, losses, is_running = state.extra_fields.get(marks, {}).get(name, (0, 0, False))[:3]
-        if is_running:
-            if not state.agenda.yields():
-                self._on_lost(name, losses + (not state.agenda.has_rival))
-            return False
+        state, table = self._state, MARKS[self.table]
         if self._needs_mark(name):
-            state.put(marks, name, [self._due_ms(name), losses, True])
+            marks, overdue = state.extra_fields.get(table, {}), self._overdue or {}
+            _, losses, is_running = marks.get(name, (0, 0, False))[:3]
+            if is_running and state.agenda.yields():
+                return False
+            losses += is_running and not state.agenda.has_rival
+            if is_running and (delay_ms := spread_backoff_ms(losses, (state.key, name))):
+                self._on_lost(name, losses, delay_ms)
+                return False
+            unmarked = (each for each in overdue if not overdue[each] and each not in marks)
+            for each in [name] if name in marks else [name, *islice(unmarked, MARKED_MAX)]:
+                state.put(table, each, [self._due_ms(each), losses, True])
+                overdue[each] = True
             state.take_state(server)
         return await state.is_current()
 
@@ -91,12 +103,11 @@ class DurableTimers(Feature):
 
     # --- after one that has not returned
 
-    def _on_lost(self, name: str, losses: int) -> None:
+    def _on_lost(self, name: str, losses: int, delay_ms: int) -> None:
         state = self._state
-        delay_ms = spread_backoff_ms(losses + 1, (state.key, name))  # the first attempt may have had no mark
         self._retry_after(name, delay_ms, 0)
         state.put(MARKS[self.table], name, [self._due_ms(name), losses, False])
-        if losses > 1 and state.writer.may_log((state.store_key.kind, LOST)):
+        if state.writer.may_log((state.store_key.kind, LOST)):
             log.warning(LOST, *state.store_key, self.noun, name, losses, round(delay_ms / 1000))
 
     def on_failure(self, server: Any, reason: Any) -> Any:

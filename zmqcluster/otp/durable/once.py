@@ -36,6 +36,7 @@ from zmqcluster.otp.durable.kept_replies import (
 )
 from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations
 from zmqcluster.otp.durable.reply_rows import ReplyRows, RowsOfKey
+from zmqcluster.otp.durable.retry_rules import is_misfit_error
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Stage
 
@@ -134,12 +135,10 @@ def _run(
         _keep_refusal(server, call, refusal)
         raise
     except TypeError as error:
-        if error.__traceback__ is not None and error.__traceback__.tb_next is None:  # the method has not begun
-            state.is_in_once = False
-            raise Refusal(error.with_traceback(None)) from None
+        _refuse_misfit(server, calls[name], error)
         raise
     if inspect.iscoroutine(reply):
-        return _keep_later(server, call, reply)
+        return _keep_later(server, call, calls[name], reply)
     return _keep_reply(state, call, reply)
 
 
@@ -162,13 +161,24 @@ def _refuse_next_of_step(state: SavedState, call: OnceCall) -> None:
         _keep(state, call._replace(key=f"{step}/{int(number) + 1}{REFUSED}"), refused)
 
 
-async def _keep_later(server: Any, call: OnceCall, handler: Coroutine[Any, Any, Any]) -> Any:
+async def _keep_later(server: Any, call: OnceCall, function: Any, handler: Coroutine[Any, Any, Any]) -> Any:
     try:
         reply = await handler
     except Refusal as refusal:
         _keep_refusal(server, call, refusal)
         raise
+    except TypeError as error:
+        _refuse_misfit(server, function, error)
+        raise
     return _keep_reply(server._saved, call, reply)
+
+
+def _refuse_misfit(server: Any, function: Any, error: TypeError) -> None:
+    """Refuse the call if its method has not begun. A decorator may have."""
+    is_direct = error.__traceback__ is not None and error.__traceback__.tb_next is None
+    if is_direct or (is_misfit_error(error, function) and not server._saved.has_changed(server)):
+        server._saved.is_in_once = False
+        raise Refusal(error.with_traceback(None)) from None
 
 
 def _keep_reply(state: SavedState, call: OnceCall, reply: Any) -> Any:

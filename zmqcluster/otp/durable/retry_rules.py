@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Callable
 from functools import lru_cache
 
 from zmqcluster.core import hash64
 
-__all__ = ["BACKOFF_MS_MAX", "backoff_ms", "misfit", "spread_backoff_ms"]
+__all__ = ["BACKOFF_MS_MAX", "backoff_ms", "is_misfit_error", "misfit", "spread_backoff_ms"]
 
 BACKOFF_MS_MAX = 300_000
 
@@ -32,3 +33,9 @@ def misfit(method: Callable[..., object], count: int, /, *keywords: str) -> str:
     except TypeError as error:
         return str(error)
     return ""
+
+
+def is_misfit_error(error: Exception, method: Callable[..., object]) -> bool:
+    """Whether Python has raised ``error`` for the arguments of a method. On another node only its text tells."""
+    name = re.escape(getattr(method, "__qualname__", "?").rpartition("<locals>.")[2])
+    return isinstance(error, TypeError) and bool(re.search(rf"\b{name}\(\) (got|takes|missing) ", str(error)))

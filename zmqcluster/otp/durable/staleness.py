@@ -34,14 +34,14 @@ class Staleness:
         self._pause_s = node.timing.suspect_ms / 1000  # half the time after which peers declare this node down
         self._peers: list[str] = []  # clients run no workers, and do not count
         self._lost: list[str] = []
+        self._joined_s = -SETTLE_S  # when the last peer came
         self._missing_since_s: dict[str, float] = {}
         self._unwatch = node.watch(self._on_node)
         self._on_node(None)
         self._timer = self._tick_later()
 
-    @property
-    def misses_nodes(self) -> bool:
-        return bool(self._missing_since_s)
+    def is_cut_off_since(self, since_s: float) -> bool:
+        return bool(self._missing_since_s) and self._joined_s + SETTLE_S < since_s
 
     def close(self) -> None:
         self._unwatch()
@@ -57,6 +57,8 @@ class Staleness:
     def _on_node(self, _: NodeUp | NodeDown | None) -> None:
         assert self._node.links is not None
         before, self._peers = self._peers, self._node.nodes_without_clients()
+        if len(self._peers) > len(before):
+            self._joined_s = self._loop.time()
         self._lost = self._node.links.lost_nodes()
         if self._update_missing() or self._peers != before:
             self.doubt()

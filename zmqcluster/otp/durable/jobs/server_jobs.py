@@ -13,7 +13,8 @@ from typing import Any
 
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
-from zmqcluster.otp.durable.agenda import Feature
+from zmqcluster.otp.durable.agenda import Feature, Work
+from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.jobs.attempt import Attempt, JobFunction, Pause, held
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes
@@ -138,7 +139,13 @@ class ServerJobs(Feature):
         times = (entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts)
         return -1 if self._is_new else min(times, default=None)
 
-    def run_due(self, server: Any, now_ms: int) -> None:
+    def due_work(self, now_ms: int) -> list[Work]:
+        is_due = (due_ms := self.next_due_ms()) is not None and due_ms <= now_ms
+        return [partial(self._resume_due, now_ms)] if is_due else []
+
+    def _resume_due(self, now_ms: int, _: object) -> None:
+        if self._state.is_leaving:
+            return
         self._adopt_orphans()
         idle = {job_id: entry for job_id, entry in self.table.items() if job_id not in self._attempts}
         if any(entry[STATUS] == "running" for entry in idle.values()) and self._state.agenda.yields():
@@ -227,11 +234,11 @@ class ServerJobs(Feature):
         self._node_jobs.count(self._state.store_key.kind, outcome.status)
         self.outcomes.on_committed(job_id, outcome)
 
-    def _save_wake_time(self) -> None:
-        """Have the server started for its first job. A held one stays due, so that another node tries it at once."""
+    def _save_wake_time(self, is_awake: bool = True) -> None:
+        """Have the server started for its first job. A held one stays due while the server is awake, and may move."""
         first_ms = None
         for entry in self._state.extra_fields.get(JOBS, {}).values():
-            due_ms = entry[STARTED_MS if entry[STATUS] == "waiting" else WAKE_MS]
+            due_ms = entry[STARTED_MS if is_awake and entry[STATUS] == "waiting" else WAKE_MS]
             if first_ms is None or due_ms < first_ms:
                 first_ms = due_ms
         self._state.put(TIMEOUTS, JOBS, None if first_ms is None else (first_ms, None))
@@ -246,6 +253,7 @@ class ServerJobs(Feature):
             elif self.is_current(job_id, attempt.number):
                 self.table[job_id][STATUS] = "interrupted"
             attempt.stop()
+        self._save_wake_time(reason != ASLEEP)
 
     def on_exit(self) -> None:
         """After a crash the attempts continue, if all that they have seen of the server is committed."""

@@ -33,7 +33,7 @@ from zmqcluster.core import (
 )
 from zmqcluster.errors import CallRefused, DecodeError, Refusal
 from zmqcluster.exits import Crashed
-from zmqcluster.otp.durable.agenda import Feature
+from zmqcluster.otp.durable.agenda import Feature, Work
 from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.mail.body import time_of
 from zmqcluster.otp.durable.mail.delivery import MISFITS, Delivery
@@ -102,9 +102,9 @@ class Inbox(Feature):
     def next_due_ms(self) -> int | None:
         return min(self._held.values()) if self._held and not self.is_busy else None
 
-    def run_due(self, server: Any, now_ms: int) -> None:
-        self._release(now_ms)
-        self.on_hint()
+    def due_work(self, now_ms: int) -> list[Work]:
+        is_due = (due_ms := self.next_due_ms()) is not None and due_ms <= now_ms
+        return [lambda _: self.on_hint()] if is_due else []
 
     def on_turn(self, server: Any) -> Any:
         """Handle the next letter, and return what a handler of a cast would."""
@@ -141,7 +141,7 @@ class Inbox(Feature):
         state, writer, self._is_hinted = self._state, self._state.writer, False
         now_ms = writer.clock.unix_ms()
         if self._held:
-            self._release(now_ms)
+            self._held = {sender: until_ms for sender, until_ms in self._held.items() if until_ms > now_ms}
             if len(self._held) >= HELD_SENDERS_MAX:
                 state.agenda.plan()
                 return
@@ -150,9 +150,6 @@ class Inbox(Feature):
         self._is_waiting = True
         wanted = InboxRange(state.store_key, now_ms, PAGE_LETTERS_MAX, skipped=[*self._held])
         writer.queries.add(writer.row_store.read_mail, wanted, self)
-
-    def _release(self, now_ms: int) -> None:
-        self._held = {sender: until_ms for sender, until_ms in self._held.items() if until_ms > now_ms}
 
     def done(self) -> bool:
         """This method and the next two make the inbox the ``Receiver`` of its query."""
