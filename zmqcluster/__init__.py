@@ -72,7 +72,7 @@ NAMES_OF_MODULES = {
     "otp.durable.jobs.listing": "JobInfo",
     "otp.durable.jobs.method": "job",
     "otp.durable.jobs.steps": "current_job sleep step step_key",
-    "otp.durable.mail.undelivered": "Undelivered",
+    "otp.durable.letters.delivery": "Undelivered",
     "otp.durable.rows.log": "Log",
     "otp.durable.rows.position": "Position",
     "otp.durable.rows.table": "Table",

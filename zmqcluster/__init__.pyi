@@ -80,7 +80,7 @@ from zmqcluster.otp.durable.functions import own_key, saved, states
 from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.durable.jobs.method import job
 from zmqcluster.otp.durable.jobs.steps import current_job, sleep, step, step_key
-from zmqcluster.otp.durable.mail.undelivered import Undelivered
+from zmqcluster.otp.durable.letters.delivery import Undelivered
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.position import Position
 from zmqcluster.otp.durable.rows.table import Table

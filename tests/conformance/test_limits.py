@@ -103,7 +103,7 @@ def figures() -> dict[str, list[float]]:
         "messages of `on_commit` and `enqueue` that are due": [of("cluster.workers.mail.inbox_scan.INBOX_MAX")],
         "messages of `enqueue` that wait": [of("cluster.workers.mail.enqueuer.WAITING_BYTES_MAX") / MIB],
         "messages that a worker has read": [
-            of("otp.durable.mail.inbox.PAGE_LETTERS_MAX"),
+            of("otp.durable.letters.inbox.PAGE_LETTERS_MAX"),
             of("stores.row_store.PAGE_BYTES_MAX") / MIB,
         ],
         "arguments of one message": [of("constants.STATE_BYTES_MAX") / MIB],
@@ -115,7 +115,7 @@ def figures() -> dict[str, list[float]]:
             of("cluster.workers.follow.publisher.PUSH_BYTES_MAX") / MIB,
             of("cluster.workers.follow.follower.PUSHED_BYTES_MAX") / MIB,
         ],
-        "senders whose first message": [of("otp.durable.mail.inbox.HELD_SENDERS_MAX")],
+        "senders whose first message": [of("otp.durable.letters.inbox.HELD_SENDERS_MAX")],
         "hints that an inbox": [
             of("cluster.workers.waker.HINTS_MAX"),
             of("cluster.workers.WOKEN_MAX"),

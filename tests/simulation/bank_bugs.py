@@ -14,9 +14,9 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.otp.durable.change_batch import ChangeBatch
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.forgetting import delete_state
-from zmqcluster.otp.durable.mail.body import Body, with_body
-from zmqcluster.otp.durable.mail.delivery import Delivery
-from zmqcluster.otp.durable.mail.inbox import Inbox
+from zmqcluster.otp.durable.letters.body import Body, with_body
+from zmqcluster.otp.durable.letters.delivery import Delivery
+from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.server_state import ServerState
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.stores.memory import MemoryStore
@@ -85,7 +85,7 @@ def retry_loses_its_place(patch: pytest.MonkeyPatch) -> None:
     def with_later_id(letter: Letter, body: Body, due_ms: int | None = 0) -> Letter:
         return with_body(letter._replace(id=b"\xff" + letter.id[1:]), body, due_ms)
 
-    patch.setattr("zmqcluster.otp.durable.mail.delivery.with_body", with_later_id)
+    patch.setattr("zmqcluster.otp.durable.letters.delivery.with_body", with_later_id)
 
 
 def delay_is_ignored(patch: pytest.MonkeyPatch) -> None:

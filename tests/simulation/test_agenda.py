@@ -286,7 +286,7 @@ def test_a_node_that_is_back_does_not_yield_because_another_one_is_missing():
     assert ticks[-1][1] == home and max(later[0] - earlier[0] for earlier, later in pairwise(ticks)) < 10
 
 
-@pytest.mark.parametrize("entry", [{"zc.alarms": {"x": 1}}, {"zc.jobs": {"id": ["gone", "sleeping", 1, 1, 1]}}])
+@pytest.mark.parametrize("entry", [{"zc.alarms": {"x": 1}}, {"zc.jobs": {"id": ["gone", "sleeping", 1, 1, 1, 0, ""]}}])
 def test_a_sleeping_worker_is_started_for_held_work_with_the_backoff(entry):
     starts = []
 

@@ -21,8 +21,8 @@ from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_re
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.core import encode, failure_code
 from zmqcluster.errors import CallRefused, ConfigError, DecodeError
-from zmqcluster.otp.durable.mail.body import Body, body_of
-from zmqcluster.otp.durable.mail.descriptions import describe, retried, short_id
+from zmqcluster.otp.durable.letters.body import Body, body_of
+from zmqcluster.otp.durable.letters.descriptions import describe, retried, short_id
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.sql_rows import now_ms

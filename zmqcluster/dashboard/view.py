@@ -79,7 +79,7 @@ class CallRow:
 
 @dataclass(frozen=True, slots=True)
 class StoreRow:
-    """The store as one node sees it. ``backlog`` counts the servers that wait; see otp/durable/recent_commits.py."""
+    """The store as one node sees it. ``backlog`` counts the servers that wait; see monitoring/worker_requests.py."""
 
     node: str
     store: str

@@ -18,11 +18,11 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.native.codec import split_parts
-from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
+from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
 from zmqcluster.otp.durable.jobs.listing import JobInfo, job_rows, jobs_in, records_in
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord, StepRecord
-from zmqcluster.otp.durable.mail.body import body_of
-from zmqcluster.otp.durable.mail.descriptions import describe, short_id
+from zmqcluster.otp.durable.letters.body import body_of
+from zmqcluster.otp.durable.letters.descriptions import describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of

@@ -97,7 +97,21 @@ def _store() -> Fields:
         "store": repr(store) if is_ours else type(store).__name__,  # the repr of another may have a password
         "trouble": sendable(masked_text(writer.problem())),
         "backlog": writer.backlog_count,
-        **writer.commits.summary(writer.now_s())._asdict(),
+        **_recent_commits(writer),
+    }
+
+
+def _recent_commits(writer: StateWriter, span_s: float = 60.0) -> Fields:
+    """Sum up the last transactions of the node. The times are None without one in ``span_s``."""
+    now_s = writer.now_s()
+    recent = [commit for commit in writer.commits if now_s - commit[1] < span_s]
+    if len(recent) == writer.commits.maxlen:
+        span_s = max(now_s - recent[0][0], 0.001)
+    times_s = sorted(ended_s - began_s for began_s, ended_s, _ in recent)
+    return {
+        "changes_per_s": sum(count for _, _, count in recent) / span_s,
+        "median_s": times_s[len(times_s) // 2] if times_s else None,
+        "slowest_s": max(times_s, default=None),
     }
 
 

@@ -29,7 +29,7 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp.durable.annotations_in_init import warn_of_annotations_in_init
 from zmqcluster.otp.durable.field_defaults import OF_HANDLES
 from zmqcluster.otp.durable.fields import DurableFields, durable_fields
-from zmqcluster.otp.durable.mail.undelivered import Undelivered
+from zmqcluster.otp.durable.letters.delivery import Undelivered
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
 from zmqcluster.otp.server.maybe_await import maybe_await

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
-from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, TIMEOUTS
+from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, TIMEOUTS
 from zmqcluster.otp.durable.jobs.listing import jobs_in
 from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.stores.store import Key

@@ -40,7 +40,7 @@ from zmqcluster.errors import (
     StateUnreachable,
 )
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.lost_casts import lost_casts
+from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
@@ -236,7 +236,7 @@ class WorkerRoute:
     def _report_lost(self) -> None:
         lost, self._lost = self._lost or Counter(), None
         for (why, is_certain), count in lost.items():
-            lost_casts().report(self.via.scope, self.via.key, count, why, is_certain=is_certain)
+            report_lost_casts(self.via.scope, self.via.key, count, why, is_certain=is_certain)
 
     # --- what waits
 

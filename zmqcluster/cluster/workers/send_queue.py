@@ -23,19 +23,22 @@ from zmqcluster.core import (
 )
 from zmqcluster.errors import UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.forgetting import SEND_QUEUE
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.forgetting import BEFORE_FORGET
 from zmqcluster.otp.durable.state_writer import END_S_MAX
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 
 __all__ = ["SendQueue", "current_send_queue"]
 
+SEND_QUEUE: NodeKey[SendQueue] = NodeKey("workers.send_queue")
+
 
 def current_send_queue() -> SendQueue:
     node_local = current_scheduler().node_local
-    queue = node_local.get(SEND_QUEUE)
-    if not isinstance(queue, SendQueue):
+    if (queue := node_local.get(SEND_QUEUE)) is None:
         queue = node_local[SEND_QUEUE] = SendQueue()
+        node_local[BEFORE_FORGET] = queue.wait_for_casts
     return queue
 
 

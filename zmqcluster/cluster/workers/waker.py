@@ -26,7 +26,7 @@ from zmqcluster.errors import LinkBusy, NoQuorum, Overloaded, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.mail.inbox import AT_EXIT, Inbox, MailHint
+from zmqcluster.otp.durable.letters.inbox import AT_EXIT, Inbox, MailHint
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send

@@ -74,7 +74,11 @@ class Feature:
 
     def due_work(self, now_ms: int) -> list[Work]:
         """Return what is due, in order. Work that returns a coroutine calls ``Agenda.proceed`` at its end."""
-        return []
+        is_due = (due_ms := self.next_due_ms()) is not None and due_ms <= now_ms
+        return [lambda _: self.run_due(now_ms)] if is_due else []
+
+    def run_due(self, now_ms: int) -> None:
+        """The work of a feature that does all of it in one piece."""
 
     def on_clock_jump(self) -> None:
         """The wall clock was set. Another process calls this."""

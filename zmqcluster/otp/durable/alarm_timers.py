@@ -18,7 +18,7 @@ from zmqcluster.core import hide_from_collector, message
 from zmqcluster.errors import CommitTooLarge
 from zmqcluster.otp.durable.agenda import SKEW_MS, Work
 from zmqcluster.otp.durable.alarm_schedule import Schedule
-from zmqcluster.otp.durable.alarm_tables import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
+from zmqcluster.otp.durable.due_times import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
 from zmqcluster.otp.durable.durable_timers import DurableTimers
 from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms

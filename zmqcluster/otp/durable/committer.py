@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -34,7 +35,6 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.change_batch import ChangeBatch
 from zmqcluster.otp.durable.load_batches import LoadBatches
 from zmqcluster.otp.durable.locked_changes import LockedChanges
-from zmqcluster.otp.durable.recent_commits import RecentCommits
 from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.store_queries import Receiver, StoreQueries
 from zmqcluster.otp.durable.store_requests import StoreRequests
@@ -51,6 +51,7 @@ __all__ = ["ROWS_MAX", "Committer", "Wake"]
 
 log = logging.getLogger("zmqcluster.durable")
 
+COMMITS_MAX = 200  # that the dashboard sums up
 END_PAUSE_S = 0.002
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
 SAVED_BYTES_MAX = 16 * 1024 * 1024  # per transaction, plus one state, so that it fits the store's timeout
@@ -98,7 +99,7 @@ class Committer(ChangeQueue):
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
         self._load_batches = LoadBatches(ROWS_MAX)
         self.load_s = 0.0  # how long the last batch of loads has kept commits waiting
-        self.commits = RecentCommits()
+        self.commits: deque[tuple[float, float, int]] = deque(maxlen=COMMITS_MAX)  # start, end, number of changes
         self.kinds_with_rows: set[str] = set()
         self.on_mail: Callable[[list[RowChange]], None] | None = None
         self.followed: dict[Key, Callable[[Any, WriteSet], None]] = {}
@@ -269,7 +270,7 @@ class Committer(ChangeQueue):
         try:
             if saving.states:
                 self._on_answers(saving, await self.requests.ask(saving.save, saving.changes))
-                self.commits.add(self.asked_s, self.now_s(), len(saving.states))
+                self.commits.append((self.asked_s, self.now_s(), len(saving.states)))
             self._unanswered = self._no_changes
             if checking.states:
                 self._on_answers(checking, await self.requests.ask(checking.check, checking.changes))

@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.durable.agenda import Feature, is_failure
-from zmqcluster.otp.durable.alarm_tables import ALARMS, MARKS, RETRIES, attempts_of
+from zmqcluster.otp.durable.due_times import ALARMS, MARKS, RETRIES, attempts_of
 from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms, spread_backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 

@@ -6,8 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable
-from typing import Protocol
+from collections.abc import Awaitable, Callable
 from uuid import uuid4
 
 from zmqcluster.core import current_scheduler, dictionary
@@ -19,7 +18,7 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.steps import STEPS
-from zmqcluster.otp.durable.mail.inbox import Inbox
+from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.row_sweep import names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
@@ -28,21 +27,15 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
-__all__ = ["SEND_QUEUE", "delete_state", "forget", "remove_rows"]
+__all__ = ["BEFORE_FORGET", "delete_state", "forget", "remove_rows"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-SEND_QUEUE: NodeKey[UnconfirmedCasts] = NodeKey("workers.send_queue")
+BEFORE_FORGET: NodeKey[Callable[[str, str], Awaitable[None]]] = NodeKey("durable.before_forget")  # of ``Workers``
 IN_LETTER = (
     "a worker cannot forget itself while it handles a message of on_commit() or enqueue(), which would then arrive "
     'again. Nothing was deleted: call zc.set_alarm("forget", 0) instead, and forget in handle_info'
 )
-
-
-class UnconfirmedCasts(Protocol):
-    """The part of the send queue of ``Workers`` that ``forget`` needs."""
-
-    def wait_for_casts(self, kind: str, name: str) -> Awaitable[None]: ...
 
 
 async def forget(kind: str, name: str) -> bool:
@@ -63,8 +56,8 @@ async def forget(kind: str, name: str) -> bool:
     own, is_beside = _identify_caller(key)
     if own is not None and (inbox := own.find(Inbox)) is not None and inbox.running is not None:
         raise UsageError(IN_LETTER)
-    if own is None and (queue := current_scheduler().node_local.get(SEND_QUEUE)) is not None:
-        await queue.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
+    if own is None and (wait_for_casts := current_scheduler().node_local.get(BEFORE_FORGET)) is not None:
+        await wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
     found = await _delete(writer, key, own, is_beside)
     if is_beside or (own is not None and _may_have_rows(found)):  # it ends with its server, or a caller waits for it
         spawn(remove_rows, writer.store, key, found, writer.clock.unix_ms())

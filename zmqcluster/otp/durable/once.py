@@ -40,7 +40,7 @@ from zmqcluster.otp.durable.retry_rules import is_misfit_error
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Stage
 
-__all__ = ["TOO_LATE", "TRY", "call_once"]
+__all__ = ["TOO_LATE", "TRY", "call_once", "refuse_misfit"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -135,7 +135,7 @@ def _run(
         _keep_refusal(server, call, refusal)
         raise
     except TypeError as error:
-        _refuse_misfit(server, calls[name], error)
+        refuse_misfit(server, calls[name], error)
         raise
     if inspect.iscoroutine(reply):
         return _keep_later(server, call, calls[name], reply)
@@ -168,12 +168,12 @@ async def _keep_later(server: Any, call: OnceCall, function: Any, handler: Corou
         _keep_refusal(server, call, refusal)
         raise
     except TypeError as error:
-        _refuse_misfit(server, function, error)
+        refuse_misfit(server, function, error)
         raise
     return _keep_reply(server._saved, call, reply)
 
 
-def _refuse_misfit(server: Any, function: Any, error: TypeError) -> None:
+def refuse_misfit(server: Any, function: Any, error: TypeError) -> None:
     """Refuse the call if its method has not begun. A decorator may have."""
     is_direct = error.__traceback__ is not None and error.__traceback__.tb_next is None
     if is_direct or (is_misfit_error(error, function) and not server._saved.has_changed(server)):

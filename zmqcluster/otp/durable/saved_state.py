@@ -15,8 +15,8 @@ from zmqcluster.core import CommitTracker, UndroppableMessage, current_scheduler
 from zmqcluster.errors import ProcessExit, ServerExited, UsageError
 from zmqcluster.otp.durable.agenda import Agenda, Feature
 from zmqcluster.otp.durable.committer import Committer
+from zmqcluster.otp.durable.due_times import ALARMS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.pending_rows import PendingRows
-from zmqcluster.otp.durable.state_format import ALARMS, TIMEOUTS, next_wake_ms
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.stores.store import Key
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.otp.durable.alarm_tables import TIMEOUTS
+from zmqcluster.otp.durable.due_times import TIMEOUTS
 from zmqcluster.otp.durable.durable_timers import DurableTimers
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.state_machine_events import StateTimers, Timeout, TimeoutFired

@@ -27,15 +27,15 @@ from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutd
 from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.durable.agenda import AgendaDue, Feature
-from zmqcluster.otp.durable.alarm_tables import ALARMS, MARKS, REPEATS, RETRIES
 from zmqcluster.otp.durable.alarm_timers import Alarms
 from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.due_times import ALARMS, MARKS, REPEATS, RETRIES
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
-from zmqcluster.otp.durable.lost_casts import lost_casts
-from zmqcluster.otp.durable.mail.inbox import Inbox, InboxTurn, MailHint
+from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
+from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.saved_state import Forgotten, SavedState
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
@@ -212,7 +212,7 @@ class ServerState(SavedState):
         if isinstance(reason, Crashed | BadReturn):
             self.writer.orphaned_casts.keep(self.store_key, casts)
         else:
-            lost_casts().report(self.store_key.kind, self.key, len(casts), f"it has exited with {reason!r}")
+            report_lost_casts(self.store_key.kind, self.key, len(casts), f"it has exited with {reason!r}")
 
     # --- the state writer
 
@@ -277,7 +277,7 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
         return
     if state.has_begun and (count := server._count_postponed_casts()):
         why = f"it had postponed them, and has exited with {reason!r}"
-        lost_casts().report(state.store_key.kind, state.key, count, why)
+        report_lost_casts(state.store_key.kind, state.key, count, why)
     is_duplicate = reason == DUPLICATE or isinstance(reason, NameConflict)
     if is_expected(reason):  # a crash leaves the last good state
         state.check_init(server)  # which may have returned Ignore or Stop

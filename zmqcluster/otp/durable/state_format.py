@@ -17,22 +17,10 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import encode_noted, join_notes, split_notes, split_parts
 from zmqcluster.native.notes import Undecoded
 
-__all__ = [
-    "ALARMS",
-    "REPLIES",
-    "TIMEOUTS",
-    "decode_entries",
-    "decode_or_keep",
-    "decode_state",
-    "encode_state",
-    "next_wake_ms",
-    "noted_entries",
-    "split_entries",
-]
+__all__ = ["REPLIES", "decode_entries", "decode_or_keep", "decode_state", "encode_state", "noted_entries"]
 
 NOTES = "zc.notes"
 REPLIES = "zc.replies"
-ALARMS, TIMEOUTS = "zc.alarms", "zc.timeouts"  # each release takes the ``wake_ms`` of a change from these two
 _NOTES_TEXT = NOTES.encode()
 
 
@@ -103,13 +91,3 @@ def decode_or_keep(content: bytes) -> object:
         return decode(content)
     except DecodeError as error:
         return Undecoded(content, error.with_traceback(None))
-
-
-def next_wake_ms(state: dict[str, Any]) -> int | None:
-    """Return when a server with this state must be started, if it sleeps: for its first alarm or timeout."""
-    first_ms: int | None = min(alarms.values()) if (alarms := state.get(ALARMS)) else None
-    if TIMEOUTS in state:
-        for due_ms, _ in state[TIMEOUTS].values():
-            if first_ms is None or due_ms < first_ms:
-                first_ms = due_ms
-    return first_ms

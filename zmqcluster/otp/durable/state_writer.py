@@ -18,7 +18,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.otp.durable.awake_servers import AWAKE, awake_servers
 from zmqcluster.otp.durable.committer import Committer, Wake
-from zmqcluster.otp.durable.lost_casts import lost_casts
+from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.orphans import Orphans
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
 from zmqcluster.otp.durable.row_sweep import RowSweep
@@ -76,7 +76,7 @@ class StateWriter(Committer):
         self._is_duplicate_told = False
         self.forgotten_s = -math.inf  # when this node was last told of a ``forget``
         self.refused: dict[Key, SavedState] = {}  # stale servers until they exit, which is later if they trap exits
-        self.orphaned_casts = Orphans[object](lambda key, casts: lost_casts().report(*key, len(casts), NOT_RESTARTED))
+        self.orphaned_casts = Orphans[object](lambda key, casts: report_lost_casts(*key, len(casts), NOT_RESTARTED))
         finish_before_stop(lambda: not (self.count_work() or self.backlogs))
 
     def count_work(self, kinds: Container[str] | None = None) -> int:

@@ -19,8 +19,8 @@ import logging
 from zmqcluster.core import encode
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, DecodeError
-from zmqcluster.otp.durable.alarm_tables import ALARMS, REPEATS, stalled_repeats
 from zmqcluster.otp.durable.committer import Committer
+from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, stalled_repeats
 from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN
 from zmqcluster.runtime.current_node import node

@@ -11,7 +11,7 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
 from zmqcluster.cluster.workers import send_budget, send_queue
-from zmqcluster.otp.durable.lost_casts import lost_casts
+from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.state_machine import Keep, Postpone
 from zmqcluster.stores.store import Change, Key
 
@@ -207,7 +207,7 @@ async def test_a_worker_casts_to_itself_also_while_it_stops(tree, store) -> None
 
 async def test_the_log_sums_up_the_lost_casts_that_have_no_line(tree, caplog) -> None:
     for _ in range(3):
-        lost_casts().report(KIND, "x", 7, "why")
+        report_lost_casts(KIND, "x", 7, "why")
     await asyncio.sleep(6)
     first, rest = caplog.messages
     assert first == f"7 casts to {KIND} 'x' are lost: why" and rest.startswith(f"{KIND}: 14 casts lost or not")

@@ -16,8 +16,8 @@ from zmqcluster.core import Call, current_scheduler, encode, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, Overloaded
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.mail.body import Body
-from zmqcluster.otp.durable.mail.posting import new_letter
+from zmqcluster.otp.durable.letters.body import Body
+from zmqcluster.otp.durable.letters.posting import new_letter
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.durable.write_set import ROW_BYTES
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop

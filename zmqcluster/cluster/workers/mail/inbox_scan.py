@@ -10,7 +10,6 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable
-from functools import cached_property
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import InboxFull
@@ -57,14 +56,9 @@ class InboxScan:
         """Scan now, or after the scan that is running."""
         self._started_s, self._admitted_count = self._scheduler.loop.time(), 0
         self._is_wanted = True
-        if not self._is_running and self._store is not None:
+        if not self._is_running and node().store is not None and current_writer().stages.may_have_rows:
             self._is_running = True
-            self._scheduler.spawn(self._run(self._store))
-
-    @cached_property
-    def _store(self) -> RowStore | None:
-        store = node().store
-        return store if isinstance(store, RowStore) else None
+            self._scheduler.spawn(self._run(current_writer().row_store))
 
     async def _run(self, store: RowStore) -> None:
         register(f"zmqcluster.inbox_scan:{self._kind}")

@@ -15,7 +15,7 @@ from zmqcluster.cluster.workers.waker import waker_of
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.jobs.running_step import STEP
-from zmqcluster.otp.durable.mail.posting import new_body, post
+from zmqcluster.otp.durable.letters.posting import new_body, post
 from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.stores.store import Key

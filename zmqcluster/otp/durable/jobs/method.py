@@ -12,7 +12,7 @@ from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar, over
 from zmqcluster import telemetry
 from zmqcluster.core import CallMethod, CastMethod, decode
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ConfigError, DecodeError, Refusal, UsageError, find_process_exit
+from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process_exit
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.functions import OWN_KEY
@@ -25,7 +25,7 @@ from zmqcluster.otp.durable.jobs.saved_errors import text_of
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord, Outcome, StepRecord, encode_bounded
-from zmqcluster.otp.durable.once import call_once
+from zmqcluster.otp.durable.once import call_once, refuse_misfit
 from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.gen_server import GenServer
@@ -175,8 +175,7 @@ def _call(
     try:
         return function(server, *arguments, **keywords)
     except TypeError as error:
-        if error.__traceback__ is not None and error.__traceback__.tb_next is None:  # the arguments do not fit
-            raise Refusal(error.with_traceback(None)) from None
+        refuse_misfit(server, function, error)
         raise
 
 

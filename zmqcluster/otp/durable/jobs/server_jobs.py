@@ -13,7 +13,8 @@ from typing import Any
 
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
-from zmqcluster.otp.durable.agenda import Feature, Work
+from zmqcluster.otp.durable.agenda import Feature
+from zmqcluster.otp.durable.due_times import TIMEOUTS
 from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.jobs.attempt import Attempt, JobFunction, Pause, held
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
@@ -30,7 +31,6 @@ from zmqcluster.otp.durable.jobs.stored_format import (
 )
 from zmqcluster.otp.durable.retry_rules import backoff_ms, spread_backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.otp.durable.state_format import TIMEOUTS
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Stage
 
@@ -139,11 +139,7 @@ class ServerJobs(Feature):
         times = (entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts)
         return -1 if self._is_new else min(times, default=None)
 
-    def due_work(self, now_ms: int) -> list[Work]:
-        is_due = (due_ms := self.next_due_ms()) is not None and due_ms <= now_ms
-        return [partial(self._resume_due, now_ms)] if is_due else []
-
-    def _resume_due(self, now_ms: int, _: object) -> None:
+    def run_due(self, now_ms: int) -> None:
         if self._state.is_leaving:
             return
         self._adopt_orphans()

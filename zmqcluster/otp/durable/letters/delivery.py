@@ -12,14 +12,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 from zmqcluster.core import CallMethod, CastMethod, decode, encode, failure_code, failure_error
 from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal, UsageError
-from zmqcluster.otp.durable.mail.body import FORMAT, Body, body_of, with_body
-from zmqcluster.otp.durable.mail.posting import post_body
-from zmqcluster.otp.durable.mail.undelivered import Undelivered
+from zmqcluster.otp.durable.letters.body import FORMAT, Body, body_of, with_body
+from zmqcluster.otp.durable.letters.posting import post_body
 from zmqcluster.otp.durable.once import call_once
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.retry_rules import backoff_ms, misfit, spread_backoff_ms
@@ -27,7 +27,7 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_entries import FORMER_LIVES
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["MISFITS", "Delivery"]
+__all__ = ["MISFITS", "Delivery", "Undelivered"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -41,6 +41,22 @@ FAILED = ABOUT + "has failed at attempt %d of %d. Such errors are not logged aga
 LOST = ABOUT + "was lost with its worker or node at attempt %d, and may be the cause. It waits for %d s"
 WAITS = ABOUT + "waits, with later ones of that sender, for a release that can handle it: %r"
 PARKED = ABOUT + "is parked until it is retried or dropped from the command line: %r"
+
+
+@dataclass(frozen=True, slots=True)
+class Undelivered:
+    """Argument of ``handle_undelivered``: a message that was sent with ``on_commit`` has had no effect, and never will.
+
+    The worker with the key ``receiver`` and the durable name ``kind`` has refused it, or has failed at every attempt.
+    ``error`` is a copy of the last error, as a caller on another node would get it.
+    """
+
+    kind: str
+    receiver: str
+    method: str
+    arguments: tuple[Any, ...]
+    keywords: dict[str, Any]
+    error: Exception
 
 
 class Delivery:

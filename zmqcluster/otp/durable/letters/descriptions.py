@@ -8,7 +8,7 @@ from typing import NamedTuple
 from zmqcluster.core import encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.brief_text import brief_call
-from zmqcluster.otp.durable.mail.body import body_of, time_of, with_body
+from zmqcluster.otp.durable.letters.body import body_of, time_of, with_body
 from zmqcluster.stores.row_store import Letter
 
 __all__ = ["Description", "describe", "retried", "short_id"]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.otp.durable.mail.body import Body, encode_arguments, letter_id, plain_body
+from zmqcluster.otp.durable.letters.body import Body, encode_arguments, letter_id, plain_body
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 import zmqcluster as zc
-from tests.unit.otp.durable.mail.post_office import Account, PostOffice
+from tests.unit.otp.durable.letters.post_office import Account, PostOffice
 from tests.unit.otp.durable.slow_store import SlowStore
 from zmqcluster.otp.durable.state_writer import current_writer
 

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.unit.otp.durable.mail.post_office import KIND, Account, PostOffice
+from tests.unit.otp.durable.letters.post_office import KIND, Account, PostOffice
 from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.mail.body import Body, body_of, with_body
-from zmqcluster.otp.durable.mail.descriptions import describe, retried
-from zmqcluster.otp.durable.mail.inbox import PAGE_LETTERS_MAX
-from zmqcluster.otp.durable.mail.posting import new_body, new_letter, post
+from zmqcluster.otp.durable.letters.body import Body, body_of, with_body
+from zmqcluster.otp.durable.letters.descriptions import describe, retried
+from zmqcluster.otp.durable.letters.inbox import PAGE_LETTERS_MAX
+from zmqcluster.otp.durable.letters.posting import new_body, new_letter, post
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter

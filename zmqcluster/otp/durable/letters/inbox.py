@@ -33,10 +33,10 @@ from zmqcluster.core import (
 )
 from zmqcluster.errors import CallRefused, DecodeError, Refusal
 from zmqcluster.exits import Crashed
-from zmqcluster.otp.durable.agenda import Feature, Work
+from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.idle_round import ASLEEP
-from zmqcluster.otp.durable.mail.body import time_of
-from zmqcluster.otp.durable.mail.delivery import MISFITS, Delivery
+from zmqcluster.otp.durable.letters.body import time_of
+from zmqcluster.otp.durable.letters.delivery import MISFITS, Delivery
 from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import send
@@ -102,9 +102,8 @@ class Inbox(Feature):
     def next_due_ms(self) -> int | None:
         return min(self._held.values()) if self._held and not self.is_busy else None
 
-    def due_work(self, now_ms: int) -> list[Work]:
-        is_due = (due_ms := self.next_due_ms()) is not None and due_ms <= now_ms
-        return [lambda _: self.on_hint()] if is_due else []
+    def run_due(self, now_ms: int) -> None:
+        self.on_hint()
 
     def on_turn(self, server: Any) -> Any:
         """Handle the next letter, and return what a handler of a cast would."""

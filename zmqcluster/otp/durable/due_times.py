@@ -1,4 +1,4 @@
-"""Tables of alarms and timeouts in a saved state. Their names contain a dot, so they never collide with a field.
+"""Stored format of the times at which a state is due. Each release takes its ``wake_ms`` from the first two tables.
 
     ALARMS                     {name: when it rings next}
     TIMEOUTS                   {name: (when it is due, content)}
@@ -14,13 +14,21 @@ from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.otp.durable.state_format import ALARMS, TIMEOUTS
+__all__ = ["ALARMS", "MARKS", "REPEATS", "RETRIES", "TIMEOUTS", "attempts_of", "next_wake_ms", "stalled_repeats"]
 
-__all__ = ["ALARMS", "MARKS", "REPEATS", "RETRIES", "TIMEOUTS", "attempts_of", "stalled_repeats"]
-
-REPEATS = "zc.alarms.repeats"
+ALARMS, TIMEOUTS, REPEATS = "zc.alarms", "zc.timeouts", "zc.alarms.repeats"
 RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
 MARKS = {ALARMS: "zc.alarms.marks", TIMEOUTS: "zc.timeouts.marks"}
+
+
+def next_wake_ms(state: dict[str, Any]) -> int | None:
+    """Return when a server with this state must be started, if it sleeps: for its first alarm or timeout."""
+    first_ms: int | None = min(alarms.values()) if (alarms := state.get(ALARMS)) else None
+    if TIMEOUTS in state:
+        for due_ms, _ in state[TIMEOUTS].values():
+            if first_ms is None or due_ms < first_ms:
+                first_ms = due_ms
+    return first_ms
 
 
 def attempts_of(state: dict[str, Any], table: str, name: str, due_ms: int) -> tuple[int, int]:

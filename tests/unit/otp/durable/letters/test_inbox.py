@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.unit.otp.durable.mail.post_office import KIND, Account, PostOffice
+from tests.unit.otp.durable.letters.post_office import KIND, Account, PostOffice
 from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.mail.inbox import DELIVERING, PAGE_LETTERS_MAX, MailHint
-from zmqcluster.otp.durable.mail.posting import post
+from zmqcluster.otp.durable.letters.inbox import DELIVERING, PAGE_LETTERS_MAX, MailHint
+from zmqcluster.otp.durable.letters.posting import post
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.state_machine import Event, Next, State, StateMachine, Told
 from zmqcluster.runtime.wall_clock import wall_clock
