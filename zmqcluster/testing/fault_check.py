@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import inspect
 import os
+import traceback
+import warnings
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from string import ascii_lowercase
 from textwrap import indent
 from typing import Any, NoReturn, TypeVar, cast
 
-from zmqcluster.errors import ConfigError
+from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.testing.fault_plan import Fault, faults_of, kill_seeds
 from zmqcluster.testing.fault_run import FaultRun, FaultTest, without_logs
 from zmqcluster.testing.scenario_run import check_scenario
@@ -30,6 +32,7 @@ INTERRUPTED = (
     "faults have ended the scenario early in {} of {} runs, whose invariant was not checked:\n{}\n"
     "Let the scenario catch that error, or call without a timeout."
 )
+NOT_AWAITED = "{}:{}: {}. Call workers with await, in a scenario or an invariant that is an `async def`"
 AFTER_ALARM = "It was checked after {}. To check it before, name that alarm in ignore_alarms=."
 
 
@@ -78,7 +81,7 @@ def check_faults(
     test = FaultTest(scenario, children, hosts, invariant, always, setup, ignore_alarms, retry_calls, within_s)
     _check_arguments(test)
     chosen, replayed = _seeds_of(seeds), _replayed_seeds()
-    plain = FaultRun(test, 0, []).run()
+    plain = _run_without_faults(test)
     if plain.error is not None:
         plain.error.add_note(f"check_faults: {plain.culprit} fails without any fault.")
         if plain.awaited_alarms and plain.culprit == "the invariant":
@@ -89,6 +92,20 @@ def check_faults(
     kills = kill_seeds(plain.commits_count) if kill_at_commits else []
     _search(test, replayed or kills + chosen, plain.commits_count)
     return cast("T", plain.result)
+
+
+def _run_without_faults(test: FaultTest) -> FaultRun:
+    """Refuse a check that lacks an ``await``: a coroutine is true, so ``assert worker.is_paid()`` would always pass."""
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.filterwarnings("always", ".* was never awaited", RuntimeWarning)
+        run = FaultRun(test, 0, []).run()
+    codes = [each.__code__ for each in (test.scenario, test.invariant, test.always) if inspect.isfunction(each)]
+    own_lines = {(code.co_filename, line) for code in codes for _, _, line in code.co_lines()}
+    for each in caught:
+        if run.error is None and "was never awaited" in str(each.message) and (each.filename, each.lineno) in own_lines:
+            raise UsageError(NOT_AWAITED.format(each.filename, each.lineno, each.message))
+        warnings.warn_explicit(each.message, each.category, each.filename, each.lineno)
+    return run
 
 
 def _search(test: FaultTest, seeds: Sequence[int], commits_count: int) -> None:
@@ -137,6 +154,8 @@ def _report(test: FaultTest, seed: int, failed: FaultRun) -> NoReturn:
 
 
 def _describe(error: BaseException | None) -> str:
+    if isinstance(error, AssertionError) and not str(error) and error.__traceback__:  # pytest has not rewritten it
+        return f"  {traceback.extract_tb(error.__traceback__)[-1].line or 'AssertionError'}"
     is_plain = isinstance(error, AssertionError) and str(error)
     return indent(str(error) if is_plain else f"{type(error).__name__}: {error}".removesuffix(": "), "  ")
 

@@ -24,6 +24,8 @@ import inspect
 import math
 import os
 import random
+import shlex
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field
@@ -104,10 +106,10 @@ def note(event: str) -> None:
 
 
 def replay_line(seed: int) -> str:
-    """Return the command that runs the current test with this seed."""
+    """Return the command that runs the current test, or the script, with this seed."""
     file, _, test = os.environ.get("PYTEST_CURRENT_TEST", "").partition("::")
     name = test.split("[")[0].split(" ")[0].split("::")[-1]
-    what = f"python -m pytest {file} -k {name}" if test else "run it again"
+    what = f"python -m pytest {file} -k {name}" if test else shlex.join(sys.orig_argv)
     return f"replay: ZMQCLUSTER_SEED={seed} {what}"
 
 

@@ -29,6 +29,21 @@ for shards in (None, 4):
         check_transfer("on_commit", seeds=5, kill_at_commits=False, setup=runs.append)
 print([run.simulation.trace.digest() for run in runs])
 """
+SCRIPT = """
+import zmqcluster as zc
+from zmqcluster.testing import check_faults
+sent = []
+class User(zc.GenServer, durable="users"):
+    is_welcomed: bool = False
+    @zc.call
+    def welcome(self):
+        sent.append("mail")
+        self.is_welcomed = True
+def invariant():
+    assert len(sent) == 1
+users = zc.Workers(User)
+check_faults(lambda: users["ada"].welcome(), users, invariant=invariant, setup=sent.clear)
+"""
 
 
 class Timer(zc.GenServer, durable="checked timers"):
@@ -112,6 +127,16 @@ def test_failure_is_shrunk_and_its_line_replays_it(monkeypatch: pytest.MonkeyPat
     with pytest.raises(AssertionError) as second:
         check_mail("call", None)
     assert str(second.value) == str(first.value)
+
+
+def test_failure_of_a_script_has_the_assertion_and_a_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("PYTEST_CURRENT_TEST")
+    script = tmp_path / "check mail.py"
+    script.write_text(SCRIPT)
+    first = subprocess.run([sys.executable, script], capture_output=True, text=True, check=False).stderr
+    failure = first[first.index("the invariant fails:\n  assert len(sent) == 1\n") :]
+    command = failure.partition("replay: ")[2].splitlines()[0]
+    assert failure in subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False).stderr
 
 
 def test_runs_do_not_depend_on_the_hash_seed() -> None:
@@ -229,6 +254,9 @@ def test_alarm_can_be_ignored() -> None:
         (zc.forever, {"within_s": 8}, AssertionError, "unfinished: the scenario"),
         (deposit, {"invariant": lambda: pytest.fail("wrong")}, pytest.fail.Exception, "wrong"),
         (deposit, {"invariant": lambda: ["a violation"]}, zc.UsageError, "returns True or False"),
+        (deposit, {"invariant": lambda: accounts["ada"].read() != 0}, zc.UsageError, "never awaited"),
+        (deposit, {"always": lambda: accounts["ada"].read() != 0}, zc.UsageError, "never awaited"),
+        (lambda: bool(deposit()), {}, zc.UsageError, "never awaited"),
         (deposit, {"invariant": None}, zc.ConfigError, "something to check"),
         (deposit, {"invariant": True}, zc.ConfigError, "without calling it"),
         (deposit, {"always": deposit}, zc.ConfigError, "cannot await"),
