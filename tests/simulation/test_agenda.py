@@ -350,3 +350,59 @@ def test_a_new_keyword_holds_a_job_and_a_type_error_of_the_handler_does_not(meth
         cluster.run_on("a", old["x"].begin)
         cluster.run_ms(1_000)
         assert [job.status for job in cluster.run_on("a", lambda: old["x"].pay.list())] == statuses
+
+
+class Chores(zc.GenServer, durable="chores"):
+    count: int = 0
+    begun = []
+
+    @zc.call
+    def plan(self, *names, traps_exits=False, **schedule):
+        zc.trap_exits(traps_exits)
+        for name in names:
+            zc.set_alarm(name, 1, **schedule)
+
+    async def handle_info(self, alarm):
+        self.begun.append(alarm.name)
+        await asyncio.sleep(3)
+        if alarm.name == "forget":
+            await zc.forget("chores", zc.own_key())
+        if alarm.name == "fail" and alarm.attempt == 1:
+            raise ConnectionError
+
+
+chores = zc.Workers(Chores)
+
+
+@pytest.mark.parametrize(("second", "begun"), [("forget", ["a", "forget"]), ("fail", ["a", "fail", "fail", "c"])])
+def test_a_round_ends_with_forget_and_continues_with_a_first_retry(second, begun):
+    Chores.begun.clear()
+    with running(chores) as cluster:
+        cluster.run_on("a", partial(chores["x"].plan, "a", second, "c"))
+        cluster.run_ms(30_000)
+    assert Chores.begun == begun
+
+
+def test_a_call_waits_for_at_most_two_rounds_of_alarms_that_are_always_due():
+    with running(chores) as cluster:
+        cluster.run_on("a", partial(chores["x"].plan, *"abc", every_s=1))
+        cluster.run_ms(2_000)
+        for _ in range(8):
+            Chores.begun.clear()
+            cluster.run_on("a", chores["x"].plan.within(None), 600_000)
+            assert len(Chores.begun) <= 2 * 3
+
+
+def test_a_graceful_stop_in_a_round_repeats_no_alarm_of_a_server_that_traps_exits():
+    Chores.begun.clear()
+    with running(chores, nodes=2) as cluster:
+        cluster.run_on("a", partial(chores["x"].plan, *"abcde", traps_exits=True))
+        cluster.run_ms(1_300)
+        cluster.stop(cluster.at("a", lambda: chores.names.whereis("x")).node[0])
+        cluster.run_ms(30_000)
+    assert Chores.begun == list("abcde")
+
+
+async def test_states_of_a_class_in_place_of_its_name_is_an_error(node):
+    with pytest.raises(zc.ConfigError, match="durable="):
+        await anext(zc.states(Chores))

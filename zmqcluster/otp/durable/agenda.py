@@ -98,7 +98,7 @@ class Agenda:
     """``attempting`` is the feature that has last run a handler; ``has_attempted`` is also true after a job's start."""
 
     __slots__ = (
-        *("_due_ms", "_round", "_state", "_timer", "_writer"),
+        *("_due_ms", "_message", "_round", "_state", "_timer", "_writer"),
         *("attempting", "features", "has_attempted", "yields_until_ms"),
     )
 
@@ -107,6 +107,7 @@ class Agenda:
         self._writer = writer
         self._timer: Ref | None = None
         self._due_ms: int | None = None  # of the timer
+        self._message = DUE  # a new one with each round, which outdates those in the mailbox
         self._round: list[Work] | None = None  # the next is the last
         self.features: dict[object, Feature] = {}  # by class
         self.attempting: Feature | None = None
@@ -130,11 +131,15 @@ class Agenda:
 
     def run_first(self) -> None:
         """Run what is due before the messages in the mailbox."""
-        put_first([DUE])
+        put_first([self._message])
 
-    def on_due(self, server: Any) -> Any:
+    def on_due(self, server: Any, message: AgendaDue) -> Any:
         """Handle ``AgendaDue``. All that is due makes one round, each piece a handler, ahead of other messages."""
+        if message is not self._message:
+            return None
         if not self._round:
+            self._message = AgendaDue()
+            hide_from_collector(self._message)
             now_ms, timer_ms = self._writer.clock.unix_ms(), self._due_ms or 0
             if self._timer is not None and cancel_timer(self._timer) is None and timer_ms - now_ms <= SKEW_MS:
                 now_ms = max(now_ms, timer_ms)  # else the clock was set back, or the time is too far for one timer
@@ -142,6 +147,8 @@ class Agenda:
             if now_ms >= self.yields_until_ms:
                 self.yields_until_ms = 0
                 self._round = [work for each in self.features.values() for work in each.due_work(now_ms)][::-1]
+        if self._round and len(self._round) > 1:
+            self.run_first()  # before the handler, so that an exit that is put first meanwhile stays ahead
         result = self._round.pop()(server) if self._round else None
         if not isinstance(result, CoroutineType):
             self.proceed()
@@ -152,8 +159,6 @@ class Agenda:
             self._round = None
             self._set_timer(None)  # it may have fired during the round
             self.plan()
-        else:
-            self.run_first()
 
     def on_clock_jump(self) -> None:
         self.yields_until_ms = 0
@@ -169,7 +174,8 @@ class Agenda:
             cancel_timer(self._timer)
         self._timer, self._due_ms = None, due_ms
         if due_ms is not None:
-            self._timer = send_after(max(0, due_ms - self._writer.clock.unix_ms()) / 1000, self._state.pid, DUE)
+            delay_s = max(0, due_ms - self._writer.clock.unix_ms()) / 1000
+            self._timer = send_after(delay_s, self._state.pid, self._message)
 
     # --- a handler that fails
 

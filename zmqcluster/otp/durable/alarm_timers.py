@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass, field
 from functools import partial
-from operator import itemgetter
 from types import CoroutineType
 from typing import Any
 
@@ -151,7 +150,8 @@ class Alarms(DurableTimers):
 
     def due_work(self, now_ms: int) -> list[Work]:
         due = [each for each in self._waiting().items() if each[1] <= now_ms] if self._held[1] <= now_ms else []
-        return [partial(self._run, *each, now_ms) for each in sorted(due, key=itemgetter(1))]
+        due.sort(key=lambda each: attempts_of(self._state.extra_fields, ALARMS, *each)[0])  # a retry keeps its place
+        return [partial(self._run, *each, now_ms) for each in due]
 
     def on_shutdown(self, reason: Any) -> None:
         """A server that falls asleep with held alarms is not started for them at each scan."""
@@ -179,7 +179,8 @@ class Alarms(DurableTimers):
         if result is None and await self._prepare(server, name):
             result = self._ring(server, name)
         if isinstance(result, CoroutineType):
-            self._state.agenda.plan()  # so that the next alarm gets its place among the messages
+            if len(self._saved) <= SEARCHED_MAX:
+                self._state.agenda.plan()  # so that the next alarm gets its place among the messages
             result = await self._state.agenda.watch(server, result)
         self._finish(result)
         self._state.agenda.proceed()

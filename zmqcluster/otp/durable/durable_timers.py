@@ -63,8 +63,10 @@ class DurableTimers(Feature):
         self._overdue = dict.fromkeys(sorted(overdue, key=self._due_ms), False) or None
 
     def _reset(self, name: str, entry: Any) -> None:
-        """Set or remove a timer, and forget its attempts."""
         self._state.put(self.table, name, entry)
+        self._forget_attempts(name)
+
+    def _forget_attempts(self, name: str) -> None:
         for table in (RETRIES[self.table], MARKS[self.table]):
             if table in self._state.extra_fields:
                 self._state.put(table, name, None)
@@ -130,5 +132,6 @@ class DurableTimers(Feature):
         state = self._state
         at_ms, failures = attempts_of(state.extra_fields, self.table, name, self._due_ms(name))
         retry_ms = state.writer.clock.unix_ms() + delay_ms
-        self._reset(name, retry_ms if self.table == ALARMS else (retry_ms, self._saved[name][1]))
+        self._saved[name] = retry_ms if self.table == ALARMS else (retry_ms, self._saved[name][1])
+        self._forget_attempts(name)
         state.put(RETRIES[self.table], name, [retry_ms, at_ms, failures + new_failures])

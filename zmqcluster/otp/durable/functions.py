@@ -7,6 +7,7 @@ from typing import Any, cast
 
 from zmqcluster.core import current_scheduler, dictionary
 from zmqcluster.core import self as current_pid
+from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.saved_rows import saved_collections
 from zmqcluster.otp.durable.state_entries import is_placeholder
@@ -50,6 +51,8 @@ async def states(kind: str, after: str = "") -> AsyncIterator[tuple[str, dict[st
     Raises:
         ConfigError: this node has no store. OSError: the store is unreachable.
     """
+    if not isinstance(kind, str):
+        raise ConfigError(f"states() takes the name that a class has as durable=, not {kind!r}")
     store = current_writer().store
     async for name, found in store.states(kind, after):
         assert found.state is not None

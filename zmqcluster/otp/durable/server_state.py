@@ -247,7 +247,7 @@ def handle_info(server: Any, message: Any) -> Any:
     if isinstance(message, Attempt):
         return state.feature(ServerJobs).on_attempt_ended(message)
     if isinstance(message, AgendaDue):
-        return state.agenda.on_due(server)
+        return state.agenda.on_due(server, message)
     if isinstance(message, MailHint):
         return state.feature(Inbox).on_hint()
     if isinstance(message, Exit) and message.pid == state.writer.pid:  # it is idle, or its state was refused
