@@ -84,6 +84,7 @@ class Alarms(DurableTimers):
     def begin(self) -> None:
         self._loaded = None
         super().begin()
+        self._state.agenda.plan()
         hide_from_collector(self)
 
     # --- called by its handlers

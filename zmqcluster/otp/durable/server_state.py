@@ -171,14 +171,13 @@ class ServerState(SavedState):
             put_first(casts)
 
     def _begin_features(self) -> None:
+        if self._agenda is not None:  # ``init`` has made it
+            self._agenda.hide()
         for entry, feature in FEATURES.items():
             if entry in self.extra_fields:
                 self.feature(feature)
-        if (agenda := self._agenda) is not None:
-            agenda.hide()
-            for each in agenda.features.values():
-                each.begin()
-            agenda.plan()
+        for each in () if self._agenda is None else self._agenda.features.values():
+            each.begin()
 
     def check_init(self, server: Any) -> None:
         """Raise UsageError if ``init`` has erased a saved field. It does nothing once the server has begun."""

@@ -134,22 +134,23 @@ class ServerJobs(Feature):
             self._state.agenda.run_first()
 
     def next_due_ms(self) -> int | None:
-        if JOBS not in self._state.extra_fields or self._state.is_leaving:
-            return None
-        times = (entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts)
-        return -1 if self._is_new else min(times, default=None)
+        if self._is_new:
+            return 0
+        times = [entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts]
+        return min(times) if times and not self._state.is_leaving else None
 
     def run_due(self, now_ms: int) -> None:
+        is_new, self._is_new, agenda = self._is_new, False, self._state.agenda
         if self._state.is_leaving:
             return
         self._adopt_orphans()
-        idle = {job_id: entry for job_id, entry in self.table.items() if job_id not in self._attempts}
-        if any(entry[STATUS] == "running" for entry in idle.values()) and self._state.agenda.yields():
+        idle, has_rival = [each for each in self.table.items() if each[0] not in self._attempts], agenda.has_rival
+        if has_rival and any(entry[STATUS] == "running" for _, entry in idle) and agenda.yields():
+            self._is_new = is_new
             return
-        is_new, self._is_new = self._is_new, False
-        for job_id, entry in idle.items():
+        for job_id, entry in idle:
             if entry[STATUS] == "running":
-                self._pause(job_id, entry, self._lost(job_id, entry, now_ms, not self._state.agenda.has_rival))
+                self._pause(job_id, entry, self._lost(job_id, entry, now_ms, not has_rival))
             if entry[WAKE_MS] <= now_ms or (is_new and entry[STATUS] == "waiting"):
                 self._resume(job_id, entry, now_ms)
         self._save_wake_time()
