@@ -1,4 +1,4 @@
-"""What a run of ``check_jobs`` and one of ``check_faults`` share: hosts, and a further node for the scenario.
+"""Base of a run of ``check_jobs`` or ``check_faults``: hosts, and a further node for the scenario.
 
 The run drives the loop from outside, in steps. Between two steps it skips time in which everything only waits.
 """
