@@ -179,6 +179,8 @@ class CommitTracker(UseEntry):
     writer: Any
     extra_fields: dict[str, Any]
     rows: Any
+    indexed: dict[str, Any] | None
+    entries: dict[str, dict[bytes, bytes]] | None
     loaded_revision: Final[int]
     encoded: bytes
     change_number: int

@@ -611,6 +611,15 @@ class InboxFull(ProcessError):
     bound: int
 
 
+class IndexNotReady(ProcessError):
+    """The index {0.index} of {0.kind} cannot be used yet: {0.progress}. Calls and zc.states() are not affected."""
+
+    FIELDS = ("kind", "index", "progress")
+    kind: str
+    index: str
+    progress: str
+
+
 class JobFailed(ProcessError):
     """The job {0.job} ({0.job_id}) has failed with {0.error_type}: {0.text}"""
 

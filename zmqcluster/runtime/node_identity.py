@@ -6,7 +6,7 @@ import time
 from random import SystemRandom
 
 from zmqcluster.ids import NodeName
-from zmqcluster.protocol.session.handshake import HIDDEN, MESH, REQUIRED, WATCH
+from zmqcluster.protocol.session.handshake import HIDDEN, INDEXES, MESH, REQUIRED, WATCH
 
 __all__ = ["INCARNATION_RANDOM_BITS", "NO_NAME", "capabilities_of", "new_incarnation"]
 
@@ -23,4 +23,4 @@ def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
     if hidden:
         return (HIDDEN, *REQUIRED)
-    return (MESH, *REQUIRED, WATCH) if connect_all else REQUIRED
+    return (MESH, *REQUIRED, WATCH, INDEXES) if connect_all else (*REQUIRED, INDEXES)

@@ -19,6 +19,7 @@ from zmqcluster.native.frame_io import CallableFrameReceiver
 from zmqcluster.protocol.session.handshake import (
     ENDED,
     HIDDEN,
+    INDEXES,
     REQUIRED,
     Hello,
     NodeDescription,
@@ -33,11 +34,17 @@ from zmqcluster.transport.node_entry import NodeEntry, list_entries
 from zmqcluster.transport.security.cookie import find_keyring
 from zmqcluster.wire.control_messages import decode_control, encode_control
 
-__all__ = ["find_old_nodes"]
+__all__ = ["find_old_nodes", "members_of_0_2"]
 
 STEP_S, SEARCH_S_MAX = 0.1, 3.0  # of each of the two searches
 QUIET_STEPS = 3  # without an attempt to connect: a peer names its neighbours after its own handshake
 EPOCH = 1
+
+
+def members_of_0_2(node: Node) -> list[str]:
+    """Return the connected nodes of release 0.2, without clients. They may join, but know no feature that is newer."""
+    up = node.links.up if node.links else {}
+    return sorted(name for name in node.nodes_without_clients() if INDEXES not in up[name].capabilities)
 
 
 async def find_old_nodes(node: Node) -> list[str]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
+from itertools import compress
 
-from zmqcluster.stores.memory_tables import MailTable, RowTable
-from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
+from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
+from zmqcluster.stores.memory_tables import EntryTable, MailTable, RowTable, page_of
+from zmqcluster.stores.row_store import InboxRange, IndexedChange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP
 from zmqcluster.stores.store import Change, Key, Saved
 
@@ -23,6 +25,7 @@ class MemoryStore:
         self.alarms: dict[Key, int] = {}
         self.row_table = RowTable()
         self.mail_table = MailTable()
+        self.entry_table = EntryTable()
         self.present_stage = Stage.UPGRADED
         self.commits_count = 0
         self._numbers: dict[Key, tuple[str, int]] = {}  # the writer and the number of the last RowChange
@@ -114,6 +117,62 @@ class MemoryStore:
         self.mail_table.write(old.to, [old.id], [] if new is None else [new])
         return True
 
+    # --- indexes
+
+    async def has_indexes(self) -> bool:
+        return self.present_stage is not Stage.NO_ROWS
+
+    async def read_index(self, wanted: IndexRange) -> tuple[str | None, Page[Hit]]:
+        await asyncio.sleep(self._delay_s)
+        hits = (Hit(key, name, self._row(Key(wanted.kind, name))[1]) for key, name in self.entry_table.read(wanted))
+        return self.entry_table.catalogs.get(wanted.kind), page_of(hits, wanted.count_max, _state_bytes)
+
+    async def count_index(self, wanted: IndexRange) -> tuple[str | None, int]:
+        await asyncio.sleep(self._delay_s)
+        return self.entry_table.catalogs.get(wanted.kind), self.entry_table.count(wanted)
+
+    async def catalogs(self, kinds: list[str] | None = None) -> dict[str, str]:
+        """It takes no time, so that the commits of a test take the same time with and without this read."""
+        return {kind: text for kind, text in self.entry_table.catalogs.items() if kinds is None or kind in kinds}
+
+    async def write_catalog(
+        self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
+    ) -> list[bool] | None:
+        await asyncio.sleep(self._delay_s)
+        table = self.entry_table
+        if table.catalogs.get(kind) != old:
+            return None
+        table.catalogs.pop(kind, None)
+        if new is not None:
+            table.catalogs[kind] = new
+        applied = [self._row(Key(kind, each.name))[1].revision == each.revision for each in repairs]
+        for each in compress(repairs, applied):
+            table.write(Key(kind, each.name), each.entries)
+        return applied
+
+    async def scan_states(self, kind: str, after: str, count_max: int) -> Page[IndexedState]:
+        await asyncio.sleep(self._delay_s)
+        keys = sorted(key for key in self._keys_with_state(kind) if key.name > after)
+        return page_of(map(self._indexed, keys), count_max, _state_bytes)
+
+    async def load_indexed(self, kind: str, names: list[str]) -> list[IndexedState]:
+        await asyncio.sleep(self._delay_s)
+        return [self._indexed(Key(kind, name)) for name in names]
+
+    async def count_states(self, kind: str) -> int:
+        return len(self._keys_with_state(kind))
+
+    async def orphans(self, kind: str) -> AsyncIterator[str]:
+        for key in sorted(self.entry_table.by_server):
+            if key.kind == kind and self._row(key)[1].state is None:
+                yield key.name
+
+    def _keys_with_state(self, kind: str) -> list[Key]:
+        return [key for key, (_, saved) in self.rows.items() if key.kind == kind and saved.state is not None]
+
+    def _indexed(self, key: Key) -> IndexedState:
+        return IndexedState(key.name, self._row(key)[1], self.entry_table.by_server.get(key, {}))
+
     # --- for the test kit
 
     def next_commit(self) -> asyncio.Future[None]:
@@ -155,6 +214,10 @@ class MemoryStore:
                 return False
         revision = revision + (FORGET_STEP if change.state is None else 1) if revision else change.loaded + 1
         self.rows[change.key] = (change.writer, Saved(revision, change.version, change.state))
+        if change.state is None:
+            self.entry_table.remove(change.key)
+        elif isinstance(change, IndexedChange) and change.entries:
+            self.entry_table.write(change.key, change.entries)
         self.alarms.pop(change.key, None)
         if change.wake_ms is not None:
             self.alarms[change.key] = change.wake_ms
@@ -172,3 +235,7 @@ class MemoryStore:
         self.row_table.write(change.key, rows)
         self.mail_table.write(change.key, rows.consumed, rows.sent)
         return True
+
+
+def _state_bytes(found: Hit | IndexedState) -> int:
+    return len(found.saved.state or b"")

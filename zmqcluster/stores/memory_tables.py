@@ -1,20 +1,30 @@
-"""Tables of rows and mail of the store in memory. See row_store.py for what they mean."""
+"""Tables of rows, mail and index entries of the store in memory. See row_store.py for what they mean."""
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowRange, RowWrites, StoredRow
+from zmqcluster.stores.index_store import IndexRange
+from zmqcluster.stores.row_store import (
+    PAGE_BYTES_MAX,
+    Entries,
+    InboxRange,
+    Letter,
+    Page,
+    RowRange,
+    RowWrites,
+    StoredRow,
+)
 from zmqcluster.stores.store import Key
 
-__all__ = ["MailTable", "RowTable"]
+__all__ = ["EntryTable", "MailTable", "RowTable", "page_of"]
 
 T = TypeVar("T")
 
 
-def _page_of(items: Iterable[T], count_max: int, size_of: Callable[[T], int]) -> Page[T]:
+def page_of(items: Iterable[T], count_max: int, size_of: Callable[[T], int]) -> Page[T]:
     found: list[T] = []
     size_bytes = 0
     for item in items:
@@ -45,7 +55,7 @@ class RowTable:
     def read(self, wanted: RowRange) -> Page[tuple[bytes, bytes]]:
         rows, indexes = self._find(wanted)
         found = ((rows[index].key, rows[index].value) for index in (indexes[::-1] if wanted.is_reversed else indexes))
-        return _page_of(found, wanted.count_max, lambda row: len(row[1]))
+        return page_of(found, wanted.count_max, lambda row: len(row[1]))
 
     def count(self, wanted: RowRange) -> int:
         return len(self._find(wanted)[1])
@@ -91,7 +101,7 @@ class MailTable:
     def read(self, wanted: InboxRange) -> Page[Letter]:
         due = sorted(self._due(wanted.key, wanted.until_ms), key=lambda letter: letter.id)
         found = (letter for letter in due if letter.id > wanted.after and letter.sender not in wanted.skipped)
-        return _page_of(found, wanted.count_max, lambda letter: len(letter.body))
+        return page_of(found, wanted.count_max, lambda letter: len(letter.body))
 
     def inboxes(self, kind: str, until_ms: int) -> list[tuple[str, int]]:
         counts = ((key.name, len(self._due(key, until_ms))) for key in sorted(self._inboxes) if key.kind == kind)
@@ -103,3 +113,41 @@ class MailTable:
     def _due(self, key: Key, until_ms: int) -> list[Letter]:
         letters = self._inboxes.get(key, {}).values()
         return [letter for letter in letters if letter.due_ms is not None and letter.due_ms <= until_ms]
+
+
+class EntryTable:
+    """The index entries by server, and as one sorted list; and the catalogs. See index_store.py."""
+
+    def __init__(self) -> None:
+        self.catalogs: dict[str, str] = {}
+        self.by_server: dict[Key, Entries] = {}
+        self._sorted: list[tuple[str, str, bytes, str]] = []  # kind, index, key, name
+
+    def write(self, key: Key, entries: Entries) -> None:
+        old = self.by_server.pop(key, {})
+        for index, new in entries.items():
+            for entry in old.get(index, ()):
+                del self._sorted[bisect_left(self._sorted, (key.kind, index, entry, key.name))]
+            for entry in new:
+                insort(self._sorted, (key.kind, index, entry, key.name))
+        if kept := {index: dict(each) for index, each in {**old, **entries}.items() if each}:
+            self.by_server[key] = kept
+
+    def remove(self, key: Key) -> None:
+        self.write(key, {index: {} for index in self.by_server.get(key, ())})
+
+    def read(self, wanted: IndexRange) -> Iterable[tuple[bytes, str]]:
+        """Return the key and the name of each entry."""
+        return (self._sorted[position][2:] for position in self._find(wanted))
+
+    def count(self, wanted: IndexRange) -> int:
+        return len(self._find(wanted._replace(after=None)))
+
+    def _find(self, wanted: IndexRange) -> range:
+        index, entries = (wanted.kind, wanted.index_name), self._sorted
+        first, end = bisect_left(entries, (*index, wanted.start)), bisect_left(entries, (*index, wanted.end))
+        if wanted.after is not None and wanted.is_reversed:
+            end = min(end, bisect_left(entries, (*index, *wanted.after)))
+        elif wanted.after is not None:
+            first = max(first, bisect_right(entries, (*index, *wanted.after)))
+        return range(first, end)[:: -1 if wanted.is_reversed else 1]

@@ -24,14 +24,17 @@ A ``RowChange`` is saved by ``Store.save``, in the same transaction as the other
 from __future__ import annotations
 
 import enum
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar, runtime_checkable
 
 from zmqcluster.stores.store import Change, Key, Store
 
 __all__ = [
     "PAGE_BYTES_MAX",
+    "Entries",
     "InboxRange",
+    "IndexedChange",
     "Letter",
     "Page",
     "RowChange",
@@ -45,6 +48,7 @@ __all__ = [
 PAGE_BYTES_MAX = 1024 * 1024  # a page ends with the item that takes its values beyond this size
 
 T = TypeVar("T")
+Entries = Mapping[str, Mapping[bytes, bytes]]  # of one server: the columns, by index and key
 
 
 class Letter(NamedTuple):
@@ -68,8 +72,22 @@ class RowWrites(NamedTuple):
     sent: Sequence[Letter] = ()  # each replaces a letter with the same inbox and id, also a consumed one
 
 
-class RowChange(Change):
-    """A change with ``rows``. It remains a tuple of six, which a store that wraps another one may unpack."""
+class IndexedChange(Change):
+    """A change with ``entries``, for a store of index_store.py. They replace all that its server has in these indexes.
+
+    It remains a tuple of six, which a store that wraps another one may unpack.
+    """
+
+    entries: Entries = MappingProxyType({})
+
+    def _replace(self, **fields: Any) -> Self:  # pyright: ignore[reportIncompatibleMethodOverride]
+        made = tuple.__new__(type(self), Change._make(self)._replace(**fields))
+        vars(made).update(vars(self))
+        return made
+
+
+class RowChange(IndexedChange):
+    """A change with ``rows``."""
 
     rows: RowWrites
 
@@ -78,10 +96,9 @@ class RowChange(Change):
         """Return ``change``, which has a state, with these writes."""
         made = tuple.__new__(cls, change)
         made.rows = rows
+        if isinstance(change, IndexedChange):
+            made.entries = change.entries
         return made
-
-    def _replace(self, **fields: Any) -> Self:  # pyright: ignore[reportIncompatibleMethodOverride]
-        return self.of(Change._make(self)._replace(**fields), self.rows)
 
 
 class RowRange(NamedTuple):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,6 +18,7 @@ from typing import Any, Literal, NoReturn, TypeVar, get_args
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.process import is_duration
+from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.store import Change, Key, Saved
@@ -218,6 +219,38 @@ class SimulatedStore(MemoryStore):
     def letters(self, kind: str | None = None, name: str | None = None) -> AsyncIterator[Letter]:
         return self._query(partial(super().letters, kind, name))
 
+    # --- indexes
+
+    async def read_index(self, wanted: IndexRange) -> tuple[str | None, Page[Hit]]:
+        return await self._request(partial(super().read_index, wanted))
+
+    async def count_index(self, wanted: IndexRange) -> tuple[str | None, int]:
+        return await self._request(partial(super().count_index, wanted))
+
+    async def catalogs(self, kinds: list[str] | None = None) -> dict[str, str]:
+        """Without any index it draws nothing, so the seeds of such programs replay as in earlier releases."""
+        if self.entry_table.catalogs:
+            return await self._request(partial(super().catalogs, kinds))
+        self._check_reachable()
+        return {}
+
+    async def write_catalog(
+        self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
+    ) -> list[bool] | None:
+        return await self._request(partial(super().write_catalog, kind, old, new, repairs))
+
+    async def scan_states(self, kind: str, after: str, count_max: int) -> Page[IndexedState]:
+        return await self._request(partial(super().scan_states, kind, after, count_max))
+
+    async def load_indexed(self, kind: str, names: list[str]) -> list[IndexedState]:
+        return await self._request(partial(super().load_indexed, kind, names))
+
+    async def count_states(self, kind: str) -> int:
+        return await self._request(partial(super().count_states, kind))
+
+    def orphans(self, kind: str) -> AsyncIterator[str]:
+        return self._query(partial(super().orphans, kind))
+
     # --- the way to the store and back
 
     async def _request(self, request: partial[Coroutine[Any, Any, T]]) -> T:
@@ -256,6 +289,9 @@ class SimulatedStore(MemoryStore):
     async def _travel(self) -> None:
         if self.latency_s:
             await asyncio.sleep(self._chance.uniform(0.0, self.latency_s))
+        self._check_reachable()
+
+    def _check_reachable(self) -> None:
         if self.away and _caller() in self.away:
             raise ConnectionError("the store cannot be reached")
 

@@ -62,6 +62,8 @@ cdef class ChangeQueue:
             else:
                 change = CommitTracker.last_change(state, change_type)
                 bytes_max -= len(state.encoded)
+            if state.entries is not None:
+                change = state.attach_entries(change)
             if state.rows is not None:
                 change = state.rows.attach(change)
                 bytes_max -= state.rows.sent_bytes

@@ -12,6 +12,13 @@ cdef extern from *:
     ctypedef bint Flag "_Bool"          # one byte
 
 
+cdef inline bint has_same_objects(dict some, dict attributes) except -1:
+    for name, value in some.items():
+        if attributes.get(name) is not value:
+            return False
+    return True
+
+
 cdef class CommitTracker(UseEntry):
     """The state of a durable server after its last message, and the replies that wait for its commit.
 
@@ -24,6 +31,8 @@ cdef class CommitTracker(UseEntry):
     cdef readonly ChangeQueue writer
     cdef public dict extra_fields       # saved with the fields: alarms, stored replies, unknown attributes
     cdef public object rows             # the PendingRows of otp/durable/pending_rows.py; None until it has any
+    cdef public dict indexed            # the attributes from which its index entries were made; None without an index
+    cdef public dict entries            # of indexes, for the next commit: see otp/durable/indexes/server_entries.py
     cdef readonly bytes encoded         # the last settled state
     cdef object wake_ms                 # when the server must be started if it sleeps, or None
     cdef readonly uint64_t change_number
@@ -115,6 +124,8 @@ cdef class CommitTracker(UseEntry):
             return
         if len(encoded) > LARGE_STATE_BYTES:
             self.fields.check_size(self.store_key.name, len(encoded))
+        if self.indexed is not None and not has_same_objects(self.indexed, server.__dict__):
+            self.update_entries(server)
         size_bytes = 2 * (len(encoded) - len(self.encoded))
         if has_writes:
             size_bytes += self.rows.settle()

@@ -1,0 +1,109 @@
+"""Catalog: what the store says about the indexes of one kind. It is a JSON text, which the SQL view reads too.
+
+    {"indexes": {"by_status": {"status": "complete", "definition": {...}}}, "backfill": null, ...}
+
+    (none) ──> waiting ── all hosts declare it ──> building ── the backfill ends ──> complete
+                  ^  └─── no host declares it ───> dropping ── the backfill ends ──> (none)
+                  └── from each status: somebody is about to write states without it
+
+Each change is a compare-and-swap of the whole text. A later release may add fields, which this one ignores.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, field, fields, replace
+from functools import lru_cache
+from typing import Any, Literal
+
+__all__ = ["Catalog", "Definition", "Listed", "Progress", "Status"]
+
+Status = Literal["waiting", "building", "complete", "dropping"]
+# {"attributes": [[name, [its types]], ...], "columns": [name, ...], "fingerprint": of all else that decides an entry}
+Definition = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Listed:
+    """One index. ``reason`` says why it is waiting."""
+
+    status: Status
+    definition: Definition
+    reason: str = ""
+
+
+@dataclass(frozen=True)
+class Progress:
+    """The backfill of all indexes that are building or dropping."""
+
+    run: str  # no other backfill has this id
+    node: str  # which runs it
+    after: str | None = None  # the last name that is done; None until the scan may begin
+    done_count: int = 0
+    total_count: int = 0
+    problem: str = ""  # why it does not advance
+
+
+@dataclass(frozen=True)
+class Catalog:
+    """``has_outside_writer``: a process that no node can ask, such as an import, may be writing states."""
+
+    indexes: Mapping[str, Listed] = field(default_factory=dict)
+    backfill: Progress | None = None
+    has_outside_writer: bool = False
+
+    @staticmethod
+    @lru_cache(64)
+    def of(text: str | None) -> Catalog:
+        """Return the catalog in a stored text. One that cannot be read lists nothing, so its indexes are rebuilt."""
+        try:
+            stored = json.loads(text or "")
+            indexes = {name: _known(Listed, each) for name, each in stored["indexes"].items()}
+            backfill = stored["backfill"] and _known(Progress, stored["backfill"])
+            return Catalog(indexes, backfill, stored["has_outside_writer"])
+        except (ValueError, LookupError, TypeError, AttributeError):
+            return Catalog()
+
+    @property
+    def text(self) -> str | None:
+        """What to store. A name may have a NUL, which the JSON of PostgreSQL lacks, but then so do its names."""
+        return json.dumps(asdict(self), sort_keys=True) if self.indexes else None
+
+    def is_complete(self, name: str, definition: Definition) -> bool:
+        listed = self.indexes.get(name)
+        return listed is not None and listed.status == "complete" and listed.definition == definition
+
+    def names_with(self, *statuses: Status) -> list[str]:
+        return [name for name, listed in self.indexes.items() if listed.status in statuses]
+
+    def withdraw(self, names: Iterable[str], reason: str) -> Catalog:
+        """Return the catalog in which these indexes must be built again. The backfill of others continues."""
+        withdrawn = {name: replace(self.indexes[name], status="waiting", reason=reason) for name in names}
+        catalog = replace(self, indexes={**self.indexes, **withdrawn})
+        return catalog if catalog.names_with("building", "dropping") else replace(catalog, backfill=None)
+
+    def for_writer(self, declared: Mapping[str, Definition], reason: str) -> Catalog:
+        """Return the catalog that is true while somebody writes states with only these indexes."""
+        trusted = self.names_with("building", "complete")
+        return self.withdraw([name for name in trusted if declared.get(name) != self.indexes[name].definition], reason)
+
+    def describe(self, name: str) -> str:
+        """Return how far an index is, as the end of a sentence."""
+        listed, backfill = self.indexes.get(name), self.backfill
+        if listed is None:
+            return "no running node has declared it yet"
+        if listed.status == "complete":
+            return "it is complete"
+        if listed.status == "waiting" or backfill is None:
+            return f"its backfill has not begun: {listed.reason}"
+        work = "its backfill" if listed.status == "building" else "no host declares it, and its removal"
+        if backfill.after is None:
+            return f"{work} begins within seconds, on {backfill.node}"
+        total_count = max(backfill.total_count, backfill.done_count)
+        text = f"{work} on {backfill.node} has read {backfill.done_count:,} of about {total_count:,} states"
+        return f"{text}, and cannot continue: {backfill.problem}" if backfill.problem else text
+
+
+def _known(cls: type[Any], stored: dict[str, Any]) -> Any:
+    return cls(**{each.name: stored[each.name] for each in fields(cls)})
