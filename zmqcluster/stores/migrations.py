@@ -19,6 +19,7 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from zmqcluster.stores.index_view import POSTGRES_VIEW, SQLITE_VIEW
 from zmqcluster.stores.sqlite_row_ids import give_row_ids
 
 __all__ = [
@@ -260,5 +261,15 @@ END IF""",
         postgres_index=Index(
             "zmqcluster_alarms", "zmqcluster_state", "(kind, wake_ms, name) WHERE wake_ms IS NOT NULL"
         ),
+    ),
+    Migration(
+        "index entries and their view",
+        sqlite=(
+            """CREATE INDEX IF NOT EXISTS zmqcluster_entries ON zmqcluster_rows (collection, kind, key, name)
+WHERE life = 0""",
+            SQLITE_VIEW,
+        ),
+        postgres=POSTGRES_VIEW,
+        postgres_index=Index("zmqcluster_entries", "zmqcluster_rows", "(collection, kind, key, name) WHERE life = 0"),
     ),
 )
