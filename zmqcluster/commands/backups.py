@@ -142,7 +142,7 @@ class Contents:
     def count(self, items: Iterable[BackupItem]) -> Iterator[BackupItem]:
         for item in items:
             if isinstance(item, LifeRow):
-                self._others["row"] += not is_internal(item.collection)
+                self._others["row"] += item.life > 0 and not is_internal(item.collection)
             elif isinstance(item, Letter):
                 self._others["message"] += 1
             elif isinstance(item, tuple) and not is_internal(item[0]):

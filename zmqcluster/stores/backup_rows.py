@@ -21,7 +21,7 @@ BackupRow = tuple[str, str, int, int, bytes, int | None]  # the columns of ROWS
 
 
 class LifeRow(NamedTuple):
-    """A row of one life of a server, see row_store.py."""
+    """A row of one life of a server, see row_store.py. Life 0 has the entries and catalogs of index_store.py."""
 
     kind: str
     name: str

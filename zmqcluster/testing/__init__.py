@@ -1,7 +1,7 @@
 """Test kit: a cluster in virtual time, with partitions, crashes and stalls. See ``Simulation`` and ``plugin``.
 
 ``check_faults`` runs your program under faults. ``check_jobs`` kills a node at each step boundary of your jobs.
-``StoreContract``, ``RowStoreContract`` and their variants for servers are the tests for a store of your own.
+``StoreContract``, ``RowStoreContract``, their variants for servers and ``IndexStoreContract`` test a store of your own.
 
 The modules are imported at their first use, because pytest imports the plugin in every run.
 """
@@ -12,6 +12,7 @@ MODULE_OF = {
     "Conditions": "zmqcluster.testing.seeded_faults",
     "Deadlock": "zmqcluster.testing.virtual_loop",
     "FaultRun": "zmqcluster.testing.fault_run",
+    "IndexStoreContract": "zmqcluster.testing.index_store_contract",
     "Livelock": "zmqcluster.testing.virtual_loop",
     "RowStoreContract": "zmqcluster.testing.row_store_contract",
     "ServerRowStoreContract": "zmqcluster.testing.server_row_store_contract",

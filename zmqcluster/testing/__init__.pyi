@@ -3,6 +3,7 @@
 from zmqcluster.testing import checkers
 from zmqcluster.testing.fault_check import check_faults
 from zmqcluster.testing.fault_run import FaultRun
+from zmqcluster.testing.index_store_contract import IndexStoreContract
 from zmqcluster.testing.job_check import check_jobs
 from zmqcluster.testing.row_store_contract import RowStoreContract
 from zmqcluster.testing.seeded_faults import Conditions
@@ -18,6 +19,7 @@ __all__ = [
     "Conditions",
     "Deadlock",
     "FaultRun",
+    "IndexStoreContract",
     "Livelock",
     "RowStoreContract",
     "ServerRowStoreContract",

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LogBase
+from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id, read_index
 from zmqcluster.stores.sqlite.place import check_place
 from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
@@ -29,7 +30,7 @@ log = logging.getLogger("zmqcluster.durable")
 
 LOG_BYTES_MAX = 16 * 1024 * 1024  # the size of the write-ahead log that triggers a checkpoint
 PAGE_BYTES = 4096
-STATEMENTS_MAX = 256  # that stay prepared: a dozen, each in eleven sizes, and the single ones
+STATEMENTS_MAX = 320  # that stay prepared: about twenty, each in eleven sizes, and the single ones
 TRANSIENT_ERRORS = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR}
 ACCESS_ERRORS = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN}  # transient if the file was usable before
 CORRUPTION = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
@@ -76,6 +77,7 @@ class SqliteFile:
         lock_path = path.with_name(path.name + "-lock")
         check_place(path, lock_path)
         self._is_open = False
+        self._long_reader: LongReader | None = None
         self._log_id: FileId | None = None
         self._noted_salt = 0
         self._status: tuple[int, ...] = ()  # of the file, when it was last found to be the one that is open
@@ -93,6 +95,17 @@ class SqliteFile:
             with self._lock:
                 self._examine()
         return self._database
+
+    def long_reader(self) -> LongReader:
+        """Return the connection for one long query, after the last one has ended."""
+        self.reader()
+        if self._pin.index().frames_count * PAGE_BYTES >= LOG_BYTES_MAX:  # the log cannot start over during a query
+            with self._lock:
+                self._examine()
+                self._try_checkpoint()
+        if self._long_reader is None:
+            self._long_reader = LongReader(self._path)
+        return self._long_reader
 
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
@@ -132,6 +145,7 @@ class SqliteFile:
             self._lock.release()
 
     def close(self) -> None:
+        self._close_long_reader()
         try:
             with suppress(OSError, sqlite3.DatabaseError):  # then the log stays, for whoever has or opens the file
                 self._lock.take()
@@ -142,6 +156,11 @@ class SqliteFile:
         finally:
             self._disconnect()
             self._lock.close()
+
+    def _close_long_reader(self) -> None:
+        reader, self._long_reader = self._long_reader, None
+        if reader is not None:
+            reader.close()
 
     def _is_as_before(self) -> bool:
         """Whether the files are those that are open. Without the lock, a checkpoint may make this false."""
@@ -219,6 +238,7 @@ class SqliteFile:
         if self._is_open and _is_overwritten(self._path, self._lock, self._pin.index()):
             raise OSError(OVERWRITTEN.format(self._path))
         if self._is_open and not self._has_log():
+            self._close_long_reader()
             if not self._log_path.exists() and not self._checkpoint("TRUNCATE"):
                 raise OSError(f"{self._log_path} was deleted, and a reader keeps this node from saving what was in it")
             log.warning(LOG_DELETED, self._log_path)

@@ -65,7 +65,8 @@ END
 """)
 LIST_ROWS = f"""
 {FOUND} ({ROWS} FROM zmqcluster_rows
-    WHERE kind = ? AND name = ? AND life = ? AND (collection, key) >= (?, ?) ORDER BY collection, key LIMIT ? + 0)
+    WHERE kind = ? AND name = ? AND life = nullif(?, 0) AND (collection, key) >= (?, ?)
+    ORDER BY collection, key LIMIT ? + 0)
 """
 LIST_LETTERS = f"{FOUND} ({LETTERS} WHERE {{}} ORDER BY kind, name, id LIMIT ? + 0)"
 LOAD = """
@@ -123,7 +124,7 @@ def rows_of(database: sqlite3.Connection, key: Key, life: int, last: StoredRow |
 def lives(
     database: sqlite3.Connection, kind: str, name: str | None, last: tuple[str, int] | None
 ) -> Page[tuple[str, int]]:
-    """Return the names and lives that follow ``last``."""
+    """Return the names and lives that follow ``last``. Life 0 is among them, so that the work for a page is bounded."""
     last_name, last_life = last or (name or "", 0)
     found = _answer(database, LIVES, {"kind": kind, "name": last_name, "life": last_life, "is_any_name": name is None})
     return Page([(each, life) for each, life in found], len(found) == LISTED_COUNT)

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator
+from itertools import compress
 
 from zmqcluster.stores.row_store import Letter, RowChange
 from zmqcluster.stores.sql_rows import FORGET_STEP
 from zmqcluster.stores.sqlite import batches
+from zmqcluster.stores.sqlite.index_writes import write_entries
 from zmqcluster.stores.sqlite.statements import read, write
 from zmqcluster.stores.store import Change, Key
 
@@ -59,14 +61,15 @@ WHERE kind = ? AND name = ? AND id = ? AND sender_kind = ? AND sender_name = ? A
 """
 DELETE_LIFE = f"""
 DELETE FROM zmqcluster_rows WHERE rowid IN (
-    SELECT rowid FROM zmqcluster_rows WHERE kind = ? AND name = ? AND life = ? ORDER BY collection, key LIMIT ?)
+    SELECT rowid FROM zmqcluster_rows WHERE kind = ? AND name = ? AND life = nullif(?, 0)
+    ORDER BY collection, key LIMIT ?)
 AND NOT EXISTS (SELECT 1 FROM zmqcluster_state WHERE kind = ? AND name = ? AND revision >= ? + {FORGET_STEP})
 """
 
 
-def save(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
-    """Save changes with their rows and mail; return which were accepted."""
-    if set(map(type, changes)) <= {Change}:
+def save(database: sqlite3.Connection, changes: list[Change], *, has_tombstones: bool) -> list[bool]:
+    """Save changes with their rows, mail and index entries; return which were accepted."""
+    if not has_tombstones and set(map(type, changes)) <= {Change}:
         return batches.save(database, changes)
     return [answer for part in _independent_parts(changes) for answer in _save_part(database, part)]
 
@@ -96,16 +99,24 @@ def _independent_parts(changes: list[Change]) -> Iterator[list[Change]]:
 
 
 def _save_part(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
+    if not any(isinstance(change, RowChange) for change in changes):
+        return _save_states(database, changes)
     database.execute("SAVEPOINT part")  # the commit releases it
-    if _write_rows(database, changes) and all(accepted := batches.save(database, changes)):
+    if _write_rows(database, changes) and all(accepted := _save_states(database, changes)):
         return accepted
     database.execute("ROLLBACK TO part")
     known = _answers_without_writing(database, changes)
     new = [change for position, change in enumerate(changes) if position not in known]
     if not _write_rows(database, new):
         raise sqlite3.IntegrityError("a trigger ignores writes of numbers or of mail")
-    answers = iter(batches.save(database, new))
+    answers = iter(_save_states(database, new))
     return [known[position] if position in known else next(answers) for position in range(len(changes))]
+
+
+def _save_states(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
+    accepted = batches.save(database, changes)
+    write_entries(database, compress(changes, accepted))
+    return accepted
 
 
 def _answers_without_writing(database: sqlite3.Connection, changes: list[Change]) -> dict[int, bool]:

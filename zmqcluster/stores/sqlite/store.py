@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
 from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, expired_tombstones
 from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.sqlite import batches as sqlite_batches
-from zmqcluster.stores.sqlite import row_reads, row_writes
+from zmqcluster.stores.sqlite import index_reads, index_writes, row_reads, row_writes
 from zmqcluster.stores.sqlite.file import SqliteFile, explained_errors
+from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.schema import apply_next, change_stage, check_library, read_schema, read_stage
 from zmqcluster.stores.store import Change, Key, Saved
 
@@ -28,6 +30,7 @@ __all__ = ["SqliteStore"]
 
 IDLE_S = 0.5  # idle time before a checkpoint, which runs at most twice this long after the last commit
 PAGE_ROWS = 500  # rows per page of a listing
+SHORT_COUNT = 5_000  # entries that the thread of the commits counts, in less than a millisecond
 
 REVISION = "SELECT revision FROM zmqcluster_state WHERE kind = ? AND name = ?"
 TOMBSTONES = "FROM zmqcluster_state WHERE kind = ? AND wake_ms BETWEEN ? AND ? AND state IS NULL"
@@ -54,6 +57,7 @@ class SqliteStore(SqlStore):
         check_library()
         self.path = Path(path).absolute()
         self._thread = DaemonThreads(1, "zmqcluster-sqlite")  # a commit waits for the disk
+        self._long_thread = DaemonThreads(1, "zmqcluster-sqlite-reader")  # it starts with the first long query
         self._file: SqliteFile | None = None
         self._last_commit = LastCommit()
         self._idle_timer: asyncio.TimerHandle | None = None
@@ -103,6 +107,7 @@ class SqliteStore(SqlStore):
             self._idle_timer.cancel()
         await self._run(self._close)
         self._thread.shutdown()
+        self._long_thread.shutdown()
 
     # --- the schema
 
@@ -129,8 +134,10 @@ class SqliteStore(SqlStore):
     def rows_of(self, key: Key, life: int) -> AsyncIterator[StoredRow]:
         return self._listing(row_reads.rows_of, key, life)
 
-    def lives(self, kind: str, name: str | None = None) -> AsyncIterator[tuple[str, int]]:
-        return self._listing(row_reads.lives, kind, name)
+    async def lives(self, kind: str, name: str | None = None) -> AsyncIterator[tuple[str, int]]:
+        async for found, life in self._listing(row_reads.lives, kind, name):
+            if life:  # the rows of life 0 are index entries
+                yield found, life
 
     async def remove_life(self, key: Key, life: int, count_max: int, loaded: int | None = None) -> int:
         return await self._run(self._write, row_writes.remove_life, key, life, count_max, loaded)
@@ -159,12 +166,64 @@ class SqliteStore(SqlStore):
                 return
             last = page.items[-1]
 
-    # --- the thread
+    # --- indexes
+
+    async def has_indexes(self) -> bool:
+        return await self._run(lambda: index_reads.has_indexes(self._reader()))
+
+    async def read_index(self, wanted: IndexRange) -> tuple[str | None, Page[Hit]]:
+        return await self._run(self._read, index_reads.read_index, wanted)
+
+    async def count_index(self, wanted: IndexRange) -> tuple[str | None, int]:
+        catalog, count = await self._run(lambda: index_reads.count_index(self._reader(), wanted, SHORT_COUNT))
+        return (catalog, count) if count < SHORT_COUNT else await self._run_long(index_reads.count_index, wanted)
+
+    async def catalogs(self, kinds: list[str] | None = None) -> dict[str, str]:
+        if self.only_reads and await self.stage() is Stage.NO_ROWS:  # a store that writes has created the table
+            return {}
+        return await self._run(lambda: index_reads.catalogs(self._reader(), kinds))
+
+    async def write_catalog(
+        self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
+    ) -> list[bool] | None:
+        return await self._run(self._write, index_writes.write_catalog, kind, old, new, repairs)
+
+    async def scan_states(self, kind: str, after: str, count_max: int) -> Page[IndexedState]:
+        return await self._run(self._read, index_reads.scan_states, kind, after, count_max)
+
+    async def load_indexed(self, kind: str, names: list[str]) -> list[IndexedState]:
+        return await self._run(self._read, index_reads.load_indexed, kind, names)
+
+    async def count_states(self, kind: str) -> int:
+        return await self._run_long(index_reads.count_states, kind)
+
+    async def orphans(self, kind: str) -> AsyncIterator[str]:
+        start = ""
+        while names := await self._run_long(index_reads.orphans, kind, start):
+            for name in names:
+                yield name
+            start = names[-1] + "\0"
+
+    # --- the threads
 
     async def _run(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call ``function`` in the thread of the file. Raises OSError if a retry may succeed."""
         self._complete_later()  # also after a query: the node that has written last may have been killed
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._guarded, function, *arguments)
+
+    async def _run_long(self, query: Callable[..., T], *arguments: Any) -> T:
+        """Call ``query`` in the thread of long queries, after the thread of the file has examined the files."""
+
+        def read() -> T:
+            self._check_open()
+            return self._thread.submit(self._long_reader).result().read(query, *arguments)
+
+        self._complete_later()
+        return await asyncio.get_running_loop().run_in_executor(self._long_thread, self._guarded, read)
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise OSError(f"{self.path} was closed during a query")
 
     def _complete_later(self) -> None:
         if self._idle_timer is None and not self._is_closed:
@@ -191,6 +250,10 @@ class SqliteStore(SqlStore):
 
     def _reader(self) -> sqlite3.Connection:
         return self._open().reader()
+
+    def _long_reader(self) -> LongReader:
+        self._check_open()
+        return self._open().long_reader()
 
     def _read(self, query: Callable[..., T], *arguments: Any) -> T:
         with self._reader() as database:
@@ -222,8 +285,9 @@ class SqliteStore(SqlStore):
     def _save(self, changes: list[Change]) -> list[bool]:
         with self._open().transaction() as database:
             self._verify(database, changes)
-            accepted = row_writes.save(database, changes)
-            if tombstones := expired_tombstones(changes):
+            tombstones = expired_tombstones(changes)
+            accepted = row_writes.save(database, changes, has_tombstones=bool(tombstones))
+            if tombstones:
                 database.executemany(REMOVE_NUMBERS, [(each[0], *each) for each in tombstones])
                 database.executemany(REMOVE, tombstones)
             saved = (

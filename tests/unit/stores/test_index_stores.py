@@ -1,0 +1,31 @@
+"""The stores without a server keep the rules of ``IndexStoreContract``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.sqlite import SqliteStore
+from zmqcluster.stores.store import Store
+from zmqcluster.testing import IndexStoreContract, SimulatedStore
+
+
+class TestMemoryStore(IndexStoreContract):
+    def create_database(self, folder: Path) -> Store:
+        return MemoryStore()
+
+    def open_store(self, database: Store) -> Store:
+        return database
+
+
+class TestSimulatedStore(TestMemoryStore):
+    def create_database(self, folder: Path) -> Store:
+        return SimulatedStore(latency_s=0)
+
+
+class TestSqliteStore(IndexStoreContract):
+    def create_database(self, folder: Path) -> Path:
+        return folder / "state.db"
+
+    def open_store(self, database: Path) -> Store:
+        return SqliteStore(database)
