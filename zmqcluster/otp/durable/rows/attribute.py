@@ -5,9 +5,11 @@ from __future__ import annotations
 import ast
 from collections.abc import Mapping
 from dataclasses import MISSING
+from datetime import date
 from inspect import getattr_static
-from types import SimpleNamespace
+from types import GenericAlias, SimpleNamespace
 from typing import Annotated, Any, Final, NoReturn, get_args, get_origin
+from uuid import UUID
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.native.annotations import Scope, named_by
@@ -16,6 +18,7 @@ from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.server_rows import rows_of
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS
 from zmqcluster.otp.durable.rows.table import Table
+from zmqcluster.otp.durable.rows.table_bounds import KeyType
 from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["CollectionAttribute", "install_collections"]
@@ -32,7 +35,7 @@ class CollectionAttribute:
 
     __slots__ = ("cls", "key_type", "name")
 
-    def __init__(self, cls: type[Collection], name: str, key_type: type[Any] | None) -> None:
+    def __init__(self, cls: type[Collection], name: str, key_type: KeyType) -> None:
         self.cls = cls
         self.name = name
         self.key_type = key_type
@@ -109,10 +112,26 @@ def install_collections(
         if present is not MISSING and not isinstance(present, CollectionAttribute):
             problem = "has the name of a method" if hasattr(present, "__get__") else "begins empty: remove its default"
             raise ConfigError(f"{place} is a {outer.__name__}, and {problem}")
-        key_type = _split(arguments[0], scope)[0] if outer is Table and arguments else None
-        found[name] = CollectionAttribute(outer, name, key_type if key_type in ORDERED_KEYS else None)
+        found[name] = CollectionAttribute(outer, name, _key_type(arguments[0] if arguments else Any, scope))
         setattr(cls, name, found[name])
     return found
+
+
+def _key_type(hint: Any, scope: Scope) -> KeyType:
+    outer = _split(hint, scope)[0]
+    return KeyType(outer if outer in ORDERED_KEYS else None, not _is_one_type(hint, scope))
+
+
+def _is_one_type(hint: Any, scope: Scope, depth: int = 0) -> bool:
+    """Whether an annotation is known to allow only one type at each place of a key."""
+    outer, arguments = _split(hint, scope, depth)
+    if outer is tuple:
+        return bool(arguments) and all(_is_one_type(each, scope, depth + 1) for each in arguments)
+    if hasattr(outer, "__supertype__"):  # a NewType
+        return _is_one_type(outer.__supertype__, scope, depth + 1)
+    if isinstance(outer, type) and issubclass(outer, tuple):  # a NamedTuple
+        return _is_one_type(GenericAlias(tuple, (*getattr(outer, "__annotations__", {}).values(),)), scope, depth + 1)
+    return outer is ... or (isinstance(outer, type) and issubclass(outer, str | bytes | int | UUID | date))
 
 
 def _split(hint: Any, scope: Scope, depth: int = 0) -> tuple[Any, list[Any]]:

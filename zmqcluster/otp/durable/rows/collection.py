@@ -19,6 +19,7 @@ from zmqcluster.errors import DecodeError, EncodeError, StateNotEncodable, Usage
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.rows.reader import Row, RowReader
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS, START, decode_value, encode_value
+from zmqcluster.otp.durable.rows.table_bounds import KeyType
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Page
 
@@ -68,9 +69,9 @@ class RowSource(RowReader, ABC):
         """Return a number that grows when own writes pass to the store, which may outdate a page."""
         return 0
 
-    def key_type(self, name: str) -> type[Any] | None:
+    def key_type(self, name: str) -> KeyType:
         """Return the type of the keys of a Table, if it is known."""
-        return None
+        return KeyType()
 
     def expect_await(self, read: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         """Return ``read``, which the program must await."""

@@ -18,6 +18,7 @@ from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import Collection, RowId, RowSource
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.rows.stored_format import ROWS, encode_value
+from zmqcluster.otp.durable.rows.table_bounds import KeyType
 from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["WATCHED_MAX", "ServerRows", "reader_of", "rows_of"]
@@ -91,9 +92,9 @@ class ServerRows(RowSource):
     def settled_count(self) -> int:
         return self._pending.settled_count
 
-    def key_type(self, name: str) -> type[Any] | None:
+    def key_type(self, name: str) -> KeyType:
         declared = self._state.fields.collections.get(name)
-        return None if declared is None else declared.key_type
+        return KeyType() if declared is None else declared.key_type
 
     # --- mistakes of a handler
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.rows.collection import Collection, Iteration
 from zmqcluster.otp.durable.rows.garbage import drop
 from zmqcluster.otp.durable.rows.reader import PAGE_ROWS, Row, key_after, unread_range
 from zmqcluster.otp.durable.rows.stored_format import COLLECTION, TABLE
+from zmqcluster.otp.durable.rows.table_bounds import find_mismatch
 from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, decode_table_key, encode_table_key, prefix_range
 
 __all__ = ["Table"]
@@ -21,6 +22,14 @@ V = TypeVar("V")
 D = TypeVar("D")
 T = TypeVar("T")
 Prefix = str | bytes | tuple[Any, ...]
+
+
+class _Bounds(NamedTuple):
+    """The range of a read, and the arguments that it was made of."""
+
+    start: bytes
+    end: bytes
+    given: dict[str, object]
 
 
 class Table(Collection, Generic[K, V]):
@@ -69,7 +78,7 @@ class Table(Collection, Generic[K, V]):
 
     def count(self, *, prefix: Prefix | None = None) -> Coroutine[Any, Any, int]:
         """Return the number of entries, or of those with ``prefix``. The store counts them, one by one."""
-        return self._source.expect_await(self._count(*self._bounds(prefix, None, None)))
+        return self._source.expect_await(self._count(self._bounds(prefix, None, None)))
 
     def items(
         self, *, prefix: Prefix | None = None, start: K | None = None, stop: K | None = None, reverse: bool = False
@@ -80,6 +89,8 @@ class Table(Collection, Generic[K, V]):
             prefix: only keys that begin with this text, these bytes, or the elements of this tuple.
             start, stop: only keys with ``start <= key < stop``.
             reverse: begin with the highest key.
+        Raises:
+            UsageError: a prefix or a bound has another type than the keys.
         """
         return _Entries(self, self._bounds(prefix, start, stop), reverse, self._item)
 
@@ -111,18 +122,33 @@ class Table(Collection, Generic[K, V]):
     def _item(self, collection: str, key: bytes, value: bytes) -> tuple[Any, Any]:
         return decode_table_key(key), self._decoded(collection, key, value)
 
-    def _bounds(self, prefix: object, start: object, stop: object) -> tuple[bytes, bytes]:
-        if (key_type := self._source.key_type(self._name)) is not None:
-            for name, bound in (("prefix", prefix), ("start", start), ("stop", stop)):
+    def _bounds(self, prefix: object, start: object, stop: object) -> _Bounds:
+        given = {"prefix": prefix, "start": start, "stop": stop}
+        if (key_type := self._source.key_type(self._name).outer) is not None:
+            for name, bound in given.items():
                 if bound is not None and not isinstance(bound, key_type):
                     kind = key_type.__name__.removesuffix("s")
                     example = f": write {name}=({bound!r:.40},)" if key_type is tuple else ""
                     raise UsageError(f"{name} is {bound!r:.40}, but the keys of {self!r} are {kind}s{example}")
         first, end = (b"", AFTER_ALL_KEYS) if prefix is None else prefix_range(prefix)
-        return (
+        return _Bounds(
             first if start is None else max(first, encode_table_key(start)),
             end if stop is None else min(end, encode_table_key(stop)),
+            given,
         )
+
+    async def _check_types(self, bounds: _Bounds, seen: list[Row]) -> None:
+        keys, is_mixed = [key for key, _ in seen[:1] + seen[-1:]], self._source.key_type(self._name).is_mixed
+        if problem := await find_mismatch(bounds.given, keys, self._first_key, is_mixed=is_mixed):
+            raise UsageError(f"{self!r} cannot compare values of different types: {problem}")
+
+    async def _first_key(self, start: bytes, end: bytes) -> bytes | None:
+        rows: list[Row] = []
+        count_max = 1
+        while not rows and start < end:
+            rows, start, end = await self._page(start, end, False, count_max)
+            count_max = PAGE_ROWS  # the running handler has deleted the first row, and perhaps many
+        return rows[0][0] if rows else None
 
     async def _get(self, key: bytes, default: object) -> object:
         collection = self._source.head(self._name)[COLLECTION]
@@ -142,7 +168,12 @@ class Table(Collection, Generic[K, V]):
         written = self._source.own_writes().items()
         return {key: value for (of, key), value in written if of == collection and start <= key < end}
 
-    async def _count(self, start: bytes, end: bytes) -> int:
+    async def _count(self, bounds: _Bounds) -> int:
+        if not (count := await self._count_between(bounds.start, bounds.end)):
+            await self._check_types(bounds, [])
+        return count
+
+    async def _count_between(self, start: bytes, end: bytes) -> int:
         source, collection = self._source, self._source.head(self._name)[COLLECTION]
         if not source.has_rows():
             return 0
@@ -152,11 +183,13 @@ class Table(Collection, Generic[K, V]):
         await source.confirm(self._name)
         return stored - sum(overwritten) + sum(value is not None for value in own.values())
 
-    async def _page(self, start: bytes, end: bytes, is_reversed: bool) -> tuple[list[Row], bytes, bytes]:
+    async def _page(
+        self, start: bytes, end: bytes, is_reversed: bool, count_max: int
+    ) -> tuple[list[Row], bytes, bytes]:
         """Return the first rows of a range, which may be none, and the range that is left."""
         collection = self._source.head(self._name)[COLLECTION]
         own = self._own_writes(collection, start, end)
-        page = await self._stored(collection, start, end, PAGE_ROWS, is_reversed)
+        page = await self._stored(collection, start, end, count_max, is_reversed)
         start, end = unread_range(page, start, end, is_reversed)
         rows = dict(page.items) | {key: value for key, value in own.items() if not start <= key < end}
         found = sorted(((key, value) for key, value in rows.items() if value is not None), reverse=is_reversed)
@@ -187,13 +220,12 @@ class Table(Collection, Generic[K, V]):
 class _Entries(Iteration[T]):
     """Returns each entry as it is at its turn: a page is dropped when the state is settled, as it may be outdated."""
 
-    def __init__(
-        self, table: Table[Any, Any], bounds: tuple[bytes, bytes], is_reversed: bool, make: Callable[..., T]
-    ) -> None:
+    def __init__(self, table: Table[Any, Any], bounds: _Bounds, is_reversed: bool, make: Callable[..., T]) -> None:
         self._table = table
         self._is_reversed = is_reversed
         self._make = make
-        self._unseen = self._unread = bounds  # after the last entry that was returned; after the page
+        self._unchecked: _Bounds | None = bounds
+        self._unseen = self._unread = bounds[:2]  # after the last entry that was returned; after the page
         self._rows: deque[Row] = deque()
         self._read_at = ("", 0)
 
@@ -204,14 +236,23 @@ class _Entries(Iteration[T]):
             self._unread = self._unseen
         while self._rows or self._unread[0] < self._unread[1]:
             if not self._rows:
-                rows, start, end = await self._table._page(*self._unread, self._is_reversed)
-                self._rows.extend(rows)
-                self._unread, self._read_at = (start, end), (source.head(name)[COLLECTION], source.settled_count())
+                rows, start, end = await self._table._page(*self._unread, self._is_reversed, PAGE_ROWS)
+                read_at = source.head(name)[COLLECTION], source.settled_count()
+                await self._check_once(rows)
+                if read_at == (source.head(name)[COLLECTION], source.settled_count()):
+                    self._rows.extend(rows)
+                    self._unread, self._read_at = (start, end), read_at
                 continue
             key, stored = self._rows.popleft()
             self._unseen = (self._unseen[0], key) if self._is_reversed else (key + b"\0", self._unseen[1])
             collection = self._read_at[0]
             if (value := source.own_writes().get((collection, key), stored)) is not None:
                 return self._make(collection, key, value)
+        await self._check_once([])  # bounds of two types may leave no range to read
         self._unseen = self._unread
         raise StopAsyncIteration
+
+    async def _check_once(self, seen: list[Row]) -> None:
+        if self._unchecked is not None:
+            await self._table._check_types(self._unchecked, seen)
+            self._unchecked = None
