@@ -213,12 +213,12 @@ class IndexStoreContract(ContractBase):
             assert await store.catalogs() == {KIND: old}
 
     @index_rule
-    async def test_catalog_does_not_belong_to_the_empty_name(self, store: IndexStore) -> None:
-        key = Key(KIND, "")
+    async def test_catalog_belongs_to_no_server(self, store: IndexStore) -> None:
         await store.write_catalog(KIND, None, FIRST)
-        await save(store, indexed(at(b"k"), key))
-        assert (await entries_of(store, key), await hits(store)) == (at(b"k"), [(b"k", "")])
-        await save(store, change("a", 0, None, key))
+        for key in (Key(KIND, ""), Key(KIND, "\x01")):  # under which a store might keep it
+            await save(store, indexed(at(b"k"), key))
+            assert (await entries_of(store, key), await hits(store)) == (at(b"k"), [(b"k", key.name)])
+            await save(store, change("a", 0, None, key))
         assert await store.count_index(WHOLE) == (FIRST, 0)
         assert await all_of(store.orphans(KIND)) == []
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, Entries, Page
-from zmqcluster.stores.sql_rows import SMALL_STATE_BYTES
+from zmqcluster.stores.sql_rows import CATALOG_NAME, SMALL_STATE_BYTES
 from zmqcluster.stores.sqlite import batches
 from zmqcluster.stores.sqlite.statements import read
 from zmqcluster.stores.store import Key, Saved
@@ -36,8 +36,8 @@ Row = list[Any]  # a name, the columns of SAVED, and one more
 ORPHANS_COUNT = 500  # in a page
 
 CATALOG = "zc.catalog"
-IS_CATALOG = f"name = '' AND life = 0 AND collection = '{CATALOG}' AND key = x''"
-IS_ENTRY = f"life = 0 AND collection <> '{CATALOG}'"  # a server may have the empty name too
+IS_CATALOG = f"name = '{CATALOG_NAME}' AND life = 0 AND collection = '{CATALOG}' AND key = x''"
+IS_ENTRY = f"life = 0 AND collection <> '{CATALOG}'"  # a server may have the name of the catalog
 CATALOG_OF = f"(SELECT hex(value) FROM zmqcluster_rows WHERE kind = {{}} AND {IS_CATALOG})"
 CATALOGS = f"SELECT json_group_array(json_array(column1, {CATALOG_OF.format('column1')})) FROM (VALUES {{rows}})"
 KINDS = """

@@ -8,6 +8,7 @@ from itertools import compress
 
 from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.row_store import Entries, IndexedChange
+from zmqcluster.stores.sql_rows import CATALOG_NAME
 from zmqcluster.stores.sqlite.index_reads import CATALOG, IS_CATALOG, IS_ENTRY, catalogs
 from zmqcluster.stores.sqlite.statements import read, write
 from zmqcluster.stores.store import Change
@@ -53,7 +54,7 @@ def write_catalog(
         return None
     if new != old:
         database.execute(DELETE_CATALOG, (kind,))
-        write(database, INSERT, INSERTED_ROW, [] if new is None else [kind, "", CATALOG, b"", new.encode()])
+        write(database, INSERT, INSERTED_ROW, [] if new is None else [kind, CATALOG_NAME, CATALOG, b"", new.encode()])
     parts = read(database, REVISIONS, "(?, ?)", [(kind, each.name) for each in repairs])
     revisions = [revision for _, part in parts for revision in part]
     applied = [each.revision == revision for each, revision in zip(repairs, revisions, strict=True)]
