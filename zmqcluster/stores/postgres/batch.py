@@ -1,6 +1,6 @@
 """The statement that saves a batch of changes, with their rows and mail.
 
-    are the letters there? ──> states, in key order ──accepted──> deleted, written, consumed, sent
+    are the letters there? ──> states, in key order ──accepted──> deleted, written, consumed, sent, entries
 
 It is one statement, so the server has all of it before it takes a lock, and its answer is small: a node that freezes
 holds no lock. It locks no state but those of its changes, so senders and receivers never wait for each other.
@@ -14,7 +14,8 @@ abandoned would run on, and keep the states of all its changes locked.
 All parts of a statement read the snapshot from before it waited for a lock, except ON CONFLICT, which sees the locked
 state and therefore decides. If another transaction has written that server's rows or inbox meanwhile, it was a
 successor or the same change, and this one is not accepted. Only a command deletes a letter without locking the state;
-the statement then fails with LETTER_IS_GONE, and is run again with a new snapshot.
+the statement then fails with LETTER_IS_GONE, and is run again with a new snapshot. For index entries, which a repair
+writes too, see entry_writes.py.
 """
 
 from __future__ import annotations
@@ -24,6 +25,14 @@ from functools import cache
 from itertools import count
 
 from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.postgres.entry_writes import (
+    ALL_ENTRIES,
+    DELETE_REPLACED,
+    ENTRY_TYPES,
+    NOTE,
+    entry_rows,
+    entry_steps,
+)
 from zmqcluster.stores.postgres.statement_parts import (
     BY_INDEX,
     LETTER,
@@ -35,11 +44,11 @@ from zmqcluster.stores.postgres.statement_parts import (
     row_of_letter,
 )
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, Value, columns_of
-from zmqcluster.stores.row_store import RowChange
+from zmqcluster.stores.row_store import IndexedChange, RowChange
 from zmqcluster.stores.sql_rows import FORGET_STEP, rows_of
-from zmqcluster.stores.store import Change
+from zmqcluster.stores.store import Change, Key
 
-__all__ = ["LETTER_IS_GONE", "is_committed", "statements_for", "writer_in"]
+__all__ = ["LETTER_IS_GONE", "is_committed", "limited", "statements_for", "writer_in"]
 
 LETTER_IS_GONE = "22012"  # division by zero: plain SQL has no other way to raise an error
 WORK_S, WORK_BYTES_PER_S, ROW_BYTES = 10.0, 256 * 1024, 64  # the time for a batch: a tenth of a slow server's speed
@@ -52,7 +61,7 @@ LIMITED = f"""{BY_INDEX.text},
 NO_NUMBER = "-" * 12  # sorts before all numbers
 SUFFIX_CHARS = 26  # "#", the request, "#", the number; each has 12 hexadecimal digits
 STATE_TYPES = (TEXT, TEXT, TEXT, BIGINT, BIGINT, BYTEA, BIGINT)
-PART_TYPES = (ROW_TYPES, ROW_TYPES, (TEXT, TEXT, BYTEA), (TEXT, TEXT, *LETTER_TYPES))  # in the order of RowWrites
+PART_TYPES = (ROW_TYPES, ROW_TYPES, (TEXT, TEXT, BYTEA), (TEXT, TEXT, *LETTER_TYPES), ENTRY_TYPES)  # see _parts_of
 
 SAME_WRITER = f"left(saved.writer, -{SUFFIX_CHARS}) = left(excluded.writer, -{SUFFIX_CHARS})"
 # No state is written if the row of the last commit has gone back. The tables are locked before the statement runs, so
@@ -118,24 +127,33 @@ ALL_CONSUMED = f"1 / ((SELECT count(*) FROM consumed) = (SELECT count(*) FROM fo
 
 
 def statements_for(
-    changes: Sequence[Change], request: int, last_commit: tuple[str, str, int], lock_ms: int
+    changes: Sequence[Change], request: int, last_commit: tuple[str, str, int], lock_ms: int, deleted: Sequence[Key]
 ) -> list[Statement]:
     """Return the transaction for changes with distinct keys. Its last statement returns the rows of ANSWER.
 
     Args:
         lock_ms: how long it waits for a row that another transaction has locked.
+        deleted: the servers that lose all their index entries.
     """
     prefix = f"#{request:012x}#"
     columns, plain = columns_of(list(rows_of(changes)), STATE_TYPES), prefix + NO_NUMBER
     writers = [each.writer + (prefix + _number_of(each) if isinstance(each, RowChange) else plain) for each in changes]
     columns[2] = Array(TEXT, writers)
     parts = _parts_of(changes)
+    entries = parts[-1]
+    entries += [row for key in deleted for row in entry_rows(*key, ALL_ENTRIES)]
     values: list[Value] = [*columns, *last_commit, str(lock_ms)]
     for rows, types in zip(parts, PART_TYPES, strict=True):
         values += columns_of(rows, types) if rows else ()
-    extra_s = _size_of(values) / WORK_BYTES_PER_S
+    sequels = [DELETE_REPLACED] if entries else []
+    return limited(Statement(_text(tuple(map(bool, parts))), values, fires_triggers=True, sequels=sequels))
+
+
+def limited(statement: Statement) -> list[Statement]:
+    """Return a transaction in which the server cancels ``statement`` before the node would give up."""
+    extra_s = statement.extra_s + _size_of(statement.values) / WORK_BYTES_PER_S
     limits = Statement(LIMITED, [*BY_INDEX.values, f"{round((WORK_S + extra_s) * 1000)} ms"])
-    return [limits, Statement(_text(tuple(map(bool, parts))), values, extra_s + CANCEL_S, fires_triggers=True)]
+    return [limits, statement._replace(extra_s=extra_s + CANCEL_S)]
 
 
 def writer_in(column: str) -> str:
@@ -152,7 +170,7 @@ def _number_of(change: RowChange) -> str:
     return f"{change.rows.number:012x}"
 
 
-def _size_of(values: list[Value]) -> int:
+def _size_of(values: Sequence[Value]) -> int:
     columns = [each.items for each in values if isinstance(each, Array) and each.item_type == BYTEA]
     return sum([ROW_BYTES * len(column) + sum(map(len, filter(None, column))) for column in columns])
 
@@ -162,7 +180,12 @@ def _parts_of(changes: Sequence[Change]) -> tuple[list[Row], ...]:
     written: list[Row] = []
     consumed: list[Row] = []
     sent: list[Row] = []
+    entries: list[Row] = []
     for change in changes:
+        if not isinstance(change, IndexedChange):
+            continue
+        if change.entries and change.state is not None:
+            entries += entry_rows(*change.key, change.entries)
         if not isinstance(change, RowChange):
             continue
         (kind, name), rows = change.key, change.rows
@@ -177,14 +200,14 @@ def _parts_of(changes: Sequence[Change]) -> tuple[list[Row], ...]:
             consumed += [(kind, name, letter_id) for letter_id in dict.fromkeys(rows.consumed)]
         for letter in rows.sent:
             sent.append((kind, name, *row_of_letter(letter)))
-    return deleted, written, consumed, sent
+    return deleted, written, consumed, sent, entries
 
 
 @cache
 def _text(has_parts: tuple[bool, ...]) -> str:
     """Return the SQL with only these parts: behind a pooler, it is planned for each batch."""
     numbers = count(len(STATE_TYPES) + 5)
-    deleted, written, consumed, sent = (
+    deleted, written, consumed, sent, entries = (
         ", ".join(f"${next(numbers)}" for _ in types) if has_part else ""
         for has_part, types in zip(has_parts, PART_TYPES, strict=True)
     )
@@ -201,4 +224,7 @@ def _text(has_parts: tuple[bool, ...]) -> str:
         after = " WHERE (SELECT count(*) FROM consumed) >= 0" if consumed else ""
         steps.append(f"sent AS ({insert_letters(source + after)})")
     guard = f"UNION ALL SELECT NULL, NULL, NULL, NULL WHERE NOT {ALL_CONSUMED}" if consumed else ""
+    if entries:
+        steps.append(entry_steps(entries, IS_ACCEPTED))
+        guard += f" UNION ALL SELECT NULL, NULL, NULL, NULL WHERE {NOTE} IS NULL"
     return f"WITH {', '.join(steps)} {ANSWER} {guard}"

@@ -43,6 +43,7 @@ class PostgresClient:
 
     def __init__(self, url: PostgresUrl, only_reads: Callable[[], bool] = lambda: False) -> None:
         self.quickest_commit_s = math.inf  # on this connection; the store measures it
+        self.has_rows = False  # whether the store has seen the table of rows on this connection
         self._url = url
         self._only_reads = only_reads
         self._connection: Connection | None = None
@@ -72,6 +73,7 @@ class PostgresClient:
     def close(self) -> None:
         connection, self._connection = self._connection, None
         self.quickest_commit_s = math.inf  # the next primary may be farther away
+        self.has_rows = False
         if connection is not None:
             connection.close()
 

@@ -33,6 +33,7 @@ class Statement(NamedTuple):
     values: Sequence[Value] = ()
     extra_s: float = 0.0
     fires_triggers: bool = False
+    sequels: Sequence[Statement] = ()  # small statements that run before COMMIT; their rows are not returned
 
 
 BEGIN = Statement("BEGIN ISOLATION LEVEL READ COMMITTED")
@@ -95,9 +96,10 @@ class Connection:
             Rejected: it was not committed.
         """
         settings = self._settings
-        failed = await self._prepare(statements) if self.is_direct else None
+        ending = [sequel for each in statements for sequel in each.sequels]
+        failed = await self._prepare([*statements, *ending]) if self.is_direct else None
         self._warning_sources.clear()
-        ending = [RUN_DEFERRED, COMMIT] if any(each.fires_triggers for each in statements) else [COMMIT]
+        ending += [RUN_DEFERRED, COMMIT] if any(each.fires_triggers for each in statements) else [COMMIT]
         results = [] if failed else await self._exchange([BEGIN, *settings, *statements, *ending])
         if failed := failed or _failed(results):
             error = _error_of(failed)
@@ -146,7 +148,7 @@ class Connection:
         results: list[PGresult] = []
         silence_s, sent_bytes = self.silence_s_max, 0
         try:
-            for number, (text, values, extra_s, _) in enumerate(statements, 1):
+            for number, (text, values, extra_s, _, _) in enumerate(statements, 1):
                 encoded = [encode(value) for value in values]
                 types, fields = [each[0] for each in encoded], [each[1] for each in encoded]
                 formats = [pq.Format.BINARY] * len(fields)

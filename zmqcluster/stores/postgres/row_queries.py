@@ -5,7 +5,10 @@ A lookup for many keys is a LATERAL subquery that cannot be turned into a join, 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from zmqcluster.stores.postgres.statement_parts import FULL_NAME, LETTER, indexed, insert_letters
+from zmqcluster.stores.postgres.values import Row
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX
 
 __all__ = [
@@ -19,25 +22,38 @@ __all__ = [
     "REMOVE_LIFE",
     "REPLACE_LETTER",
     "ROWS_OF",
+    "cut",
+    "is_full",
+    "size_of",
 ]
 
 ANSWER_BYTES_MAX = 16 * PAGE_BYTES_MAX  # of all pages of one query, so that it fits the timeout
 FEW_LETTERS = 200
+SKIPPED_MAX = 100  # index entries in one step of LIVES
 
 
-def _cut(query: str, columns: str, bytes_max: int) -> str:
+def cut(query: str, columns: str, bytes_max: int) -> str:
     """Return SQL for the rows of ``query`` up to the one whose last column takes their size beyond ``bytes_max``."""
-    size = f"octet_length({columns.rpartition(' ')[2]})"
+    size = f"coalesce(octet_length({columns.rpartition(' ')[2]}), 0)"
     return f"""SELECT {columns} FROM (
     SELECT *, sum({size}) OVER (ROWS UNBOUNDED PRECEDING) - {size} AS bytes_before FROM ({query}) AS uncut
 ) AS summed WHERE bytes_before <= {bytes_max}"""
 
 
+def size_of(rows: Sequence[Row]) -> int:
+    """Return the size by which ``cut`` ends a page."""
+    return sum([len(row[-1] or b"") for row in rows])
+
+
+def is_full(rows: Sequence[Row], count_max: int) -> bool:
+    return len(rows) >= count_max or size_of(rows) > PAGE_BYTES_MAX
+
+
 def _pages(ranges: str, query: str, columns: str) -> str:
     """Return SQL for a page of ``query`` for each range, one after another, with the position of the range."""
-    page = _cut(query, columns, PAGE_BYTES_MAX)
+    page = cut(query, columns, PAGE_BYTES_MAX)
     pages = f"SELECT position, page.* FROM {ranges}, LATERAL ({page}) AS page ORDER BY position"
-    return _cut(pages, f"position, {columns}", ANSWER_BYTES_MAX)
+    return cut(pages, f"position, {columns}", ANSWER_BYTES_MAX)
 
 
 RANGES = """unnest($1, $2, $3, $4, $5, $6, $7, $8) WITH ORDINALITY
@@ -52,7 +68,7 @@ READ_ROWS = _pages(
 )
 COUNT_ROWS = f"SELECT (SELECT count(*) {IN_RANGE}) FROM {RANGES} ORDER BY position"
 IN_LIFE = f"FROM zmqcluster_rows WHERE kind = $1 AND name = {indexed('$2')} AND life = $3"
-ROWS_OF = _cut(
+ROWS_OF = cut(
     f"SELECT collection, key, value {IN_LIFE} AND (collection, key) >= ($4, $5) ORDER BY collection, key LIMIT $6",
     "collection, key, value",
     PAGE_BYTES_MAX,
@@ -64,13 +80,18 @@ WITH deleted AS (
     RETURNING 1
 ) SELECT count(*) FROM deleted
 """
-# One descent of the index for each life after ($2, $3). With $4 = 1 it ends at the first other name.
+# One descent of the index for each life after ($2, $3). With $4 = 1 it ends at the first other name. Among index
+# entries a step may end with life 0, so that a request stays short however many there are.
 LIVES = f"""
 WITH RECURSIVE lives(name, full_name, life) AS (
     SELECT {indexed("$2")} COLLATE "C", $2 COLLATE "C", $3
     UNION ALL SELECT next.* FROM lives, LATERAL (
-        SELECT name, {FULL_NAME} AS full_name, life FROM zmqcluster_rows r
-        WHERE kind = $1 AND (r.name, r.life) > (lives.name, lives.life) ORDER BY r.name, r.life LIMIT 1
+        SELECT name, (
+            SELECT {FULL_NAME} FROM zmqcluster_rows WHERE kind = $1 AND name = ahead.name AND life = ahead.life LIMIT 1
+        ) AS full_name, life FROM (
+            SELECT name, life, row_number() OVER (ORDER BY name, life ROWS UNBOUNDED PRECEDING) AS position
+            FROM zmqcluster_rows r WHERE kind = $1 AND (r.name, r.life) > (lives.name, lives.life)
+        ) AS ahead WHERE life > 0 OR position = {SKIPPED_MAX} LIMIT 1
     ) AS next WHERE $4 = 0 OR next.full_name = $2
 ) SELECT full_name, life FROM lives OFFSET 1 LIMIT $5
 """
@@ -96,7 +117,7 @@ SELECT coalesce(min(long_name), name), count(*) FROM (
 ) AS due GROUP BY name ORDER BY name LIMIT $4
 """
 LETTERS = [  # from ($1, $2, $3): of all kinds, of that kind, and of that inbox
-    _cut(
+    cut(
         f"""SELECT kind, {FULL_NAME} AS full_name, {LETTER} FROM zmqcluster_mail
         WHERE {condition} ORDER BY kind, name, id LIMIT $4""",
         f"kind, full_name, {LETTER}",

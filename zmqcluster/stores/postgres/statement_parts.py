@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from zmqcluster.stores.index_view import CATALOG_NAME
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT
 from zmqcluster.stores.row_store import Letter
@@ -16,13 +17,18 @@ from zmqcluster.stores.store import Key
 
 __all__ = [
     "BY_INDEX",
+    "CATALOG",
+    "CATALOG_ROW",
     "FULL_NAME",
     "LETTER",
     "LETTER_TYPES",
+    "NO_LIFE",
+    "REPLICATED",
     "ROW_TYPES",
     "indexed",
     "insert_letters",
     "insert_rows",
+    "is_catalog",
     "letter_of",
     "row_of_letter",
 ]
@@ -43,6 +49,23 @@ SELECT set_config('enable_seqscan', $1, true), set_config('enable_bitmapscan', $
 """,
     ["off"],
 )
+# A commit waits for the standbys only if its transaction has written to the log. An empty message changes no table.
+REPLICATED = Statement("""
+DO $$ BEGIN
+    IF current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery() THEN
+        PERFORM pg_logical_emit_message(true, 'zmqcluster', '');
+    END IF;
+END $$
+""")
+# With a plain 0, a lookup of one server's entries might read all of the partial index, if that was empty at ANALYZE.
+NO_LIFE = "(SELECT 0::bigint)"
+CATALOG = "zc.catalog"
+CATALOG_ROW = f"chr({ord(CATALOG_NAME)}), {NO_LIFE}, '{CATALOG}', ''::bytea"  # its primary key, after the kind
+
+
+def is_catalog(kind: str) -> str:
+    """Return the condition for the row of a catalog, from an expression for its kind."""
+    return f"(kind, name, life, collection, key) = ({kind}, {CATALOG_ROW})"
 
 
 def indexed(name: str) -> str:

@@ -12,8 +12,9 @@ Needs the extra ``zmqcluster[postgres]``. See docs/guides/postgresql.md.
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 from zmqcluster.constants import STATE_BYTES_MAX
@@ -25,12 +26,21 @@ from zmqcluster.stores.postgres.batch import LETTER_IS_GONE, is_committed, state
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.failures import LOCK_TIMEOUT, Rejected, Unfinished
+from zmqcluster.stores.postgres.indexes import PostgresIndexes
 from zmqcluster.stores.postgres.migrator import Migrator
+from zmqcluster.stores.postgres.row_queries import is_full, size_of
 from zmqcluster.stores.postgres.schema import HAS_ROWS, IDENTITY, NEW_IDENTITY, STAGE, applied_count
-from zmqcluster.stores.postgres.statement_parts import BY_INDEX, LETTER_TYPES, ROW_TYPES, letter_of, row_of_letter
+from zmqcluster.stores.postgres.statement_parts import (
+    BY_INDEX,
+    LETTER_TYPES,
+    REPLICATED,
+    ROW_TYPES,
+    letter_of,
+    row_of_letter,
+)
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, Value, columns_of
-from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
+from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, expired_tombstones, parts_of_large
 from zmqcluster.stores.sql_store import RowLocked, Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved
@@ -48,14 +58,6 @@ LOCK_MS, SHORT_LOCK_MS, SHORT_LOCK_S = 1_000, 20, 5.0
 KEY_TYPES = (TEXT, TEXT)
 INBOX_TYPES = (*KEY_TYPES, BIGINT, BIGINT, BYTEA)
 LIMIT_EXCEEDED = "54000"
-# A commit waits for the standbys only if its transaction has written to the log. An empty message changes no table.
-REPLICATED = Statement("""
-DO $$ BEGIN
-    IF current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery() THEN
-        PERFORM pg_logical_emit_message(true, 'zmqcluster', '');
-    END IF;
-END $$
-""")
 AFTER_RESTORE = Statement("LOCK TABLE zmqcluster_state IN ROW SHARE MODE")  # no commit of a node conflicts with it
 LOCK_WAIT = "SELECT set_config('lock_timeout', $1, true)"
 # OFFSET keeps it a lookup of each key: a join may read the whole index.
@@ -83,14 +85,16 @@ WHERE kind = $1 AND name > $2 AND state IS NOT NULL ORDER BY name LIMIT $3
 """
 
 
-class PostgresStore(SqlStore):
+class PostgresStore(PostgresIndexes, SqlStore):
     """The database at ``url``. Its tables are created at the first use. Raises ConfigError for an invalid URL."""
 
     forget_step = FORGET_STEP
 
     def __init__(self, url: str) -> None:
         self._url = PostgresUrl(url)
-        self._client = PostgresClient(self._url, lambda: self.only_reads)
+        new_client = partial(PostgresClient, self._url, lambda: self.only_reads)
+        super().__init__(new_client)
+        self._client = new_client()
         self._migrator = Migrator(self._url)
         self._saves_count = 0
         self._short_locks_until_s = 0.0
@@ -147,11 +151,14 @@ class PostgresStore(SqlStore):
 
     async def _write(self, changes: list[Change]) -> set[Key]:
         """Commit changes with distinct keys. Return the keys of those that were refused."""
+        deleted = [change.key for change in changes if change.state is None]
+        if deleted and not await self._has_rows():
+            deleted = []
         self._saves_count += 1
         last_key = self._last_commit.key_for(changes)
         last = ("", "", 0) if last_key is None else (last_key.kind, last_key.name, self._last_commit.revision)
         lock_ms = SHORT_LOCK_MS if time.monotonic() < self._short_locks_until_s else LOCK_MS
-        statements, began_s = statements_for(changes, self._saves_count, last, lock_ms), time.monotonic()
+        statements, began_s = statements_for(changes, self._saves_count, last, lock_ms, deleted), time.monotonic()
         try:
             answer = await self._fetch(*statements)
         except Unfinished as error:
@@ -215,6 +222,7 @@ class PostgresStore(SqlStore):
 
     async def close(self) -> None:
         self._client.close()
+        await super().close()
 
     # --- the schema
 
@@ -240,6 +248,10 @@ class PostgresStore(SqlStore):
         mark = [] if self.only_reads else [Statement(leftover_mail.CHECK_AND_MARK)]
         return Stage((await self._read(*mark, STAGE))[0][0])
 
+    async def _has_rows(self) -> bool:
+        self._client.has_rows = self._client.has_rows or await self._fetch(HAS_ROWS) == [(True,)]
+        return self._client.has_rows
+
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
         rows = await self._read(Statement(migration_sql.change_stage(old, new)), STAGE)
         return Stage(rows[0][0])
@@ -247,7 +259,7 @@ class PostgresStore(SqlStore):
     async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
         pages = await self._read_pages(row_queries.READ_ROWS, ranges, _range_values)
         return [
-            Page([(key, value) for _, key, value in rows], _is_full(rows, wanted.count_max))
+            Page([(key, value) for _, key, value in rows], is_full(rows, wanted.count_max))
             for wanted, rows in zip(ranges, pages, strict=True)
         ]
 
@@ -256,11 +268,11 @@ class PostgresStore(SqlStore):
 
     async def rows_of(self, key: Key, life: int) -> AsyncIterator[StoredRow]:
         first = ("", b"")
-        while True:
+        while life:
             page = await self._query(row_queries.ROWS_OF, *key, life, *first, PAGE_ROWS)
             for row in page:
                 yield StoredRow(*row)
-            if not _is_full(page, PAGE_ROWS):
+            if not is_full(page, PAGE_ROWS):
                 return
             first = (page[-1][0], page[-1][1] + b"\0")
 
@@ -269,7 +281,8 @@ class PostgresStore(SqlStore):
         while True:
             page = await self._query(row_queries.LIVES, kind, *last, name is not None, PAGE_ROWS)
             for last in page:
-                yield last
+                if last[1]:
+                    yield last
             if len(page) < PAGE_ROWS:
                 return
 
@@ -280,7 +293,7 @@ class PostgresStore(SqlStore):
     async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
         pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values, Statement(leftover_mail.CHECK))
         return [
-            Page([letter_of(wanted.key, row[1:]) for row in rows], _is_full(rows, wanted.count_max))
+            Page([letter_of(wanted.key, row[1:]) for row in rows], is_full(rows, wanted.count_max))
             for wanted, rows in zip(ranges, pages, strict=True)
         ]
 
@@ -302,7 +315,7 @@ class PostgresStore(SqlStore):
             for row in page:
                 if name in (None, row[1]):
                     yield letter_of(Key(*row[:2]), row[2:])
-            if not _is_full(page, PAGE_ROWS):
+            if not is_full(page, PAGE_ROWS):
                 return
             first = (page[-1][0], page[-1][1], page[-1][2] + b"\0")
 
@@ -321,7 +334,7 @@ class PostgresStore(SqlStore):
             found: list[list[Row]] = [[] for _ in left]
             for row in rows:
                 found[row[0] - 1].append(row)
-            is_cut = _size_of(rows) > row_queries.ANSWER_BYTES_MAX
+            is_cut = size_of(rows) > row_queries.ANSWER_BYTES_MAX
             pages += found[: max(1, rows[-1][0] - 1)] if is_cut else found
         return pages
 
@@ -362,11 +375,3 @@ def _inbox_values(ranges: list[InboxRange]) -> list[Array]:
     inboxes = [(*each.key, each.until_ms, each.count_max, each.after) for each in ranges]
     skipped = [(position, *sender) for position, each in enumerate(ranges, 1) for sender in each.skipped]
     return [*columns_of(inboxes, INBOX_TYPES), *columns_of(skipped, (BIGINT, *KEY_TYPES))]
-
-
-def _size_of(rows: Sequence[Row]) -> int:
-    return sum([len(row[-1]) for row in rows])
-
-
-def _is_full(rows: Sequence[Row], count_max: int) -> bool:
-    return len(rows) >= count_max or _size_of(rows) > PAGE_BYTES_MAX

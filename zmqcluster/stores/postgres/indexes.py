@@ -1,0 +1,135 @@
+"""The methods of ``IndexStore`` on PostgreSQL.
+
+A connection serves one request at a time. Finds, counts and the backfill therefore each open one of their own at their
+first use, so that they delay neither commits nor each other.
+"""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Sequence
+
+from zmqcluster.errors import ConfigError
+from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
+from zmqcluster.stores.postgres import index_queries
+from zmqcluster.stores.postgres.batch import limited
+from zmqcluster.stores.postgres.client import PostgresClient
+from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.postgres.entry_writes import swap_catalog
+from zmqcluster.stores.postgres.failures import Rejected
+from zmqcluster.stores.postgres.row_queries import is_full
+from zmqcluster.stores.postgres.statement_parts import BY_INDEX, REPLICATED
+from zmqcluster.stores.postgres.values import TEXT, Array, Row, Value
+from zmqcluster.stores.row_store import Page
+from zmqcluster.stores.store import Saved
+
+__all__ = ["PostgresIndexes"]
+
+PAGE_NAMES = 1_000
+COUNTED_MAX = 100_000  # states; more are estimated
+COUNT_EXTRA_S = 50.0  # beyond the time of any request
+
+
+class PostgresIndexes(ABC):
+    """A base of ``PostgresStore``."""
+
+    def __init__(self, new_client: Callable[[], PostgresClient]) -> None:
+        self._finds, self._counts, self._backfill = new_client(), new_client(), new_client()
+
+    async def has_indexes(self) -> bool:
+        return await self._fetch(Statement(index_queries.HAS_INDEX)) == [(True,)] and await self._has_rows()
+
+    async def read_index(self, wanted: IndexRange) -> tuple[str | None, Page[Hit]]:
+        comparison, first, end = _bounds_of(wanted)
+        query = index_queries.READ[comparison]
+        rows = await self._query_on(self._finds, query, wanted.kind, wanted.index_name, *first, end, wanted.count_max)
+        (catalog,) = [row[-1] for row in rows if row[0] is None]
+        found = [row for row in rows if row[0] is not None]
+        hits = [Hit(row[0], row[1], _saved_in(row)) for row in found]
+        return _text_of(catalog), Page(hits, is_full(found, wanted.count_max))
+
+    async def count_index(self, wanted: IndexRange) -> tuple[str | None, int]:
+        query = Statement(index_queries.COUNT, wanted[:4], COUNT_EXTRA_S)
+        [(catalog, count)] = await self._fetch_on(self._counts, REPLICATED, *limited(query))
+        return _text_of(catalog), count
+
+    async def catalogs(self, kinds: list[str] | None = None) -> dict[str, str]:
+        """It waits for no standby: a commit that relies on the answer comes later in the log."""
+        if not await self._has_rows():
+            return {}
+        of_kinds = Statement(index_queries.CATALOGS, [Array(TEXT, kinds or [])])
+        rows = await self._fetch(BY_INDEX, Statement(index_queries.ALL_CATALOGS) if kinds is None else of_kinds)
+        return {kind: catalog.decode() for kind, catalog in rows if catalog is not None}
+
+    async def write_catalog(
+        self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
+    ) -> list[bool] | None:
+        [(is_swapped, flags, _)] = await self._fetch_on(self._backfill, *limited(swap_catalog(kind, old, new, repairs)))
+        return [flag == "1" for flag in flags] if is_swapped else None
+
+    async def scan_states(self, kind: str, after: str, count_max: int) -> Page[IndexedState]:
+        rows = await self._query_on(self._backfill, index_queries.SCAN, kind, after, count_max)
+        return Page(list(map(_indexed_state, rows)), is_full(rows, count_max))
+
+    async def load_indexed(self, kind: str, names: list[str]) -> list[IndexedState]:
+        rows: list[Row] = []
+        while left := names[len(rows) : len(rows) + PAGE_NAMES]:
+            rows += await self._query_on(self._backfill, index_queries.LOAD, kind, Array(TEXT, left))
+        return list(map(_indexed_state, rows))
+
+    async def count_states(self, kind: str) -> int:
+        return int((await self._query_on(self._backfill, index_queries.COUNT_STATES, kind, COUNTED_MAX))[0][0])
+
+    async def orphans(self, kind: str) -> AsyncIterator[str]:
+        name = ""
+        while page := await self._query_on(self._backfill, index_queries.OWNERS, kind, name, PAGE_NAMES):
+            for name, is_orphan in page:
+                if is_orphan:
+                    yield name
+
+    async def close(self) -> None:
+        for client in (self._finds, self._counts, self._backfill):
+            client.close()
+
+    @abstractmethod
+    async def _fetch(self, *statements: Statement) -> list[Row]:
+        """As ``_fetch_on``, on the connection of the commits."""
+
+    @abstractmethod
+    async def _has_rows(self) -> bool:
+        """Whether the table of rows exists, and this role may use it."""
+
+    async def _query_on(self, client: PostgresClient, text: str, *values: Value) -> list[Row]:
+        return await self._fetch_on(client, REPLICATED, BY_INDEX, Statement(text, values))
+
+    async def _fetch_on(self, client: PostgresClient, *statements: Statement) -> list[Row]:
+        try:
+            return (await client.transact(*statements))[-1]
+        except Rejected as error:
+            raise ConfigError(f"{self!r}: {error}") from None
+
+
+def _bounds_of(wanted: IndexRange) -> tuple[str, tuple[bytes, str], bytes]:
+    """Return how hits compare with the key and name at which the scan begins, these two, and where it ends."""
+    after = wanted.after
+    if wanted.is_reversed:
+        return "<", after if after is not None and after[0] < wanted.end else (wanted.end, ""), wanted.start
+    if after is not None and after[0] >= wanted.start:
+        return ">", after, wanted.end
+    return ">=", (wanted.start, ""), wanted.end
+
+
+def _text_of(catalog: bytes | None) -> str | None:
+    return None if catalog is None else catalog.decode()
+
+
+def _saved_in(row: Row) -> Saved:
+    return Saved(row[-3] or 0, row[-2] or 0, row[-1])
+
+
+def _indexed_state(row: Row) -> IndexedState:
+    entries: dict[str, dict[bytes, bytes]] = {}
+    for index, key, columns in json.loads(row[1]) if row[1] else ():
+        entries.setdefault(index, {})[bytes.fromhex(key)] = bytes.fromhex(columns)
+    return IndexedState(row[0], _saved_in(row), entries)
