@@ -75,7 +75,7 @@ test-overload: $(venv)/.built  ## a minute of each flood and of a store outage, 
 test-upgrade: $(venv)/.built $(if $(RELEASED_PYTHON),,$(released)/$(venv)/.ready) $(if $(FIRST_PYTHON),,$(first)/$(venv)/.ready)  ## upgrade from 0.2.0 under load, and roll back: [RELEASED_PYTHON=path] [FIRST_PYTHON=path]
 	@RELEASED_PYTHON="$(abspath $(or $(RELEASED_PYTHON),$(released)/$(python)))" \
 		FIRST_PYTHON="$(abspath $(or $(FIRST_PYTHON),$(first)/$(python)))" \
-		$(python) -m pytest -rs tests/cluster/test_upgrade.py $(ARGS)
+		$(python) -m pytest -rs tests/cluster/test_upgrade*.py $(ARGS)
 
 $(released)/$(venv)/.ready $(first)/$(venv)/.ready: build/%/$(venv)/.ready:
 	@git cat-file -e $* 2>/dev/null || { echo "the release $* is not in this folder's git history: run git fetch --unshallow," \
