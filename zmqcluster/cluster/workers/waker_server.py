@@ -9,6 +9,7 @@ from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.waker import on_mail, waker_of
 from zmqcluster.core import LocalMessage, at_end
 from zmqcluster.core import self as current_pid
+from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
@@ -39,6 +40,7 @@ class WakerServer(GenServer):
         if node().store is not None:
             writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
             writer.kinds_with_rows.add(starter.kind)
+            awake_servers(starter.kind).classes[starter.server._durable] = None  # the sweep needs it while all sleep
             writer.on_mail = on_mail
             spawn_link(DueScan(waker).run)
         node().monitor_nodes(current_pid(), node_type="all")

@@ -7,7 +7,8 @@ A new generation begins when the current one has REPLIES_MAX replies and is as o
 previous one is then both outside the window and not among the last REPLIES_MAX, so that generation expires.
 
 Age is measured with the monotonic clock of a node, never with the wall clock, which may jump. The time between two
-replies on different nodes is not counted, so an age is never too high.
+replies on different nodes is not counted, so an age is never too high. The sweep ends the generations of a server that
+moves often or is not called any more: see expiry/rules.py.
 
 A row's key begins with the number of its generation and a hash. A range of hashes thus holds a known share of the
 rows, and expiry needs no query.
@@ -74,6 +75,10 @@ class Generations:
         self.clock, self.clock_ms = clock, now_ms
         if self.count < REPLIES_MAX or self.age_ms <= window_s * 1000 or self.deleted_count < self.expired_count:
             return 0
+        return self.begin_next()
+
+    def begin_next(self) -> int:
+        """Let the previous generation expire, and return its stamp."""
         expired_stamp = self.previous_stamp
         self.expired_count, self.previous_count, self.previous_stamp = self.previous_count, self.count, self.stamp
         self.number += 1

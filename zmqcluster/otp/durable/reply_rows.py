@@ -1,7 +1,10 @@
 """Replies of ``once`` calls as rows, in the collection "zc.replies" of their server.
 
     key     generation (4 bytes), digest of the idempotency key (16), CRC-32 of the method (4), "r" for a refusal
-    value   CRC-32 of the arguments (4), stamp (8), the encoded reply
+    value   CRC-32 of the arguments (4), stamp or position (8), the encoded reply
+
+Only the stamp of a refusal is ever compared. Any other row has its position in its generation instead, negated, which
+tells expiry which replies are the last ones. Release 0.2 writes a stamp in each row.
 
 A server that knows all its keys (known_keys.py) queries the store only for a repeated one. Any other server also
 queries for a new key, and in the same request for the keys of the calls in its mailbox.
@@ -39,7 +42,7 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import REPLIES, decode_or_keep
 from zmqcluster.runtime.process import is_duration
 
-__all__ = ["ReplyRows", "RowsOfKey"]
+__all__ = ["ReplyRows", "RowsOfKey", "position_of", "window_s_of"]
 
 WINDOW_S = 86_400.0  # unless the class has ``once_window_s``
 DIGEST_BYTES = 16
@@ -50,13 +53,18 @@ PREFETCH_MAX = 256  # calls in the mailbox whose keys are looked up together
 ROWS_PER_QUERY = 64  # reading this many rows costs about as much as one query
 
 
-def _window_s(fields: Any) -> float:
+def window_s_of(fields: Any) -> float:
     """A class of 0.1.0 may use this name for something else, so a wrong value is no error."""
     window_s = fields.defaults.get("once_window_s", getattr(fields.cls, "once_window_s", WINDOW_S))
     if is_duration(window_s):
         return float(window_s)
     warn_once(f"{fields.cls.__qualname__}.once_window_s is not a number of seconds, so replies are stored for a day")
     return WINDOW_S
+
+
+def position_of(value: bytes) -> int:
+    """Return the position of a row in its generation, from 1; 0 if it is unknown."""
+    return max(0, -int(HEADER.unpack_from(value)[1]))
 
 
 def _digest_of(key: str) -> bytes:
@@ -95,7 +103,7 @@ class ReplyRows(Feature):
         self._state = state
         self._rows = state.pending_rows()
         self._reader = reader_of(state)
-        self._window_s = _window_s(state.fields)
+        self._window_s = window_s_of(state.fields)
         self._clock = hash64(f"{state.pid.node} {state.pid.incarnation}".encode()) >> 1
         self._known = KnownKeys()
         self._prefetched: dict[bytes, bool] = {}  # by digest: whether the key has rows
@@ -158,8 +166,9 @@ class ReplyRows(Feature):
             raise StateTooLarge(*self._state.store_key, len(encoded), STATE_BYTES_MAX)
         digest = _digest_of(key)
         row_key = prefix_of(generations.number) + digest + _suffix_of(key, record.method)
-        self._rows.writes().put(REPLIES, row_key, HEADER.pack(record.arguments, record.stamp) + encoded)
         generations.add(record.stamp)
+        header = HEADER.pack(record.arguments, record.stamp if key.endswith(REFUSED) else -generations.count)
+        self._rows.writes().put(REPLIES, row_key, header + encoded)
         self._known.add(digest)
         self._prefetched.pop(digest, None)
 

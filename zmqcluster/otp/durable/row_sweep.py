@@ -1,7 +1,7 @@
-"""Garbage collection of rows: removes those of the lives that have ended. See stores/row_store.py for lives.
+"""Garbage collection of rows: removes those of ended lives (stores/row_store.py), and expired ones (expiry/).
 
-``forget`` removes the rows itself. They are left if it is killed, or if release 0.1.0 has forgotten the key. Each node
-therefore sweeps the kinds that it runs, slowly. It reads only the states of servers that have rows.
+``forget`` removes the rows itself. They are left if it is killed, or if release 0.1.0 has forgotten the key. One node
+at a time therefore sweeps each kind, slowly: see expiry/sweep_record.py. It reads only states that have rows.
 
 Rows are committed with a state that names their life. A life that had rows, and that a later read of the state does not
 name, has therefore ended. Only a restore brings it back, and ``remove_life`` refuses a step that a restore overtakes.
@@ -11,11 +11,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 
 from zmqcluster.errors import ClusterError, DecodeError
+from zmqcluster.otp.durable.committer import Committer
+from zmqcluster.otp.durable.expiry.expirer import EDITED_MAX, Expirer, window_s_of_kind
+from zmqcluster.otp.durable.expiry.host import STEP_PAUSE_S, ExpiryHost
+from zmqcluster.otp.durable.expiry.start_gate import start_gate
+from zmqcluster.otp.durable.expiry.sweep_record import TICK_S, SweepRecord
+from zmqcluster.otp.durable.expiry.sweep_time import SweepTime
 from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_entries import IMPORTING, entry_of
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.store import Key, Saved, Store
@@ -27,7 +35,10 @@ log = logging.getLogger("zmqcluster.durable")
 IMPORT_MS_MAX = 86_400_000  # an import that began earlier was interrupted
 REMOVED_MAX, REMOVE_PAUSE_S = 1_000, 0.01  # rows per transaction; in the pause other processes get the write lock
 VISITED_MAX, VISIT_PAUSE_S = 100, 0.5  # states per request of the sweep
-FIRST_SWEEP_S, SWEEP_S = 600.0, 86_400.0  # after the start of the node, or a failure; after a sweep
+FIRST_SWEEP_S = 600.0  # after the start of the node; also the shortest pause between two sweeps
+SWEEPS_COUNT, SWEEP_S = 4, 86_400.0  # so many sweeps in this time, or in a shorter ``once_window_s``
+
+Lives = list[tuple[Key, int]]
 
 
 async def row_store_of(store: Store) -> RowStore | None:
@@ -67,54 +78,106 @@ def _has_ended(life: int, saved: Saved, now_ms: int) -> bool:
 
 
 class RowSweep:
-    """The sweep of one node. It has a process only while it runs.
+    """The sweeps of one node. Each kind has a process only while it is looked at.
 
     Args:
         unix_ms: returns the present time.
         instance_of: returns the server with a key, if it runs on this node.
     """
 
-    def __init__(self, store: Store, unix_ms: Callable[[], int], instance_of: Callable[[Key], object]) -> None:
+    def __init__(
+        self, store: Store, unix_ms: Callable[[], int], instance_of: Callable[[Key], SavedState | None]
+    ) -> None:
         self.kinds: set[str] = set()
         self._store = store
         self._unix_ms = unix_ms
         self._instance_of = instance_of
-        self._due_s: float | None = asyncio.get_running_loop().time() + FIRST_SWEEP_S  # None while it runs
+        self._records: dict[str, SweepRecord] = {}
+        self._running: set[str] = set()
+        self._due_s: dict[str, float] = {}  # of the next sweep of each kind
+        self._began_s = self._ticked_s = asyncio.get_running_loop().time()
+
+    def attach(self, writer: Committer) -> None:
+        """Commit through ``writer``, and answer the sweeps of other nodes."""
+        host = ExpiryHost(writer, self._instance_of)
+        self._writer, self._expirer = writer, Expirer(writer, host)
+        if node().links is not None and isinstance(self._store, RowStore):
+            spawn(host.listen)
 
     def start_if_due(self, now_s: float) -> None:
         """``now_s`` is the time of the event loop."""
-        if self.kinds and self._due_s is not None and now_s >= self._due_s and isinstance(self._store, RowStore):
-            self._due_s = None
-            spawn(self._run)
+        if now_s - self._ticked_s < TICK_S:
+            return
+        self._ticked_s = now_s
+        start_gate(self._writer).drop_failed_starts()
+        for kind in sorted(self.kinds - self._running) if self._writer.stage is not Stage.NO_ROWS else ():
+            self._running.add(kind)
+            spawn(self._run, self._writer.row_store, kind)
 
-    async def _run(self) -> None:
-        pause_s = FIRST_SWEEP_S
+    async def _run(self, store: RowStore, kind: str) -> None:
+        now_s = self._writer.now_s
+        record = self._records.get(kind) or self._records.setdefault(kind, SweepRecord(self._writer, kind))
         try:
-            if (store := await row_store_of(self._store)) is not None:
-                for kind in sorted(self.kinds):
-                    await self._sweep(store, kind)
-            pause_s = SWEEP_S
+            if now_s() < self._began_s + FIRST_SWEEP_S:
+                await record.read()
+            elif (not record.exists or await record.tick()) and now_s() >= self._due_s.get(kind, 0):
+                await self._sweep(store, kind, record)
+                self._due_s[kind] = now_s() + max(FIRST_SWEEP_S, min(SWEEP_S, window_s_of_kind(kind)) / SWEEPS_COUNT)
+        except TakenOver:
+            log.debug("another node continues the sweep of %r", kind)
         except (OSError, ClusterError) as problem:
-            log.info("%r: the removal of forgotten rows is retried in %g s: %s", self._store, pause_s, problem)
+            log.info("%r: the sweep of %r continues in %g s: %s", store, kind, TICK_S, problem)
         finally:
-            self._due_s = asyncio.get_running_loop().time() + pause_s
+            self._running.discard(kind)
 
-    async def _sweep(self, store: RowStore, kind: str) -> None:
-        lives: list[tuple[Key, int]] = []
-        async for name, life in store.lives(kind):
-            lives.append((Key(kind, name), life))
-            if len(lives) == VISITED_MAX:
-                await self._visit(store, lives)
-                lives = []
-                await asyncio.sleep(VISIT_PAUSE_S)
-        if lives:
-            await self._visit(store, lives)
+    async def _sweep(self, store: RowStore, kind: str, record: SweepRecord) -> None:
+        async for lives in _pages_after(store, kind, record.cursor):
+            await self._visit(store, lives, record)
+            await _tick(record, lives[-1][0].name)
+            await asyncio.sleep(VISIT_PAUSE_S)
+        if record.cursor:
+            await _tick(record, "")
 
-    async def _visit(self, store: RowStore, lives: list[tuple[Key, int]]) -> None:
-        keys = list(dict.fromkeys(key for key, _ in lives))
-        found = dict(zip(keys, await store.load(keys), strict=True))
+    async def _visit(self, store: RowStore, lives: Lives, record: SweepRecord) -> None:
+        time, found = await _tick(record), await _load(store, [key for key, _ in lives])
         for key, life in lives:
             if found[key].revision == 0 and self._instance_of(key) is not None:
                 continue  # its state was deleted with SQL, and its next change restores it
             if _has_ended(life, found[key], self._unix_ms()):
                 await _remove_if_ended(store, key, life, self._unix_ms())
+        while found:
+            part = {key: found.pop(key) for key in list(found)[:EDITED_MAX]}
+            if edited := await self._expirer.step(part, time):
+                await asyncio.sleep(STEP_PAUSE_S)
+                found |= await _load(store, edited)
+            if self._writer.now_s() - time.read_s > TICK_S:
+                time = await _tick(record)
+
+
+class TakenOver(Exception):
+    """Another node sweeps the kind."""
+
+
+async def _tick(record: SweepRecord, cursor: str | None = None) -> SweepTime:
+    if (time := await record.tick(cursor)) is None:
+        raise TakenOver
+    return time
+
+
+async def _load(store: RowStore, keys: list[Key]) -> dict[Key, Saved]:
+    keys = list(dict.fromkeys(keys))
+    return dict(zip(keys, await store.load(keys), strict=True))
+
+
+async def _pages_after(store: RowStore, kind: str, cursor: str) -> AsyncIterator[Lives]:
+    """``lives`` cannot begin at a name. Those before the cursor are listed, but without a load or a pause."""
+    lives: Lives = []
+    async for name, life in store.lives(kind):
+        if name >= cursor:
+            cursor = ""  # a store may list them in another order
+            lives.append((Key(kind, name), life))
+        if len(lives) == VISITED_MAX:
+            yield lives
+            lives = []
+    if lives:
+        yield lives

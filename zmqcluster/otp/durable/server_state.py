@@ -30,6 +30,7 @@ from zmqcluster.otp.durable.agenda import AgendaDue, Feature
 from zmqcluster.otp.durable.alarm_timers import Alarms
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.due_times import ALARMS, MARKS, REPEATS, RETRIES
+from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store
@@ -88,7 +89,7 @@ async def load_state(server: Any, name: Any) -> None:
         raise UsageError(f"the state of {cls} is saved under its name: write {cls}.start(name=...), not name={name!r}")
     fields, writer, load = server._durable, current_writer(), StateLoad()
     state = server._saved = ServerState(fields, new_pair(Key, fields.kind, key), writer)
-    writer.load(state.store_key, load)
+    start_gate(writer).load(state.store_key, load)
     await load.promise
     state.restore(server, load.saved)
     if load.saved.state is not None and load.saved.version < fields.version:
@@ -160,6 +161,7 @@ class ServerState(SavedState):
         if self.extra_fields:
             warn_of_unknown(server, self.extra_fields, self.store_key.name)
         self.writer.add(self)
+        start_gate(self.writer).starting.pop(self.store_key, None)
         self.hide(server)
         if self.extra_fields or self._agenda is not None:
             self._begin_features()

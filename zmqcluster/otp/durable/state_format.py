@@ -17,7 +17,7 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import encode_noted, join_notes, split_notes, split_parts
 from zmqcluster.native.notes import Undecoded
 
-__all__ = ["REPLIES", "decode_entries", "decode_or_keep", "decode_state", "encode_state", "noted_entries"]
+__all__ = ["NOTES", "REPLIES", "decode_entries", "decode_or_keep", "decode_state", "encode_state", "noted_entries"]
 
 NOTES = "zc.notes"
 REPLIES = "zc.replies"

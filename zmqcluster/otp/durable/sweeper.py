@@ -48,6 +48,7 @@ class Sweeper:
         self._may_rest = current_scheduler().virtual and node().links is None
         self._epoch_s = writer.clock.epoch_s()
         self._timer: Ref | None = None
+        rows.attach(writer)
 
     def plan(self) -> None:
         """Schedule the next check. An idle test node without peers checks less often, so virtual time passes quickly.

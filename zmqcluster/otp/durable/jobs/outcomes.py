@@ -1,7 +1,8 @@
 """Outcomes of the ended jobs of one server, and the callers that wait for one.
 
-Outcomes are rows, in generations of at least KEPT_MS. The first job that ends after that time begins a new generation,
-and makes the one before the last garbage. So an outcome is kept for at least KEPT_MS.
+Outcomes are rows, in generations. The previous one is kept until the current one is KEPT_MS old. The sweep measures
+that time once it has marked the server: see expiry/rules.py. Until then the next job that ends does so, by the wall
+clock, because a short-lived node never sweeps.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import Any
 
 from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, encode
 from zmqcluster.errors import NotSaved, Refusal
+from zmqcluster.otp.durable.expiry.subject import EXPIRY
 from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome
 from zmqcluster.otp.durable.rows.garbage import delete_later
 from zmqcluster.otp.durable.rows.reader import key_after
@@ -19,7 +21,7 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.process import spawn
 
-__all__ = ["POLL_S", "UNKNOWN", "Outcomes"]
+__all__ = ["KEPT_MS", "POLL_S", "UNKNOWN", "Outcomes", "outcome_key"]
 
 KEPT_MS = 86_400_000
 POLL_S = 30.0  # a caller is told to ask again after at most this time, so one that has left is not kept
@@ -42,12 +44,12 @@ class Outcomes:
         """Add an outcome to the running handler's change."""
         state, now_ms = self._state, self._state.writer.clock.unix_ms()
         generation, began_ms = state.extra_fields.setdefault(ENDED, [0, now_ms])
-        if now_ms - began_ms >= KEPT_MS:
+        if now_ms - began_ms >= KEPT_MS and ENDED not in state.extra_fields.get(EXPIRY, ()):
             if generation:
-                delete_later(state, ENDED, _key(generation - 1), _key(generation))
+                delete_later(state, ENDED, outcome_key(generation - 1), outcome_key(generation))
             generation += 1
             state.extra_fields[ENDED] = [generation, now_ms]
-        writes.put(ENDED, _key(generation, job_id), encode(tuple(outcome)))
+        writes.put(ENDED, outcome_key(generation, job_id), encode(tuple(outcome)))
 
     def on_committed(self, job_id: str, outcome: Outcome) -> None:
         for call in self._waiting.pop(job_id, ()):
@@ -90,7 +92,7 @@ class Outcomes:
         state = self._state
         for each in (generation, generation - 1):
             if each >= 0:
-                key = _key(each, job_id)
+                key = outcome_key(each, job_id)
                 for _, row in (await reader_of(state).page(ENDED, key, key_after(key), 1)).items:
                     return decode(row)
         if not await state.is_current():  # a later instance may have the job
@@ -98,5 +100,5 @@ class Outcomes:
         return UNKNOWN
 
 
-def _key(generation: int, job_id: str = "") -> bytes:
+def outcome_key(generation: int, job_id: str = "") -> bytes:
     return generation.to_bytes(8) + job_id.encode()
