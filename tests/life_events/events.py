@@ -9,13 +9,16 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import pairwise
+from unittest.mock import patch
 
 import pytest
 
 import zmqcluster as zc
 from tests.life_events.life import CLIENT, HOSTS, KEY, LATE_S, WORK_S, Life
+from tests.life_events.owned.expiring_replies import add_replies, count_replies
 from tests.life_events.promises import Fate
 from tests.life_events.row import Release
+from tests.support.quick_expiry import LAST, quick_expiry
 
 Event = Callable[[Life], None]
 EVENTS: dict[Event, Fate] = {}
@@ -337,6 +340,25 @@ def export_and_import(life: Life) -> None:
     life.store = life.open_sqlite("new.db")
     life.start(*HOSTS)
     life.until_due_in(1)
+
+
+# --- the sweep of rows
+
+
+@event(Fate.UNHARMED)
+def expiry_of_replies(life: Life) -> None:
+    """The sweep edits the worker's state: in the store or, if the row pins the worker, in its instance."""
+    begin_row = life.row.begin
+
+    async def begin() -> None:
+        await add_replies(life)  # before those of the row, which must stay
+        await begin_row()
+
+    life.enter_context(quick_expiry())
+    life.enter_context(patch.object(life.row, "begin", begin))
+    life.begin(sleep_after_s=2, due_s=65)
+    life.until(lambda: life.ask(lambda: count_replies(life), on=life.home) == LAST, 55)
+    assert not life.runs
 
 
 # --- deploys

@@ -1,0 +1,108 @@
+"""Expiry on SQLite and PostgreSQL, beside a node of 0.2.0, and after a rollback. See test_upgrade.py."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.cookie import COOKIE
+from tests.support.node_process import ROOT, free_name
+from tests.support.postgres_server import new_database
+from tests.support.quick_expiry import LAST
+
+pytestmark = pytest.mark.cluster
+
+OLD, NEW = os.environ.get("RELEASED_PYTHON", ""), sys.executable
+MANY, WITHIN_S = 5 * LAST, 60
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def start(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
+    store = new_database() if request.param == "postgres" else str(tmp_path / "state.db")
+    (tmp_path / "tests").symlink_to(ROOT / "tests")  # in ROOT, an earlier release would import this one
+
+    @contextmanager
+    def start(python: str, *names: str) -> Iterator[Callable[..., Any]]:
+        def ask(*request: object) -> Any:
+            print(json.dumps(request), file=node.stdin, flush=True)
+            return json.loads(node.stdout.readline())
+
+        command = [python, "-c", "from tests.support.expiry_node import main; main()", store, *names]
+        pipe, environment = subprocess.PIPE, os.environ | {"ZMQCLUSTER_COOKIE": COOKIE}
+        with subprocess.Popen(command, cwd=tmp_path, env=environment, stdin=pipe, stdout=pipe, text=True) as node:
+            try:
+                yield ask
+                node.stdin.close()
+                assert node.wait(WITHIN_S) == 0
+            finally:
+                node.kill()
+
+    return start
+
+
+def until(condition: Callable[[], object]) -> None:
+    deadline_s = time.monotonic() + WITHIN_S
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.05)
+
+
+def has_expired(rows: dict[str, int]) -> bool:
+    return rows.keys() == {"zc.replies"} and LAST <= rows["zc.replies"] <= 2 * LAST
+
+
+def check_last_replies(node: Callable[..., Any], name: str, count: int) -> None:
+    """They answer without running, and the next call runs."""
+    assert node("add", name, count - LAST, count + 1) == list(range(count - LAST + 1, count + 2))
+
+
+def test_rows_of_awake_and_sleeping_workers_expire(start: Any) -> None:
+    with start(NEW, free_name("new")) as node:
+        for name in ("awake", "asleep"):
+            node("add", name, 0, MANY)
+            node("run_job", name)
+        node("close", "asleep")
+        for name in ("awake", "asleep"):
+            until(lambda name=name: has_expired(node("rows", name)))
+            check_last_replies(node, name, MANY)
+
+
+@pytest.mark.skipif(not OLD, reason="needs a built 0.2.0: make test-upgrade")
+def test_expiry_waits_for_0_2_and_survives_a_rollback(start: Any) -> None:
+    old_name, new_name = free_name("old"), free_name("new")
+    with start(OLD, old_name) as old:  # it creates the store
+        old("rows", "x")
+    with start(NEW, new_name) as new:
+        new("rows", "x")
+        with start(OLD, old_name, new_name) as old:
+            until(lambda: new("peers"))
+            for name in "wxyz":
+                old("add", name, 0, MANY)
+                old("run_job", name)
+            before, days = [new("rows", name) for name in "wxyz"], new("swept_days")
+            until(lambda: new("swept_days") > days + 5)
+            assert [new("rows", name) for name in "wxyz"] == before
+    with start(OLD, old_name) as old:
+        old("add", "old", 0, MANY)
+        old("run_job", "old")
+    with start(NEW, new_name) as new:
+        until(lambda: "zc.jobs.ended" not in new("rows", "old"))
+        check_last_replies(new, "old", MANY)
+        new("add", "old", MANY, 2 * MANY)
+        new("close", "old")
+        until(lambda: has_expired(new("rows", "old")))
+    with start(OLD, old_name) as old:
+        check_last_replies(old, "old", 2 * MANY)
+        assert old("run_job", "old") == 7
+    with start(NEW, new_name) as new:
+        until(lambda: "zc.jobs.ended" not in new("rows", "old"))
+        check_last_replies(new, "old", 2 * MANY + 1)

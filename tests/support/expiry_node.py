@@ -1,0 +1,85 @@
+"""A node of this release or of 0.2.0 with quick expiry. It answers each line of JSON: [function, argument, ...]."""
+
+import asyncio
+import json
+import sys
+from collections import Counter
+from contextlib import ExitStack
+from importlib.util import find_spec
+from unittest.mock import patch
+
+import zmqcluster as zc
+from tests.support.quick_expiry import LAST, quick_expiry
+from zmqcluster.stores.store import Key
+
+KIND, DAY_S = "test expiring tills", 0.5
+
+
+class Till(zc.GenServer, durable=KIND):
+    once_window_s = DAY_S
+    total: int = 0
+
+    @zc.call
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+
+    @zc.call
+    def open(self) -> str:
+        return self.count.start()
+
+    @zc.call
+    def close(self) -> zc.Stop:
+        return zc.Stop(reply=None)
+
+    @zc.job
+    async def count(till: "Till") -> int:
+        return 7
+
+
+tills = zc.Workers(Till)
+
+
+async def add(name: str, first: int, end: int) -> list[int]:
+    return [await tills[name].add.within(30).once(str(number))() for number in range(first, end)]
+
+
+async def run_job(name: str) -> int:
+    return await tills[name].count.result(await tills[name].open())
+
+
+async def close(name: str) -> None:
+    await tills[name].close()
+
+
+async def rows(name: str) -> Counter[str]:
+    key, store = Key(KIND, name), zc.node().store
+    return Counter([row.collection async for _, life in store.lives(*key) async for row in store.rows_of(key, life)])
+
+
+async def peers() -> int:
+    return len(zc.node().nodes())
+
+
+async def swept_days() -> float:
+    (saved,) = await zc.node().store.load([Key("zc.sweeps", KIND)])
+    return zc.decode(saved.state)["running_ms"] / 1000 / DAY_S if saved.state else 0
+
+
+async def serve() -> None:
+    await zc.Supervisor.start_link([tills])
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        function, *arguments = json.loads(line)
+        print(json.dumps(await globals()[function](*arguments)), flush=True)
+
+
+def main() -> None:
+    store, name, *others = sys.argv[1:]
+    with ExitStack() as patches:
+        constants = {"reply_generations.REPLIES_MAX": LAST}
+        if find_spec("zmqcluster.otp.durable.expiry"):
+            patches.enter_context(quick_expiry(DAY_S))
+            constants = {"sweeper.CHECK_S": 0.05, "row_sweep.VISIT_PAUSE_S": 0, "staleness.SETTLE_S": 0.5}
+        for constant, value in constants.items():
+            patches.enter_context(patch(f"zmqcluster.otp.durable.{constant}", value))
+        zc.run(serve, store=store, name=name, topologies=[zc.Static(others)] if others else [])
