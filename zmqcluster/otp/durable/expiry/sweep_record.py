@@ -55,6 +55,11 @@ class SweepRecord:
     def cursor(self) -> str:
         return "" if self._stored is None else self._stored.cursor
 
+    @property
+    def time(self) -> SweepTime | None:
+        """The last reading. If another node wrote it, a mark is too early by the time from that write to ``read``."""
+        return None if self._stored is None else SweepTime(*self._stored[:3], self._seen_s)
+
     async def read(self) -> int:
         """Look for a write of another node. Return the revision."""
         before, saved = self._saved, await self._writer.read(self._key)
