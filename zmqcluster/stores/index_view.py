@@ -5,11 +5,7 @@ It leaves out built-in indexes, and those that the catalog lists as not complete
 
 from __future__ import annotations
 
-__all__ = ["CATALOG_NAME", "POSTGRES_VIEW", "SQLITE_VIEW"]
-
-# The row sweep of release 0.2 removes entries in the order of their names, and must remove the catalog first. It never
-# visits the empty name.
-CATALOG_NAME = "\x01"
+__all__ = ["POSTGRES_VIEW", "SQLITE_VIEW"]
 
 SQLITE_VIEW = """CREATE VIEW IF NOT EXISTS zmqcluster_index AS
 SELECT kind, collection AS index_name, name AS key, CAST(value AS TEXT) AS columns FROM zmqcluster_rows

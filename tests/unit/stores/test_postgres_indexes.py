@@ -73,6 +73,7 @@ def overlap(url: str, first: Request, second: Request, *, waits: bool = True, is
             await until(lambda: len(sql(url, WAITING)) == 1, WITHIN_S)
             later = asyncio.ensure_future(second(one if is_one_node else other))
             await until((lambda: len(sql(url, WAITING)) == 2) if waits else later.done, WITHIN_S)
+        sql(url, "SET lock_timeout = '20s'; LOCK zmqcluster_state")  # both end while the event loop stands still
         answers = [await earlier, await later]
         await one.close()
         await other.close()

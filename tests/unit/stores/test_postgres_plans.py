@@ -9,8 +9,11 @@ from typing import Any
 import pytest
 
 from tests.support.postgres_server import new_database, sql
+from tests.unit.stores.test_postgres_indexes import change
+from zmqcluster.stores.index_store import IndexRange, Repair
 from zmqcluster.stores.postgres import PostgresStore
 from zmqcluster.stores.postgres import store as postgres_store
+from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.values import Row
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowRange, RowWrites
@@ -28,6 +31,7 @@ ANALYZE zmqcluster_state, zmqcluster_rows, zmqcluster_mail
 FILL = """
 INSERT INTO zmqcluster_state SELECT 'k', 'other ' || n, 1, 'w', 1, 's', 99 FROM generate_series(1, {0}0) n;
 INSERT INTO zmqcluster_rows SELECT 'k', 'ready', NULL, 1, 'log', int8send(n), 'v' FROM generate_series(1, {0}0) n;
+INSERT INTO zmqcluster_rows SELECT 'k', 'other ' || n, NULL, 0, 'i', 'same', '' FROM generate_series(1, {0}0) n;
 INSERT INTO zmqcluster_mail SELECT 'k', name, NULL, int8send(n), 'k', 's', due_ms, convert_to(repeat('b', 100), 'UTF8')
 FROM (VALUES ('ready', 0), ('late', 5), ('delayed', 99), ('parked', NULL)) AS inbox(name, due_ms),
     generate_series(1, {0}) n
@@ -43,9 +47,13 @@ class CountingStore(PostgresStore):
     number = 0
 
     async def _fetch(self, *statements: Statement, attempts_count: int = 1) -> list[Row]:
-        [(before,)], *_, rows, [(after,)] = await self._client.transact(PAGES, *statements, PAGES)
-        self.pages_max = max(self.pages_max, after - before)
-        return rows
+        return await self._fetch_on(self._client, *statements)
+
+    async def _fetch_on(self, client: PostgresClient, *statements: Statement) -> list[Row]:
+        *first, last = statements
+        answers = await client.transact(PAGES, *first, last._replace(sequels=()), *last.sequels, PAGES)
+        self.pages_max = max(self.pages_max, answers[-1][0][0] - answers[0][0][0])
+        return answers[len(statements)]
 
     async def write(self, **writes: Any) -> None:
         self.number += 1
@@ -61,7 +69,18 @@ async def first_ten(items: AsyncIterator[Any]) -> None:
 async def pages_read(store: CountingStore) -> dict[str, int]:
     own, other = (Letter(KEY, letter_id, KEY, 0, b"") for letter_id in (b"own", b"other"))
     plain = Change(Key("k", "plain"), "w", 0, 1, b"")
+    middle = IndexRange("k", "i", b"same", b"same\0", 4, after=(b"same", "other 3"))
     requests = {
+        "move an entry": store.save([change("moved", {"i": {b"%d" % store.number: b""}})]),
+        "repair": store.write_catalog("k", None, None, [Repair("other 7", 1, {"i": {b"same": b""}})]),
+        "find": store.read_index(middle._replace(after=None)),
+        "find after": store.read_index(middle),
+        "find before": store.read_index(middle._replace(is_reversed=True)),
+        "count_index": store.count_index(IndexRange("k", "i", b"a", b"b")),
+        "catalog": store.catalogs(["k"]),
+        "catalogs": store.catalogs(),
+        "scan_states": store.scan_states("k", "other 3", 4),
+        "load_indexed": store.load_indexed("k", ["other 3"]),
         "save": store.save([plain]),
         "load": store.load([KEY, plain.key]),
         "check": store.check([plain]),

@@ -20,7 +20,7 @@ from zmqcluster.stores.postgres import PostgresStore, row_queries
 from zmqcluster.stores.postgres.batch import statements_for
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowRange, RowWrites, StoredRow
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Store
-from zmqcluster.testing import ServerRowStoreContract
+from zmqcluster.testing import IndexStoreContract, ServerRowStoreContract
 
 WAITING = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
 EMPTY = """
@@ -29,7 +29,7 @@ DELETE FROM zmqcluster_state; DELETE FROM zmqcluster_rows; DELETE FROM zmqcluste
 A, B = Key("accounts", "a"), Key("accounts", "b")
 
 
-class TestPostgresStore(ServerRowStoreContract):
+class TestPostgresStore(ServerRowStoreContract, IndexStoreContract):
     url = ""
 
     def create_database(self, folder: Path) -> str:

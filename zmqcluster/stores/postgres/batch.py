@@ -127,7 +127,11 @@ ALL_CONSUMED = f"1 / ((SELECT count(*) FROM consumed) = (SELECT count(*) FROM fo
 
 
 def statements_for(
-    changes: Sequence[Change], request: int, last_commit: tuple[str, str, int], lock_ms: int, deleted: Sequence[Key]
+    changes: Sequence[Change],
+    request: int,
+    last_commit: tuple[str, str, int],
+    lock_ms: int,
+    deleted: Sequence[Key] = (),
 ) -> list[Statement]:
     """Return the transaction for changes with distinct keys. Its last statement returns the rows of ANSWER.
 

@@ -6,7 +6,7 @@ from zmqcluster.stores.postgres.row_queries import cut
 from zmqcluster.stores.postgres.statement_parts import CATALOG, FULL_NAME, NO_LIFE, indexed, is_catalog
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX
 
-__all__ = ["ALL_CATALOGS", "CATALOGS", "COUNT", "COUNT_STATES", "HAS_INDEX", "LOAD", "OWNERS", "READ", "SCAN"]
+__all__ = ["ALL_CATALOGS", "CATALOGS", "COUNT", "COUNT_STATES", "HAS_INDEX", "LOAD", "ORPHANS", "READ", "SCAN"]
 
 SAMPLE_BYTES = 16 * 1024 * 1024
 HAS_INDEX = """
@@ -72,14 +72,11 @@ SELECT CASE WHEN count(*) < $2 THEN count(*) ELSE greatest($2, (
     WHERE kind = $1 AND state IS NOT NULL
 )) END FROM (SELECT {STATES} ORDER BY name LIMIT $2) AS counted
 """
-# The next $3 names after $2 that have any rows, and whether each has entries and no state.
-OWNERS = f"""
-WITH RECURSIVE owners(name, full_name, life) AS (
-    SELECT {indexed("$2")} COLLATE "C", $2 COLLATE "C", 0::bigint
-    UNION ALL SELECT next.* FROM owners, LATERAL (
-        SELECT name, {FULL_NAME}, life FROM zmqcluster_rows r
-        WHERE kind = $1 AND r.name > owners.name AND collection <> '{CATALOG}' ORDER BY r.name, r.life LIMIT 1
-    ) AS next
-) SELECT full_name, life = 0 AND NOT EXISTS (SELECT {STATES} AND name = full_name COLLATE "default" OFFSET 0)
-FROM owners OFFSET 1 LIMIT $3
+# Of the next $3 rows after the name $2: the names that have entries and no state, and then the last name.
+ORPHANS = f"""
+WITH page AS MATERIALIZED (
+    SELECT name, {FULL_NAME} COLLATE "default" AS full_name, life FROM zmqcluster_rows
+    WHERE kind = $1 AND name > {indexed("$2")} AND collection <> '{CATALOG}' ORDER BY name, life LIMIT $3
+) SELECT DISTINCT full_name FROM page WHERE life = 0 AND NOT EXISTS (SELECT {STATES} AND name = full_name OFFSET 0)
+UNION ALL (SELECT full_name FROM page WHERE name = (SELECT max(name) FROM page) LIMIT 1)
 """

@@ -82,11 +82,11 @@ class PostgresIndexes(ABC):
         return int((await self._query_on(self._backfill, index_queries.COUNT_STATES, kind, COUNTED_MAX))[0][0])
 
     async def orphans(self, kind: str) -> AsyncIterator[str]:
-        name = ""
-        while page := await self._query_on(self._backfill, index_queries.OWNERS, kind, name, PAGE_NAMES):
-            for name, is_orphan in page:
-                if is_orphan:
-                    yield name
+        after = ""
+        while page := await self._query_on(self._backfill, index_queries.ORPHANS, kind, after, PAGE_NAMES):
+            (after,) = page.pop()
+            for (name,) in page:
+                yield name
 
     async def close(self) -> None:
         for client in (self._finds, self._counts, self._backfill):

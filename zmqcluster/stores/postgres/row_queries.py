@@ -29,7 +29,7 @@ __all__ = [
 
 ANSWER_BYTES_MAX = 16 * PAGE_BYTES_MAX  # of all pages of one query, so that it fits the timeout
 FEW_LETTERS = 200
-SKIPPED_MAX = 100  # index entries in one step of LIVES
+SKIPPED_MAX = 30  # index entries in one step of LIVES
 
 
 def cut(query: str, columns: str, bytes_max: int) -> str:

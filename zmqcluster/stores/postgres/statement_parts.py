@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from zmqcluster.stores.index_view import CATALOG_NAME
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT
 from zmqcluster.stores.row_store import Letter
+from zmqcluster.stores.sql_rows import CATALOG_NAME
 from zmqcluster.stores.store import Key
 
 __all__ = [
