@@ -75,6 +75,7 @@ NAMES_OF_MODULES = {
     "otp.durable.letters.delivery": "Undelivered",
     "otp.durable.rows.log": "Log",
     "otp.durable.rows.position": "Position",
+    "otp.durable.indexes.index": "Index",
     "otp.durable.rows.table": "Table",
     "otp.gen_server": "GenServer call caller cast reply stop",
     "otp.partition_supervisor": "PartitionSupervisor",

@@ -77,6 +77,7 @@ from zmqcluster.otp.child_spec import Child, ChildSpec
 from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.forgetting import forget
 from zmqcluster.otp.durable.functions import own_key, saved, states
+from zmqcluster.otp.durable.indexes.index import Index
 from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.durable.jobs.method import job
 from zmqcluster.otp.durable.jobs.steps import current_job, sleep, step, step_key
@@ -194,6 +195,7 @@ __all__ = [
     "HashRing",
     "HostsFile",
     "Ignore",
+    "Index",
     "JobInfo",
     "Joined",
     "Keyring",

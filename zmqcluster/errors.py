@@ -32,6 +32,7 @@ __all__ = [
     "EtcdUnavailable",
     "FrameTooLarge",
     "InboxFull",
+    "IndexNotReady",
     "InternalError",
     "JobCancelled",
     "JobFailed",

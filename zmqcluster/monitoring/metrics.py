@@ -26,9 +26,10 @@ from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.waker import WAKERS, Waker
-from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, THREAD_POOL, PeerConnection
+from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, STATE_WRITER, THREAD_POOL, PeerConnection
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
+from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.supervision.restart_intensity import RESTARTS
@@ -227,6 +228,23 @@ def _per_kind(name: str, help: str, read: Callable[[Waker], int | None]) -> Metr
 # --- jobs
 
 
+def _catalogs(node: Node) -> list[tuple[str, Catalog]]:
+    writer = node.scheduler.node_local.get(STATE_WRITER)
+    return [] if writer is None else sorted(dict(writer.catalogs).items())
+
+
+def _complete_indexes(node: Node) -> Iterable[Sample]:
+    for kind, catalog in _catalogs(node):
+        for name in catalog.names_with("waiting", "building", "complete"):
+            yield Sample((kind, name), int(catalog.indexes[name].status == "complete"))
+
+
+def _backfill_shares(node: Node) -> Iterable[Sample]:
+    for kind, catalog in _catalogs(node):
+        if (backfill := catalog.backfill) is not None:
+            yield Sample((kind,), backfill.done_count / max(backfill.total_count, backfill.done_count, 1))
+
+
 def _running_jobs(node: Node) -> Iterable[Sample]:
     jobs = node.scheduler.node_local.get(NODE_JOBS)
     return [] if jobs is None else [Sample((kind,), count) for kind, count in sorted(dict(jobs.running).items())]
@@ -386,6 +404,20 @@ METRICS: tuple[Metric, ...] = (
         "zmqcluster_letters_parked_total",
         "Messages that workers of this node have parked: they wait for an operator.",
         lambda waker: waker.parked_count,
+    ),
+    Metric(
+        "zmqcluster_index_complete",
+        "gauge",
+        ("kind", "index"),
+        "1 if an index can be used, 0 until its backfill has ended.",
+        _complete_indexes,
+    ),
+    Metric(
+        "zmqcluster_index_backfill_ratio",
+        "gauge",
+        ("kind",),
+        "Share of the saved states that the running backfill has read.",
+        _backfill_shares,
     ),
     Metric("zmqcluster_jobs_running", "gauge", ("kind",), "Jobs that run on this node.", _running_jobs),
     Metric("zmqcluster_jobs_queued", "gauge", (), "Jobs that wait for a place on this node.", _queued_jobs),

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import dis
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from functools import lru_cache, partialmethod
+from inspect import getattr_static
 from itertools import pairwise
 from types import CodeType, FunctionType
 from typing import Any
 
-__all__ = ["assigned_names", "mentioned_names"]
+__all__ = ["assigned_names", "may_change", "mentioned_names"]
 
 SETTERS = frozenset(("__setattr__", "setattr", "__dict__"))
+OF_ATTRIBUTES = frozenset(("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR", "DELETE_ATTR"))
 
 
 def assigned_names(cls: type[Any], hooks: Iterable[Any]) -> frozenset[str]:
@@ -29,6 +31,27 @@ def mentioned_names(cls: type[Any], method: str) -> frozenset[str]:
     found = [each for code in codes for each in (*code.co_names, *code.co_consts)]
     found += [part for each in found if isinstance(each, tuple | frozenset) for part in each]
     return frozenset(each for each in found if isinstance(each, str))
+
+
+def may_change(cls: Any, method: str, names: Iterable[str]) -> bool:
+    """Whether a method may change one of these attributes: it names one, or ``self`` gets to code that is not read."""
+    mentioned, function = mentioned_names(cls, method), getattr(cls, method)
+    if not isinstance(function, FunctionType) or not mentioned.isdisjoint({*names, *SETTERS}):
+        return True
+    if any(isinstance(getattr_static(cls, name, None), property | partialmethod) for name in mentioned):
+        return True
+    return any(map(_passes_self_on, _reachable(cls, [function])))
+
+
+def _passes_self_on(code: CodeType) -> bool:
+    own = code.co_varnames[0] if code.co_varnames else ""
+    if not own.isidentifier():  # a comprehension
+        return False
+    for load, use in pairwise(dis.get_instructions(code)):
+        loaded = load.argval if isinstance(load.argval, tuple) else (load.argval,)
+        if "LOAD_FAST" in load.opname and (own in loaded[:-1] or (own in loaded and use.opname not in OF_ATTRIBUTES)):
+            return True
+    return own in code.co_cellvars
 
 
 def _reachable(cls: type[Any], hooks: Iterable[Any]) -> set[CodeType]:

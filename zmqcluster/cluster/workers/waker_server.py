@@ -41,6 +41,7 @@ class WakerServer(GenServer):
             writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
             writer.kinds_with_rows.add(starter.kind)
             awake_servers(starter.kind).classes[starter.server._durable] = None  # the sweep needs it while all sleep
+            writer.indexes.host(starter.server._durable)
             writer.on_mail = on_mail
             spawn_link(DueScan(waker).run)
         node().monitor_nodes(current_pid(), node_type="all")

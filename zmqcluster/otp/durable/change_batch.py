@@ -9,26 +9,38 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Protocol
 
 from zmqcluster.core import CommitTracker, find_unconfirmed
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, RevisionsWentBack, Store
 
-__all__ = ["UNCONFIRMED_S", "ChangeBatch"]
+__all__ = ["UNCONFIRMED_S", "ChangeBatch", "Lease"]
 
 UNCONFIRMED_S = 10.0  # two periodic checks. Tombstones last an hour, but by the clocks of other processes
 NOBODY, NO_REVISION = "nobody", -1
 
 
+class Lease(Protocol):
+    """What a node must renew before it sends or acknowledges a commit after ``until_s``: indexes/node_indexes.py."""
+
+    until_s: float
+
+    async def renew(self) -> None: ...
+
+    def expire(self) -> None: ...
+
+
 class ChangeBatch:
     """``save`` and ``check`` are requests for ``StoreRequests``, which may pass them any part of ``changes``."""
 
-    __slots__ = ("_now_s", "_store", "changes", "has_failed", "has_lost_answer", "states")
+    __slots__ = ("_lease", "_now_s", "_store", "changes", "has_failed", "has_lost_answer", "states")
 
     def __init__(
-        self, store: Store, now_s: Callable[[], float], states: list[CommitTracker], changes: list[Change]
+        self, store: Store, lease: Lease, now_s: Callable[[], float], states: list[CommitTracker], changes: list[Change]
     ) -> None:
         self._store = store
+        self._lease = lease
         self._now_s = now_s
         self.states = states
         self.changes = changes
@@ -37,7 +49,7 @@ class ChangeBatch:
 
     def part(self, position: int, after: ChangeBatch | None) -> ChangeBatch:
         """Return a batch for further tries to save one change: ``after`` with that change added, or a new one."""
-        part = after or ChangeBatch(self._store, self._now_s, [], [])
+        part = after or ChangeBatch(self._store, self._lease, self._now_s, [], [])
         part.states.append(self.states[position])
         part.changes.append(self.changes[position])
         part.has_failed |= self.has_failed
@@ -67,12 +79,20 @@ class ChangeBatch:
         return [bool(answer) and change.writer not in forgotten for change, answer in asked]
 
     async def _save(self, changes: list[Change]) -> Sequence[bool | RowLocked | None]:
+        if self._now_s() > self._lease.until_s:
+            await self._lease.renew()
+        answers = None
         try:
-            return await self._store.save(changes)
+            answers = await self._store.save(changes)
+            if self._now_s() > self._lease.until_s:
+                await self._lease.renew()
+            return answers
         except RevisionsWentBack:
             raise
         except BaseException as error:
-            if isinstance(error, RowLocked) and len(changes) == 1:
+            if answers is not None:
+                self.has_lost_answer = True
+            elif isinstance(error, RowLocked) and len(changes) == 1:
                 return [error]
             self.has_failed = True
             self.has_lost_answer |= isinstance(error, OSError | TimeoutError) or not isinstance(error, Exception)

@@ -32,7 +32,8 @@ from zmqcluster.core import (
 )
 from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
-from zmqcluster.otp.durable.change_batch import ChangeBatch
+from zmqcluster.otp.durable.change_batch import ChangeBatch, Lease
+from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.otp.durable.load_batches import LoadBatches
 from zmqcluster.otp.durable.locked_changes import LockedChanges
 from zmqcluster.otp.durable.staleness import Staleness
@@ -82,13 +83,17 @@ class Committer(ChangeQueue):
     pid: Pid  # of that process
 
     def __init__(
-        self, store: Store, awake: Callable[[], Sequence[CommitTracker]], on_problem: Callable[[str], None]
+        self,
+        store: Store,
+        lease: Lease,
+        awake: Callable[[], Sequence[CommitTracker]],
+        on_problem: Callable[[str], None],
     ) -> None:
         self.store, self.row_store = store, cast("RowStore", store)
         self.clock = wall_clock()
         self.now_s: Callable[[], float] = current_scheduler().loop.time
         self.requests = StoreRequests(store, self.clock.unix_ms, on_problem, self._on_late)
-        self._awake = awake
+        self._lease, self._awake = lease, awake
         self._is_woken = False  # whether a Wake is in the mailbox
         self._locked = LockedChanges(self.wake)
         self.queries = StoreQueries(self.requests, self._locked, self.wake, ROWS_MAX)
@@ -101,6 +106,7 @@ class Committer(ChangeQueue):
         self.load_s = 0.0  # how long the last batch of loads has kept commits waiting
         self.commits: deque[tuple[float, float, int]] = deque(maxlen=COMMITS_MAX)  # start, end, number of changes
         self.kinds_with_rows: set[str] = set()
+        self.catalogs: dict[str, Catalog] = {}  # of the hosted kinds, as last read or written
         self.on_mail: Callable[[list[RowChange]], None] | None = None
         self.followed: dict[Key, Callable[[Any, WriteSet], None]] = {}
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
@@ -262,7 +268,7 @@ class Committer(ChangeQueue):
         return self.queued_count
 
     def _batch(self, states: list[CommitTracker], changes: list[Change]) -> ChangeBatch:
-        return ChangeBatch(self.store, self.now_s, states, changes)
+        return ChangeBatch(self.store, self._lease, self.now_s, states, changes)
 
     async def _save_and_check(self, saving: ChangeBatch, checking: ChangeBatch) -> bool:
         """Return False if the store has gone back in time, so that all servers stop."""
@@ -288,6 +294,7 @@ class Committer(ChangeQueue):
         """Stop every server, because its next change would overwrite the restored backup."""
         awake, saving, self._unanswered = self._awake(), self._unanswered, self._no_changes
         log.error(WENT_BACK, self.store, error, len(awake))
+        self._lease.expire()
         locked = self._locked.take_all()
         states = [*saving.states, *checked, *self.queued(), *awake]
         answers: dict[CommitTracker, bool | None] = dict.fromkeys(states, False)

@@ -19,11 +19,13 @@ from typing import Any, ClassVar, get_origin
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, StateNotEncodable, StateTooLarge, UsageError
-from zmqcluster.native.annotations import Scope, annotations_of, scope_of
+from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
 from zmqcluster.native.declarations import declare
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.durable.field_defaults import take_defaults
+from zmqcluster.otp.durable.indexes.definition import Hints
+from zmqcluster.otp.durable.indexes.index import Index, indexes_in, install_indexes
 from zmqcluster.otp.durable.rows.attribute import CollectionAttribute, install_collections
 from zmqcluster.otp.durable.state_format import decode_entries, encode_state
 from zmqcluster.runtime.process import is_duration
@@ -68,7 +70,10 @@ def durable_fields(cls: type[Any], kind: str | None, base: type[Any], local: Sco
     for each in cls.__mro__:
         if each not in base.__mro__:
             declare(each, local, tuple(hints))
-    return DurableFields(cls, kind, tuple(name for name in hints if name not in collections), has_init, collections)
+    for name in indexes_in(cls).keys() & hints.keys():
+        if Index not in named_by(*hints.pop(name)):
+            raise ConfigError(f"{cls.__qualname__}.{name} is an attribute and an Index: name the index by_{name}")
+    return DurableFields(cls, kind, hints, has_init, collections)
 
 
 def _annotations(cls: type[Any], base: type[Any], local: Scope) -> dict[str, tuple[Any, Scope]]:
@@ -102,13 +107,14 @@ class DurableFields:
     __slots__ = (
         *("cls", "defaults", "encode", "factories", "first_state", "has_init", "has_mutable_defaults", "has_warned"),
         *("collections", "has_jobs", "kind", "names", "names_set", "reported_names", "sleep_after_s", "version"),
+        *("indexed_names", "indexes"),
     )
 
     def __init__(
         self,
         cls: type[Any],
         kind: str,
-        names: tuple[str, ...],
+        hints: Hints,
         has_init: bool,
         collections: dict[str, CollectionAttribute],
     ) -> None:
@@ -116,7 +122,7 @@ class DurableFields:
         self.cls = cls
         self.kind = kind
         self.encode = encode_state
-        self.names = names
+        names = self.names = tuple(name for name in hints if name not in collections)
         self.names_set = frozenset(names)
         self.has_init = has_init
         self.has_jobs: bool = getattr(cls, "_has_jobs", False)
@@ -140,6 +146,8 @@ class DurableFields:
             raise ConfigError(
                 f"{cls.__qualname__}.sleep_after_s is None or a number of seconds, not {self.sleep_after_s!r}"
             )
+        self.indexes = install_indexes(self, hints)
+        self.indexed_names = tuple(dict.fromkeys(name for index in self.indexes for name in index.names))
 
     def _encoded_defaults(self) -> bytes:
         heads: dict[str, Any] = {}

@@ -32,6 +32,12 @@ from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.due_times import ALARMS, MARKS, REPEATS, RETRIES
 from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.fields import DurableFields
+from zmqcluster.otp.durable.indexes.server_entries import (
+    assume_entries,
+    attach_entries,
+    rewrite_entries,
+    update_entries,
+)
 from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
@@ -112,6 +118,7 @@ class ServerState(SavedState):
     __slots__ = ("_before_init",)
     fields: DurableFields
     writer: StateWriter  # pyright: ignore[reportIncompatibleVariableOverride]
+    update_entries, attach_entries = update_entries, attach_entries  # for the core
 
     def __init__(self, fields: DurableFields, key: Key, writer: StateWriter) -> None:
         CommitTracker.__init__(self, fields, key, writer)
@@ -130,6 +137,8 @@ class ServerState(SavedState):
         fields = self.fields
         if fields.has_jobs:
             check_store(self)
+        if fields.indexes or fields not in self.writer.indexes.classes:
+            self._host(fields)
         revision, version, state = saved
         if state is None:
             fields.set_defaults(server)
@@ -144,11 +153,20 @@ class ServerState(SavedState):
         self.start_from(revision, fields.unchanged(server, self.extra_fields, state))
         if (fields.collections or self.extra_fields) and version == fields.version:
             open_collections(self, fields)
+        if fields.indexes and version == fields.version:
+            assume_entries(self, server, state)
         if fields.has_init:  # remember the fields before ``init``, see ``check_kept``
             self._before_init = fields.encoded_fields(server)
 
+    def _host(self, fields: DurableFields) -> None:
+        self.writer.indexes.host(fields)
+        if fields.indexes:
+            self.writer.indexes.store_for(fields.indexes[0].place, is_open=True)
+            rewrite_entries(self)
+
     def restore_unknown(self, server: Any) -> None:
         """Give a server whose class has changed the saved values of fields that its old class did not know."""
+        self._host(server._durable)
         restore_unknown(server, self.extra_fields)
         awake_servers(self.store_key.kind).classes[server._durable] = None
 

@@ -18,6 +18,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.otp.durable.awake_servers import AWAKE, awake_servers
 from zmqcluster.otp.durable.committer import Committer, Wake
+from zmqcluster.otp.durable.indexes.node_indexes import NodeIndexes
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.orphans import Orphans
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
@@ -26,7 +27,7 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.store_upgrade import StoreUpgrade
 from zmqcluster.otp.durable.sweeper import CHECK_S, CheckDue, Sweeper
-from zmqcluster.protocol.node_events import NodeUp
+from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
@@ -66,7 +67,8 @@ class StateWriter(Committer):
     """The committer of one node with its servers; ``run`` is its process."""
 
     def __init__(self, store: Store) -> None:
-        super().__init__(store, self.awake, self._tell_problem)
+        self.indexes = NodeIndexes(self, store)
+        super().__init__(store, self.indexes, self.awake, self._tell_problem)
         self._kinds = current_scheduler().node_local.setdefault(AWAKE, {})
         rows = RowSweep(store, self.clock.unix_ms, self.instance_of)
         rows.kinds = self.kinds_with_rows
@@ -110,6 +112,8 @@ class StateWriter(Committer):
     def add(self, state: SavedState) -> None:
         """Include the server in the revision checks and the idle rounds."""
         kind = state.store_key.kind
+        if state.fields not in self.indexes.classes:  # it was dropped as unused during the server's ``init``
+            self.indexes.host(state.fields)
         (self._kinds.get(kind) or awake_servers(kind)).add(state)
 
     def remove(self, state: SavedState) -> None:
@@ -157,10 +161,13 @@ class StateWriter(Committer):
                     await self._serve()
                 elif isinstance(message, CheckDue):
                     self.stages.poll()
+                    self.indexes.poll()
                     await self._sweeper.run()
                     self._sweeper.plan()
                 else:
                     self._other_stores.on_message(message)
+                    if isinstance(message, NodeUp | NodeDown):
+                        self.indexes.poll()
                     if isinstance(message, NodeUp) and self._has_servers():  # those that start later load a newer state
                         self._sweeper.checks_all |= message.node in node().nodes_without_clients()
         finally:

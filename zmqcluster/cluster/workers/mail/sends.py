@@ -16,7 +16,7 @@ from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_dur
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.letters.posting import new_body, post
-from zmqcluster.otp.durable.own_state import own_state
+from zmqcluster.otp.durable.own_state import is_dry_run, own_state
 from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.stores.store import Key
 
@@ -71,6 +71,8 @@ class OnCommit:
         """
         to, name = _checked_key(self._to), self._method.name
         if not is_in_durable():
+            if is_dry_run():
+                return
             raise UsageError(OUTSIDE.format(name))
         if _is_awaited(sys._getframe(1)):
             raise UsageError(AWAITED.format(name))

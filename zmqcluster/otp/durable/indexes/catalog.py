@@ -67,7 +67,7 @@ class Catalog:
 
     @property
     def text(self) -> str | None:
-        """What to store. A name may have a NUL, which the JSON of PostgreSQL lacks, but then so do its names."""
+        """What to store."""
         return json.dumps(asdict(self), sort_keys=True) if self.indexes else None
 
     def is_complete(self, name: str, definition: Definition) -> bool:
@@ -77,6 +77,13 @@ class Catalog:
     def names_with(self, *statuses: Status) -> list[str]:
         return [name for name, listed in self.indexes.items() if listed.status in statuses]
 
+    def definitions_with(self, *statuses: Status) -> dict[str, Definition]:
+        return {name: self.indexes[name].definition for name in self.names_with(*statuses)}
+
+    def is_settled(self, declared: Mapping[str, Definition]) -> bool:
+        """Whether it lists just these indexes, as complete."""
+        return len(self.indexes) == len(declared) and self.definitions_with("complete") == declared
+
     def withdraw(self, names: Iterable[str], reason: str) -> Catalog:
         """Return the catalog in which these indexes must be built again. The backfill of others continues."""
         withdrawn = {name: replace(self.indexes[name], status="waiting", reason=reason) for name in names}
@@ -85,8 +92,9 @@ class Catalog:
 
     def for_writer(self, declared: Mapping[str, Definition], reason: str) -> Catalog:
         """Return the catalog that is true while somebody writes states with only these indexes."""
-        trusted = self.names_with("building", "complete")
-        return self.withdraw([name for name in trusted if declared.get(name) != self.indexes[name].definition], reason)
+        trusted = self.definitions_with("building", "complete")
+        catalog = self.withdraw([name for name in trusted if declared.get(name) != trusted[name]], reason)
+        return catalog.withdraw(declared.keys() & self.names_with("dropping"), "it was being removed")
 
     def describe(self, name: str) -> str:
         """Return how far an index is, as the end of a sentence."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self, TypeVar
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import DecodeError, EncodeError, StateNotEncodable, UsageError
 from zmqcluster.native.notes import Undecoded
+from zmqcluster.otp.durable.own_state import own_server
 from zmqcluster.otp.durable.rows.reader import Row, RowReader
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS, START, decode_value, encode_value
 from zmqcluster.otp.durable.rows.table_bounds import KeyType
@@ -118,6 +119,7 @@ class Collection:
 
     def _take_old_value(self, empty: object) -> Any:
         server = current_scheduler().server_of(self._source.writable(self._name).pid)
+        server = own_server() if server is None else server
         old = vars(server).get(self._name, empty)
         if type(old) is Undecoded and old.error is not None:
             raise DecodeError(old.error.offset, f"{old.error.problem}, in {self._place}, whose state stays as it is")

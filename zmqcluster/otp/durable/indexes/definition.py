@@ -1,0 +1,143 @@
+"""IndexDefinition: an index of one class, checked against its annotations. It makes the entry of a state.
+
+Two classes with equal ``stored`` definitions give each saved state the same entry. So the definition also covers the
+defaults, and the version of the class if its ``code_change`` may set one of the attributes.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import date
+from difflib import get_close_matches
+from enum import Enum
+from types import UnionType
+from typing import Any, Union
+from uuid import UUID
+from zlib import crc32
+
+from zmqcluster.errors import ConfigError, StateNotEncodable
+from zmqcluster.native.annotations import Scope, named_by
+from zmqcluster.native.reachable_code import may_change, mentioned_names
+from zmqcluster.otp.durable.indexes.catalog import Definition
+from zmqcluster.otp.durable.indexes.columns import COLUMN_TYPES, json_of
+from zmqcluster.otp.durable.indexes.keys import TYPE_NAMES, encode_value, type_name
+
+__all__ = ["Hints", "IndexDefinition"]
+
+Hints = Mapping[str, tuple[Any, Scope]]
+MACHINE_STATE = "_state"  # the field that a StateMachine names as "state"
+NO_TYPES: tuple[object, ...] = (type(None), UnionType, Union)
+NO_COLUMNS = b"{}"
+ORDERED = "str, int, Decimal, bool, bytes, UUID, date, datetime, enums of these, tuples of these, and None"
+IN_JSON = "the types of an index, float, and lists and dicts of these"
+
+
+class IndexDefinition:
+    """``fields`` are the DurableFields of the class, and ``names`` those of them that an entry depends on.
+
+    Raises:
+        ConfigError: an attribute is missing, or has a type or a default that does not fit.
+    """
+
+    def __init__(self, fields: Any, hints: Hints, name: str, attributes: Sequence[str], columns: Sequence[str]) -> None:
+        self.fields, self.name = fields, name
+        self.place = f"{fields.cls.__qualname__}.{name}"
+        named = {each: self._field(each) for each in (*attributes, *columns)}
+        self.names = tuple(named.values())
+        self._keys = [(named[each], self._types_of(named[each], hints)) for each in attributes]
+        self._columns = [(field, f"{json_of(each)}:") for each, field in named.items()] if columns else []
+        for each in columns:
+            self._check_column(named[each], hints)
+        self.stored: Definition = {
+            "attributes": [[each, types] for each, (_, types) in zip(attributes, self._keys, strict=True)],
+            "columns": list(columns),
+            "fingerprint": self._fingerprint(),
+        }
+
+    def key_of(self, attributes: Mapping[str, Any]) -> bytes:
+        """Raises StateNotEncodable."""
+        key = b""
+        for name, types in self._keys:
+            try:
+                key += encode_value(attributes.get(name), types)
+            except ValueError as problem:
+                raise self._misfit(name, problem) from None
+        return key
+
+    def entries_of(self, attributes: Mapping[str, Any]) -> dict[bytes, bytes]:
+        """Return the one entry of a state. Raises StateNotEncodable."""
+        if not self._columns:
+            return {self.key_of(attributes): NO_COLUMNS}
+        parts = []
+        for name, label in self._columns:
+            try:
+                parts.append(label + json_of(attributes.get(name)))
+            except ValueError as problem:
+                raise self._misfit(name, problem) from None
+        return {self.key_of(attributes): f"{{{','.join(parts)}}}".encode()}
+
+    def _misfit(self, name: str, problem: ValueError) -> StateNotEncodable:
+        return StateNotEncodable(f"{self.fields.cls.__qualname__}.{name} in the index {self.name}", str(problem))
+
+    # --- when the class is defined
+
+    def _field(self, name: str) -> str:
+        names: tuple[str, ...] = self.fields.names
+        if name in names:
+            return name
+        if name == "state" and MACHINE_STATE in names:
+            return MACHINE_STATE
+        if name in self.fields.collections:
+            raise ConfigError(f"{self.place} names {name!r}, a Log or a Table: index a plain attribute instead")
+        advice = next((f"did you mean {each!r}?" for each in get_close_matches(name, names, 1)), "")
+        advice = advice or f"these are {', '.join(names) or 'none'}"
+        raise ConfigError(f"{self.place} names {name!r}, which is no annotated attribute of the class: {advice}")
+
+    def _types_of(self, name: str, hints: Hints) -> list[str]:
+        if name == MACHINE_STATE:
+            return ["number", "str"]
+        found = set()
+        for cls in self._classes_of(name, hints):
+            for each in [type(member.value) for member in cls] if issubclass(cls, Enum) else [cls]:
+                if (known := type_name(each)) is not None:
+                    found.add(known)
+                elif each not in NO_TYPES:
+                    raise ConfigError(f"{self.place} cannot order {name!r} by {each.__qualname__}: it takes {ORDERED}")
+        return sorted(set(TYPE_NAMES.values()) if found == {"tuple"} else found)
+
+    def _check_column(self, name: str, hints: Hints) -> None:
+        for cls in self._classes_of(name, hints):
+            if not issubclass(cls, COLUMN_TYPES) and cls not in (Any, object):
+                raise ConfigError(f"{self.place} cannot have {name!r} with {cls.__name__} as a column, only {IN_JSON}")
+
+    def _classes_of(self, name: str, hints: Hints) -> list[type[Any]]:
+        hint, scope = hints[name]
+        found = [each for each in (*named_by(hint, scope), *_literal_types(hint)) if each not in NO_TYPES]
+        classes = [each for each in found if isinstance(each, type)]
+        if not classes or classes != found:
+            raise ConfigError(
+                f"{self.place} needs the type of {name!r}, and {hint!r} is not known when the class is defined: "
+                "define or import it before the class, also outside of `if TYPE_CHECKING`"
+            )
+        return classes
+
+    def _fingerprint(self) -> str:
+        fields = self.fields
+        try:
+            self.entries_of(fields.defaults)
+        except StateNotEncodable as error:
+            raise ConfigError(f"the default of {error.path} does not fit: {error.problem}") from None
+        # A default such as datetime.now() differs from node to node, and they would never agree.
+        defaults = [each for each in map(fields.defaults.get, self.names) if not isinstance(each, date | UUID)]
+        sets_state = MACHINE_STATE in self.names and "Next" in mentioned_names(fields.cls, "code_change")
+        version = fields.version if sets_state or may_change(fields.cls, "code_change", self.names) else 1
+        return f"{version}-{crc32(json_of(defaults).encode()):08x}"
+
+
+def _literal_types(hint: object) -> Iterator[type[Any]]:
+    """Yield the types of the constants of a ``Literal`` in an annotation that is text."""
+    if isinstance(hint, str) and "Literal[" in hint:
+        for node in ast.walk(ast.parse(hint.strip(), mode="eval")):
+            if isinstance(node, ast.Subscript) and ast.unparse(node.value).endswith("Literal"):
+                yield from (type(each.value) for each in ast.walk(node.slice) if isinstance(each, ast.Constant))

@@ -1,0 +1,89 @@
+"""Hosts of a kind: the classes with which this node saves it, and what the other nodes say about theirs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from zmqcluster.core import current_scheduler
+from zmqcluster.errors import ClusterError, NotExported
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp import erpc
+from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.indexes.catalog import Definition
+from zmqcluster.otp.durable.indexes.server_entries import rewrite_entries
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.old_nodes import members_of_0_2
+from zmqcluster.runtime.remote.exported_functions import remote
+
+__all__ = ["Declared", "Hosts", "ask_hosts", "declared_here", "hosted_classes", "leave_to_instances"]
+
+Declared = dict[str, Definition]  # by the name of the index
+HOSTED: NodeKey[dict[str, list[Any]]] = NodeKey("durable.hosted")
+ANSWER_S = 2.0
+
+
+class Hosts(NamedTuple):
+    """The other hosts. ``is_whole``: as far as this node can tell, no further node saves states."""
+
+    declared: dict[str, Declared]  # by node
+    is_whole: bool
+
+    def without(self, name: str, definition: Definition) -> list[str]:
+        return [host for host, declared in self.declared.items() if declared.get(name) != definition]
+
+
+def hosted_classes() -> dict[str, list[Any]]:
+    """Return the DurableFields of this node by kind, the latest last. A kind has several after ``sys.change_code``."""
+    return current_scheduler().node_local.setdefault(HOSTED, {})
+
+
+@remote(name="zmqcluster.indexes:declared")
+def declared_here(kind: str) -> Declared | None:
+    """Return the indexes that each commit of this node maintains; None if it does not host the kind."""
+    classes = [{index.name: index.stored for index in each.indexes} for each in hosted_classes().get(kind, ())]
+    if not classes:
+        return None
+    return {name: stored for name, stored in classes[-1].items() if all(each.get(name) == stored for each in classes)}
+
+
+@remote(name="zmqcluster.indexes:rewrite")
+def rewrite_here(kind: str, names: list[str], dropped: list[str]) -> None:
+    """Have the next change of each of these servers write its entries, and delete those of the dropped indexes."""
+    if kind in hosted_classes():
+        for state in filter(None, map(awake_servers(kind).find, names)):
+            rewrite_entries(state)
+            state.entries = {**{name: {} for name in dropped}, **(state.entries or {})}
+
+
+async def leave_to_instances(kind: str, names: list[str], dropped: list[str]) -> None:
+    """A server that changes all the time refuses each repair, so its own commit must do that work."""
+    rewrite_here(kind, names, dropped)
+    await _ask_all(rewrite_here, kind, names, dropped)
+
+
+async def ask_hosts(kind: str) -> Hosts:
+    """A node of release 0.2 cannot say what it hosts, and counts as a host without indexes."""
+    own = node()
+    answers = await _ask_all(declared_here, kind)
+    answers.update((name, {}) for name in members_of_0_2(own))
+    declared = {peer: answer for peer, answer in answers.items() if isinstance(answer, dict)}
+    has_failed = any(isinstance(answer, ClusterError) for answer in answers.values())
+    has_others = answers.keys() != set(own.nodes_without_clients())
+    is_searching = not answers and any(getattr(each, "expects_peers", False) for each in own.topologies)
+    is_missing = own.links is not None and (own.links.lost_nodes() or own.unreached_nodes())
+    return Hosts(declared, not (has_failed or has_others or is_searching or is_missing))
+
+
+async def _ask_all(function: Callable[..., object], *arguments: object) -> dict[str, Any]:
+    async def ask(peer: str) -> object:
+        try:
+            return None if peer in old else await erpc.call(peer, function, *arguments, timeout_s=ANSWER_S)
+        except NotExported:  # its program has no servers
+            return None
+        except ClusterError as error:
+            return error
+
+    peers, old = sorted(node().nodes_without_clients()), members_of_0_2(node())
+    return dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))

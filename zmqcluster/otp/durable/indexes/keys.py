@@ -1,0 +1,95 @@
+"""Order-preserving encoding of the values of an index. The key of an entry is its values, one after another.
+
+    None                  tag; it is the lowest
+    bytes, str, tuple     tag | as in rows/table_keys.py
+    int, Decimal, bool    tag | sign | exponent, 4 bytes | digits | 00; complemented if it is negative
+    UUID, date, datetime  as in rows/table_keys.py
+    a member of an enum   its value
+
+Equal numbers have equal bytes, whatever their types. A long value is cut, and ends with a hash: equality stays exact.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import date, datetime
+from decimal import Decimal
+from enum import Enum
+from hashlib import blake2b
+from typing import Any
+from uuid import UUID
+
+from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, END, ZERO, encode_table_key
+
+__all__ = ["TYPE_NAMES", "VALUE_BYTES_MAX", "encode_value", "type_name"]
+
+VALUE_BYTES_MAX = 200
+NONE, BYTES, STR, TUPLE, NUMBER = (bytes([tag]) for tag in range(1, 6))
+NEGATIVE, NOUGHT, POSITIVE = (NUMBER + bytes([sign]) for sign in range(3))
+COMPLEMENT = bytes(range(255, -1, -1))
+EXPONENT_BIAS = 2**31
+# The names are stored in catalogs. A subclass stands before its base.
+TYPE_NAMES: dict[type[Any], str] = {
+    str: "str", bool: "bool", int: "number", Decimal: "number", datetime: "datetime", date: "date",
+    UUID: "uuid", bytes: "bytes", tuple: "tuple",
+}
+
+
+def type_name(cls: type[Any]) -> str | None:
+    """Return which of TYPE_NAMES a class belongs to."""
+    return next((name for base, name in TYPE_NAMES.items() if issubclass(cls, base)), None)
+
+
+def encode_value(value: object, types: Collection[str]) -> bytes:
+    """Raises ValueError unless the value is None, or has one of these types. The error does not show the value."""
+    encoded = _encoded(value, types)
+    if "tuple" in types and encoded[:1] not in (TUPLE, NONE):
+        raise ValueError(f"its type is {type(value).__qualname__}, and the index has tuple")
+    if len(encoded) <= VALUE_BYTES_MAX:
+        return encoded
+    return encoded[:VALUE_BYTES_MAX] + AFTER_ALL_KEYS + blake2b(encoded, digest_size=16).digest()
+
+
+def _encoded(value: Any, types: Collection[str]) -> bytes:
+    name = TYPE_NAMES.get(type(value))
+    if name not in types:
+        if value is None:
+            return NONE
+        if isinstance(value, Enum):
+            return _encoded(value.value, types)
+        name = _accepted_type(value, types)
+    if name == "str":
+        return STR + str.encode(value, "utf-8", "surrogatepass").replace(END, ZERO) + END
+    if name in ("number", "bool"):
+        return _encoded_number(value)
+    if name == "bytes":
+        return BYTES + bytes.replace(value, END, ZERO) + END
+    if name == "tuple":
+        return TUPLE + b"".join([_encoded(each, types) for each in value]) + END
+    try:
+        return encode_table_key(value)
+    except UsageError:
+        raise ValueError("in UTC it is not in the years 1 to 9999") from None
+
+
+def _accepted_type(value: object, types: Collection[str]) -> str:
+    name = "number" if isinstance(value, float | bool) else type_name(type(value))
+    if name is not None and (name in types or (name == "number" and "bool" in types and value in (0, 1))):
+        return name
+    raise ValueError(f"its type is {type(value).__qualname__}, and the index has {' or '.join(types)}")
+
+
+def _encoded_number(value: float | Decimal) -> bytes:
+    if not value:
+        return NOUGHT
+    if isinstance(value, int):
+        digits = b"%d" % abs(value)
+        exponent = len(digits) - 1
+    else:
+        exact = value if isinstance(value, Decimal) else Decimal(str(value))
+        if not exact.is_finite() or abs(exponent := exact.adjusted()) >= EXPONENT_BIAS:
+            raise ValueError("it is not a finite number")
+        digits = "".join(map(str, exact.as_tuple().digits)).encode()
+    magnitude = (exponent + EXPONENT_BIAS).to_bytes(4) + digits.rstrip(b"0") + END
+    return POSITIVE + magnitude if value > 0 else NEGATIVE + magnitude.translate(COMPLEMENT)

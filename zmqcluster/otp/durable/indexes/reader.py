@@ -1,0 +1,170 @@
+"""Reads of an index: from the store, or through a host if the node has none. Each answer is complete, or an error."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from copy import deepcopy
+from typing import Any, NamedTuple, TypeVar
+
+from zmqcluster.core import current_scheduler, hash64
+from zmqcluster.errors import IndexNotReady, NoConnectionError, NoProcessError, NotExported, RemoteExit, UsageError
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp import erpc
+from zmqcluster.otp.durable.indexes.backfill import lacking
+from zmqcluster.otp.durable.indexes.definition import IndexDefinition
+from zmqcluster.otp.durable.indexes.hosts import hosted_classes
+from zmqcluster.otp.durable.indexes.query import Query
+from zmqcluster.otp.durable.indexes.saved_attributes import read_attributes
+from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.rows.stored_format import ROWS
+from zmqcluster.otp.durable.saved_rows import saved_collections
+from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.state_format import decode_state, encode_state
+from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.old_nodes import members_of_0_2
+from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.stores.index_store import Hit, IndexRange
+from zmqcluster.stores.store import Key
+
+__all__ = ["Found", "IndexReader"]
+
+T = TypeVar("T")
+
+# A node that has just started needs a moment for its catalog. Only the first callers wait, not all during a backfill.
+PATIENCE_S, PAUSE_S = 3.0, 0.05
+PATIENT_UNTIL: NodeKey[dict[tuple[str, str], float]] = NodeKey("durable.indexes.patience")
+HOST_S = 30.0
+NO_HOST = "this node has no store, and no connected node hosts the kind"
+
+
+class Found(NamedTuple):
+    """A hit. ``state`` is None if it was deleted with SQL."""
+
+    key: bytes
+    name: str
+    state: dict[str, Any] | None
+
+
+class IndexReader:
+    """The reads of one query. They raise IndexNotReady, and OSError if the store is unreachable."""
+
+    def __init__(self, index: IndexDefinition, query: Query) -> None:
+        self._index, self._query = index, query
+        self._kind: str = index.fields.kind
+
+    async def check_times(self) -> None:
+        """Raise UsageError if a datetime of the query cannot be compared with the saved ones."""
+        for others, problem in self._query.misfits.items():
+            if (await self.page(others))[0]:
+                raise UsageError(problem)
+
+    def page(self, wanted: IndexRange) -> Awaitable[tuple[list[Found], bool]]:
+        """Return the first hits, and whether there may be more."""
+        return self._when_ready(self._read_page, wanted)
+
+    def count(self) -> Awaitable[int]:
+        return self._when_ready(self._read_count, self._query.range)
+
+    async def _when_ready(self, read: Callable[[IndexRange], Awaitable[T]], wanted: IndexRange) -> T:
+        scheduler, index = current_scheduler(), (self._kind, self._index.name)
+        deadlines = scheduler.node_local.setdefault(PATIENT_UNTIL, {})
+        while True:
+            try:
+                result = await read(wanted)
+            except IndexNotReady:
+                if index not in deadlines:
+                    deadlines[index] = scheduler.loop.time() + PATIENCE_S
+                    if self._kind in hosted_classes():
+                        current_writer().indexes.refresh()
+                if scheduler.loop.time() >= deadlines[index]:
+                    raise
+                await asyncio.sleep(PAUSE_S)
+            else:
+                deadlines.pop(index, None)
+                return result
+
+    async def _read_page(self, wanted: IndexRange) -> tuple[list[Found], bool]:
+        if node().store is None:
+            catalog, sent, has_more = await self._ask_host(read_for_client, wanted)
+            await self._check(catalog)
+            defaults = self._index.fields.defaults
+            found = [Found(key, name, each and deepcopy(defaults) | decode_state(each)) for key, name, each in sent]
+            return found, has_more
+        store = current_writer().indexes.store_for(self._index.place)
+        catalog, (hits, has_more) = await store.read_index(wanted)
+        await self._check(catalog)
+        found = await _with_attributes(self._index.fields, hits)
+        for (_, name, saved), (_, _, state) in zip(hits, found, strict=True):
+            if state is not None and (heads := entry_of(saved.state, ROWS)):
+                entries = {ROWS: heads, LIFE: entry_of(saved.state, LIFE) or 0}
+                for attribute, view in saved_collections(store, Key(self._kind, name), entries).items():
+                    state.setdefault(attribute, view)
+        return found, has_more
+
+    async def _read_count(self, wanted: IndexRange) -> int:
+        if node().store is None:
+            catalog, count = await self._ask_host(count_for_client, wanted)
+        else:
+            catalog, count = await current_writer().indexes.store_for(self._index.place).count_index(wanted)
+        await self._check(catalog)
+        return int(count)
+
+    async def _check(self, catalog: str | None) -> None:
+        own = node()
+        if own.links is not None and members_of_0_2(own):
+            raise IndexNotReady(self._kind, self._index.name, lacking([]))
+        if own.store is not None:
+            writer = current_writer()
+            writer.check_stores()
+            store = writer.indexes.store_for(self._index.place)
+            if catalog is None and not (await store.scan_states(self._kind, "", 1)).items:
+                return  # no server of the kind has run yet
+        self._query.check(catalog)
+
+    async def _ask_host(self, function: Callable[..., Any], wanted: IndexRange) -> Any:
+        peers, problem = node().nodes_without_clients(), None
+        first = hash64(str(node().name).encode()) % len(peers) if peers else 0  # clients prefer different hosts
+        for peer in peers[first:] + peers[:first]:
+            try:
+                if (answer := await erpc.call(peer, function, tuple(wanted), timeout_s=HOST_S)) is not None:
+                    if not isinstance(answer, str):
+                        return answer
+                    problem = OSError(f"{peer} cannot reach its store: {answer}")
+            except (NotExported, NoConnectionError, NoProcessError, RemoteExit):
+                continue
+        raise problem or IndexNotReady(self._kind, self._index.name, NO_HOST)
+
+
+async def _with_attributes(fields: Any, hits: list[Hit]) -> list[Found]:
+    stored = [(name, saved) for _, name, saved in hits if saved.state is not None]
+    states = iter(await read_attributes(fields, current_writer(), stored))
+    return [Found(key, name, None if saved.state is None else next(states)) for key, name, saved in hits]
+
+
+# These return None if the node does not host the kind, and a text if its store is unreachable.
+
+
+@remote(name="zmqcluster.indexes:read")
+async def read_for_client(query: tuple[Any, ...]) -> tuple[str | None, list[tuple[Any, ...]], bool] | str | None:
+    wanted = IndexRange(*query)
+    if not (classes := hosted_classes().get(wanted.kind)):
+        return None
+    try:
+        catalog, (hits, has_more) = await current_writer().indexes.store_for(wanted.index_name).read_index(wanted)
+    except OSError as problem:
+        return str(problem)
+    found = await _with_attributes(classes[-1], hits)
+    return catalog, [(key, name, None if each is None else encode_state(each)) for key, name, each in found], has_more
+
+
+@remote(name="zmqcluster.indexes:count")
+async def count_for_client(query: tuple[Any, ...]) -> tuple[str | None, int] | str | None:
+    wanted = IndexRange(*query)
+    if wanted.kind not in hosted_classes():
+        return None
+    try:
+        return await current_writer().indexes.store_for(wanted.index_name).count_index(wanted)
+    except OSError as problem:
+        return str(problem)

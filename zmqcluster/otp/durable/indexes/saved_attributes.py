@@ -1,0 +1,123 @@
+"""The attributes that a server would have after loading its state, without starting it: no ``init`` or handler runs.
+
+Defaults and ``code_change`` apply. They run as a *dry run*, in a process of their own that commits nothing, so the
+alarms, rows, letters and jobs of a ``code_change`` are left to the server's real start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from datetime import date
+from types import SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+from zmqcluster.core import CommitTracker, dictionary
+from zmqcluster.native.notes import Undecoded
+from zmqcluster.otp.durable.committer import Committer
+from zmqcluster.otp.durable.own_state import DRY_RUN
+from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_format import decode_entries, split_entries
+from zmqcluster.otp.durable.unknown_attributes import convert
+from zmqcluster.runtime.process import spawn
+from zmqcluster.stores.store import Key, Saved
+
+__all__ = ["read_attributes"]
+
+Attributes = dict[str, Any]
+
+
+class DryState(SavedState):
+    """The state of a dry run."""
+
+    __slots__ = ()
+
+    def __init__(self, fields: Any, key: Key, writer: Committer) -> None:
+        CommitTracker.__init__(self, fields, key, writer)
+        self._agenda = self._end_error = None
+
+    async def save_now(self, server: Any) -> None:
+        """Save nothing."""
+
+    async def is_current(self) -> bool:
+        return True
+
+
+async def read_attributes(fields: Any, writer: Committer, states: Sequence[tuple[str, Saved]]) -> list[Attributes]:
+    """Return the attributes of each state, with those that the class does not know, and without Logs and Tables.
+
+    Raises:
+        Exception: a state cannot be decoded, or ``code_change`` raises. The last note of the error names its key.
+    """
+    found = [_as_saved(fields, name, saved) for name, saved in states]
+    if None not in found:
+        return found  # type: ignore[return-value]
+    done: asyncio.Future[list[Attributes]] = asyncio.get_running_loop().create_future()
+    spawn(_run_dry, fields, writer, list(zip(states, found, strict=True)), done)
+    return await done
+
+
+def _as_saved(fields: Any, name: str, saved: Saved) -> Attributes | None:
+    """Return None if the state needs code of the program."""
+    if saved.version < fields.version:
+        return None
+    try:
+        entries = decode_entries(saved.state or b"")
+        if Undecoded not in map(type, entries.values()) and entries.keys() >= fields.names_set:
+            return entries if len(entries) == len(fields.names) else _without_internal(entries)
+        if not fields.factories.keys() <= entries.keys():
+            return None
+        server = SimpleNamespace()
+        return _without_internal(fields.load(server, saved.state, name)) | vars(server)
+    except Exception as error:
+        error.add_note(f"in the saved state of {fields.kind} {name!r}")
+        raise
+
+
+async def _run_dry(
+    fields: Any,
+    writer: Committer,
+    states: list[tuple[tuple[str, Saved], Attributes | None]],
+    done: asyncio.Future[list[Attributes]],
+) -> None:
+    try:
+        found = [await _converted(fields, writer, *state) if known is None else known for state, known in states]
+        if not done.done():
+            done.set_result(found)
+    except Exception as error:
+        if not done.done():
+            done.set_exception(error)
+    finally:
+        done.cancel()  # if the node stops
+
+
+async def _converted(fields: Any, writer: Committer, name: str, saved: Saved) -> Attributes:
+    server = dictionary()[DRY_RUN] = object.__new__(fields.cls)
+    state = server._saved = DryState(fields, Key(fields.kind, name), writer)
+    attributes = vars(server)
+    try:
+        state.extra_fields = fields.load(server, saved.state, name)
+        drawn = _drawn_defaults(fields, attributes, saved) if fields.factories else {}
+        if saved.version < fields.version:
+            await convert(server, state.extra_fields, saved.version)
+    except Exception as error:
+        error.add_note(f"in the saved state of {fields.kind} {name!r}")
+        raise
+    finally:
+        if state._agenda is not None:
+            state._agenda.on_exit()
+    attributes.update({each: None for each, default in drawn.items() if attributes.get(each) is default})
+    own = {each: attributes[each] for each in fields.names if each in attributes}
+    return _without_internal(state.extra_fields) | own
+
+
+def _drawn_defaults(fields: Any, attributes: Attributes, saved: Saved) -> Attributes:
+    """Return the indexed defaults that differ at each load, such as a time. Until one is saved, it counts as None."""
+    missing = (fields.factories.keys() & fields.indexed_names) - split_entries(saved.state or b"").keys()
+    made = {name: attributes[name] for name in sorted(missing)}
+    return {n: value for n, value in made.items() if isinstance(value, date | UUID) or value != fields.factories[n]()}
+
+
+def _without_internal(entries: Attributes) -> Attributes:
+    return {name: value for name, value in entries.items() if "." not in name and type(value) is not Undecoded}
