@@ -281,6 +281,13 @@ def forget_from_outside(life: Life) -> None:
     forget_on_other_host(life)
 
 
+@event(Fate.FORGOTTEN_WITH_MAIL)
+def forget_with_mail(life: Life) -> None:
+    life.begin()
+    life.until_due_in(1)
+    assert life.ask(lambda: zc.forget(life.row.kind, KEY, mail=True), on=life.other)
+
+
 @event(Fate.FORGOTTEN_IN_HANDLER)
 def forget_in_handler(life: Life) -> None:
     life.begin()

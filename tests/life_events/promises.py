@@ -24,6 +24,7 @@ class Fate(Flag):
     FORGOTTEN_UNREACHABLE = auto()  # and its instance cannot be told
     FORGOTTEN_BY_COMMAND = auto()  # which tells no node: an instance in a shard may run a call before it notices
     FORGOTTEN_IN_HANDLER = auto()
+    FORGOTTEN_WITH_MAIL = auto()
     RESTORED = auto()  # after the handler has run, the store goes back to the time before
     IMPORTED = auto()  # into a new store, while the hosts are stopped
     METHOD_MISSING = auto()  # until a rollback

@@ -64,4 +64,7 @@ class Row(ABC):
 
     @classmethod
     def promises_for(cls, fate: Fate) -> list[Outcome | NotApplicable]:
-        return [promise for fates, promise in cls.promises.items() if fate in fates]
+        found = [promise for fates, promise in cls.promises.items() if fate in fates]
+        if not found and fate is Fate.FORGOTTEN_WITH_MAIL:  # it differs only for a row that receives letters
+            return cls.promises_for(Fate.FORGOTTEN)
+        return found

@@ -10,6 +10,7 @@ import argparse
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, utf_8_text
 from zmqcluster.otp.durable.forgetting import delete_state, remove_rows
+from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.stores.sql_rows import now_ms
@@ -21,6 +22,8 @@ __all__ = ["FORGET"]
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("kind", type=utf_8_text, help='durable="KIND" of the class')
     options.add_argument("name", type=utf_8_text, help="name of the server")
+    about = "also empty its inbox: messages from other workers return to them, and the rest is deleted"
+    options.add_argument("--mail", action="store_true", help=about)
     add_store(options)
 
 
@@ -31,16 +34,22 @@ def _perform(options: Options) -> int:
 
 async def _forget(store: Store, options: Options) -> int:
     key = Key(options.kind, options.name)
-    found = await delete_state(store, key)
+    rows = await row_store_of(store)
+    removal = InboxRemoval(rows, key, now_ms) if options.mail and rows is not None else None
+    found = await (delete_state(store, key) if removal is None else removal.delete_with_state())
+    if removal is not None:
+        await removal.remove_rest()
     await remove_rows(store, key, found, now_ms())
     if found.state is None:
         print_remark(f"zmqcluster: {key.kind} {key.name!r} has no saved state")
     else:
         stops = f"it stops within {CHECK_S:g} s, or in a shard at its next message after that"
         print_text(f"{key.kind} {key.name!r} is forgotten; if it is running, {stops}")
-    if (rows := await row_store_of(store)) is not None and (count := sum([1 async for _ in rows.letters(*key)])):
-        print_remark(f"zmqcluster: its inbox keeps {count} message(s), which the command mail lists")
-    return FAILED if found.state is None else DONE
+    if removal is not None:
+        print_text(str(removal))
+    if rows is not None and (count := sum([1 async for _ in rows.letters(*key)])):
+        print_remark(f"zmqcluster: its inbox keeps {count} message(s), which the command mail lists; see --mail")
+    return DONE if found.state is not None or (removal is not None and removal.has_removed) else FAILED
 
 
 FORGET = Command("delete the saved state of a durable server", _configure, _perform)

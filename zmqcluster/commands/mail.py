@@ -19,10 +19,10 @@ from typing import Any
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, to_json, utf_8_text
 from zmqcluster.commands.readable_letter import readable_letter
-from zmqcluster.core import encode, failure_code
-from zmqcluster.errors import CallRefused, ConfigError, DecodeError
-from zmqcluster.otp.durable.letters.body import Body, body_of
+from zmqcluster.errors import ConfigError, DecodeError
+from zmqcluster.otp.durable.letters.body import body_of
 from zmqcluster.otp.durable.letters.descriptions import describe, retried, short_id
+from zmqcluster.otp.durable.letters.returns import is_returnable, returned
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.sql_rows import now_ms
@@ -59,16 +59,13 @@ def _park(letter: Letter) -> Letter:
 
 
 def _return(letter: Letter) -> Letter:
-    """Return the Undelivered for a letter. It keeps the id, which is unique among all letters of the sender."""
     try:
         body = body_of(letter)
     except DecodeError as error:
         raise Unsuitable(str(error)) from None
-    if body.error or letter.sender.kind.startswith("zc."):
+    if not is_returnable(letter, body):
         raise Unsuitable("it is an Undelivered" if body.error else "no worker has sent it")
-    refusal = CallRefused(letter.to.name, "Returned", body.problem or "an operator has returned the message")
-    undelivered = Body(body.method, body.arguments, body.life, error=encode(failure_code(refusal, True)))
-    return Letter(letter.sender, letter.id, letter.to, 0, undelivered.encoded())
+    return returned(letter, body, "Returned", body.problem or "an operator has returned the message")
 
 
 # The replacement of a letter, the status of the letters that ALL selects, the past participle, and the help.

@@ -20,6 +20,7 @@ class ReceivedLetters(Attributes):
         Fate.FORGOTTEN | Fate.FORGOTTEN_BY_COMMAND: Outcome(SECOND, 1, NOTHING),
         Fate.FORGOTTEN_UNREACHABLE: Outcome(SECOND, Between(1, 3), NOTHING),
         Fate.FORGOTTEN_IN_HANDLER: Outcome(SECOND, 2, NOTHING),
+        Fate.FORGOTTEN_WITH_MAIL: Outcome(NOTHING, 0, [zc.CallRefused]),
         Fate.METHOD_MISSING | Fate.METHOD_CHANGED: Outcome(BOTH, 1, NOTHING),
         Fate.RAISED: Outcome(BOTH, 4, NOTHING),
         Fate.KILLED_ITS_NODE: Outcome(BOTH, Between(3, 13), NOTHING),
@@ -38,7 +39,7 @@ class ReceivedLetters(Attributes):
                 life.worker.add.on_commit.after(life.left_s)("second")
 
             def handle_undelivered(self, undelivered: zc.Undelivered) -> None:
-                seen.append(undelivered.error)
+                seen.append(type(undelivered.error))
 
         return Sender
 

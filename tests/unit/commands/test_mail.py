@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.accounts import KIND, LATER_S, accounts, balances, run_accounts
 from tests.support.layouts import both_layouts
+from tests.support.postgres_server import new_database
 from tests.unit.commands.stored_business import Terminal
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key
@@ -72,3 +73,23 @@ def test_forget_removes_state_and_rows_and_keeps_mail(terminal: Terminal) -> Non
     assert terminal.run("forget", KIND, "ice") == 0 and "keeps 1 message" in terminal.err
     assert terminal.run("forget", "zc.clusters", KIND) == 2
     assert len(terminal.lines("mail", "--json")) == 4
+
+
+@pytest.mark.parametrize("sort", ["memory", "sqlite", "postgresql"])
+def test_forget_with_mail_returns_or_deletes_each_letter(terminal: Terminal, sort: str) -> None:
+    store = new_database() if sort == "postgresql" else "new.db" if sort == "sqlite" else "new"
+    assert terminal.run("mail", KIND, "--park", "all") == 0
+    assert terminal.load(terminal.export(), store) == 0
+
+    def forget(name: str) -> str:
+        assert terminal.run("forget", KIND, name, "--mail", store=store) == 0 and "keeps" not in terminal.err
+        return terminal.out.splitlines()[-1]
+
+    assert forget("bob") == "2 message(s) returned to their senders, 0 deleted"  # parked, and delayed
+    assert forget("cy") == "1 message(s) returned to their senders, 0 deleted"  # it has no state
+    assert forget("ice") == "0 message(s) returned to their senders, 1 deleted"
+    assert terminal.run("forget", KIND, "bob", "--mail", store=store) == 1
+    assert terminal.load(terminal.export(store), "copy") == 0
+    assert run_accounts(terminal.stores["copy"], balances) == {"ada": 100}
+    assert forget("ada") == "0 message(s) returned to their senders, 3 deleted"  # a return does not return again
+    assert terminal.export(store) == []

@@ -43,7 +43,8 @@ class FencedDeletion:
             if self._found.state is None:
                 return [True]
             loaded = self._found.revision - getattr(store, "forget_step", 1) + 1
-            self._tombstone = Change(own.key, f"forget {own.writer}", loaded, self._found.version, None)
+            tombstone = Change(own.key, f"forget {own.writer}", loaded, self._found.version, None)
+            self._tombstone = await self._complete(tombstone)
         answer: bool | None = None
         try:
             (answer,) = await store.save([self._tombstone])
@@ -51,3 +52,7 @@ class FencedDeletion:
             if answer is not False:
                 instance.on_deleting()
         return [answer]
+
+    async def _complete(self, tombstone: Change) -> Change:
+        """Return the change to save. A subclass adds to it."""
+        return tombstone

@@ -1,5 +1,5 @@
 """Deletion of a saved state: ``forget`` writes a tombstone, has each node check the instance that it runs, and
-removes the rows. Mail belongs to the key, and stays.
+removes the rows. Mail belongs to the key, and stays unless the caller asks: see letters/inbox_removal.py.
 """
 
 from __future__ import annotations
@@ -7,24 +7,30 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from uuid import uuid4
 
 from zmqcluster.core import current_scheduler, dictionary
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import CallTimeout, ClusterError, NotInProcess, ProcessExit, UsageError
+from zmqcluster.errors import CallTimeout, ClusterError, ConfigError, NotInProcess, ProcessExit, UsageError
 from zmqcluster.exits import Kill, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
+from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.steps import STEPS
-from zmqcluster.otp.durable.letters.inbox import Inbox
+from zmqcluster.otp.durable.letters.inbox import Inbox, pause_inbox
+from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
 from zmqcluster.otp.durable.row_sweep import names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import exit, spawn
+from zmqcluster.stores.row_store import RowChange, RowWrites, Stage
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
 __all__ = ["BEFORE_FORGET", "delete_state", "forget", "remove_rows"]
@@ -32,18 +38,22 @@ __all__ = ["BEFORE_FORGET", "delete_state", "forget", "remove_rows"]
 log = logging.getLogger("zmqcluster.durable")
 
 BEFORE_FORGET: NodeKey[Callable[[str, str], Awaitable[None]]] = NodeKey("durable.before_forget")  # of ``Workers``
+PAUSE_ANSWER_S = 1.0
 IN_LETTER = (
     "a worker cannot forget itself while it handles a message of on_commit() or enqueue(), which would then arrive "
     'again. Nothing was deleted: call zc.set_alarm("forget", 0) instead, and forget in handle_info'
 )
 
 
-async def forget(kind: str, name: str) -> bool:
+async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
     """Delete the saved state of a server, with its Logs and Tables; return whether there was one.
 
     When this returns, the running instance has stopped if its node is reachable, and the next message starts from the
     defaults. A server that forgets itself stops after the current handler, whose changes are not saved; its rows
     are removed in the background. Messages of ``on_commit`` and ``enqueue`` that wait for it are still delivered.
+
+    With ``mail=True`` its inbox is emptied in the same commit. Messages from other workers, also delayed and parked
+    ones, return to their senders as ``Undelivered``. The others are deleted, and their number is logged.
 
     If a server forgets itself, or its job does, the deletion is like any of its changes: it waits for the store during
     an outage, and a stale instance deletes nothing, and stops here.
@@ -51,6 +61,7 @@ async def forget(kind: str, name: str) -> bool:
     Raises:
         ConfigError: this node has no store. OSError: the store is unreachable; the state may have been deleted.
         UsageError: a server forgets itself in the handler of a letter.
+        ConfigError: ``mail=True``, and a node of release 0.2 is a member.
     """
     writer, key = current_writer(), Key(kind, name)
     own, is_beside = _identify_caller(key)
@@ -58,10 +69,16 @@ async def forget(kind: str, name: str) -> bool:
         raise UsageError(IN_LETTER)
     if own is None and (wait_for_casts := current_scheduler().node_local.get(BEFORE_FORGET)) is not None:
         await wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
-    found = await _delete(writer, key, own, is_beside)
+    removal = await _begin_removal(writer, key) if mail else None
+    found = await _delete(writer, key, own, is_beside, removal)
+    if removal is not None:
+        if found.state is not None and (own is not None or is_beside):
+            spawn(_finish_removal, writer, key, removal)
+        else:
+            await _finish_removal(writer, key, removal)
     if is_beside or (own is not None and _may_have_rows(found)):  # it ends with its server, or a caller waits for it
         spawn(remove_rows, writer.store, key, found, writer.clock.unix_ms())
-    if found.state is not None:
+    if found.state is not None or (own is None and removal is not None and removal.has_removed):
         if own is not None:
             own.end_after_handler()
         await _end_on_other_nodes(key)
@@ -70,6 +87,50 @@ async def forget(kind: str, name: str) -> bool:
     if own is None:
         await remove_rows(writer.store, key, found, writer.clock.unix_ms())
     return found.state is not None
+
+
+async def _begin_removal(writer: StateWriter, key: Key) -> InboxRemoval | None:
+    """Return None if the store has no mail."""
+    if old := members_of_0_2(node()):
+        raise ConfigError(f"forget(mail=True) has deleted nothing: first upgrade {', '.join(old)} from release 0.2")
+    if writer.instance_of(key) is None and key not in writer.refused:
+        rows = await row_store_of(writer.store)
+    else:  # the stage is known, so an outage raises no error in the instance
+        rows = None if writer.stage is Stage.NO_ROWS else writer.row_store
+    return None if rows is None else InboxRemoval(rows, key, writer.clock.unix_ms)
+
+
+async def _finish_removal(writer: StateWriter, key: Key, removal: InboxRemoval) -> None:
+    try:
+        await removal.remove_rest()
+    finally:
+        if removal.has_removed:
+            log.log(logging.WARNING if removal.deleted_count else logging.INFO, "%s %r is forgotten: %s", *key, removal)
+    if writer.on_mail is not None:  # it sends the hints; without one, the scan finds a letter
+        writer.on_mail([RowChange.of(Change(key, "", 0, 0, None), RowWrites(1, 1, sent=removal.returns))])
+
+
+class _FencedDeletionWithMail(FencedDeletion):
+    """No commit of this node comes between the read of the inbox and the tombstone."""
+
+    def __init__(self, instance: SavedState, removal: InboxRemoval) -> None:
+        super().__init__(instance)
+        self._removal = removal
+
+    async def run(self) -> Saved | None:
+        if await self._instance.is_current():
+            if self._instance.is_stored:  # else no tombstone ends the instance, and its pause
+                pause_inbox(*self._instance.store_key)
+            with suppress(OSError):  # the second read waits for the store
+                await self._removal.read()  # shrinks a large inbox while the other servers of the node can commit
+        found = await super().run()
+        if found is not None and found.state is not None:
+            self._removal.on_committed()
+        return found
+
+    async def _complete(self, tombstone: Change) -> Change:
+        await self._removal.read()
+        return self._removal.attach(tombstone)
 
 
 def _identify_caller(key: Key) -> tuple[SavedState | None, bool]:
@@ -83,7 +144,9 @@ def _identify_caller(key: Key) -> tuple[SavedState | None, bool]:
         return None, False
 
 
-async def _delete(writer: StateWriter, key: Key, own: SavedState | None, is_beside: bool) -> Saved:
+async def _delete(
+    writer: StateWriter, key: Key, own: SavedState | None, is_beside: bool, removal: InboxRemoval | None
+) -> Saved:
     """Write the tombstone, fenced by the instance that may be asking for it.
 
     Any caller may be a task that a running handler awaits. If the instance is stale, such a task is cancelled with the
@@ -97,13 +160,22 @@ async def _delete(writer: StateWriter, key: Key, own: SavedState | None, is_besi
         if own is not None:
             return Saved(0, 0, None)
     elif instance is not None and (own or is_beside or scheduler.coroutine_at(instance.pid) is not None):
-        if (found := await FencedDeletion(instance).run()) is not None:
+        deletion = FencedDeletion(instance) if removal is None else _FencedDeletionWithMail(instance, removal)
+        if (found := await deletion.run()) is not None:
             return found
         if own is None:
             await _end_stale(instance.pid)
     if own is not None or is_beside:
         raise ProcessExit(Superseded(*key))
-    return await delete_state(writer.store, key)
+    if removal is None:
+        return await delete_state(writer.store, key)
+    return await removal.delete_with_state(partial(_pause_on_all_nodes, key))
+
+
+async def _pause_on_all_nodes(key: Key) -> None:
+    """A node that does not answer only makes the deletion take more tries."""
+    pause_inbox(*key)
+    await erpc.multicall(node().nodes_without_clients(), pause_inbox, *key, timeout_s=PAUSE_ANSWER_S)
 
 
 async def _end_stale(pid: Pid) -> None:

@@ -30,6 +30,7 @@ from zmqcluster.core import (
     UndroppableMessage,
     at_end,
     count_unhandled,
+    current_scheduler,
 )
 from zmqcluster.errors import CallRefused, DecodeError, Refusal
 from zmqcluster.exits import Crashed
@@ -40,10 +41,11 @@ from zmqcluster.otp.durable.letters.delivery import MISFITS, Delivery
 from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import send
+from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, Stage
 from zmqcluster.stores.store import Key
 
-__all__ = ["AT_EXIT", "Inbox", "InboxTurn", "MailHint"]
+__all__ = ["AT_EXIT", "Inbox", "InboxTurn", "MailHint", "pause_inbox"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -51,6 +53,7 @@ PAGE_LETTERS_MAX = 256
 HELD_SENDERS_MAX = 10_000  # with more senders whose letters wait, the inbox is not read until the first retry
 NEW_MS = 1_000  # an older letter may have killed a node already
 CONFIRMED_S = 1.0  # an instance that may be stale reads a page without a check for this long after its last one
+PAUSE_S = 30.0  # for a ``forget`` to read the inbox; if that is killed, the next scan brings a hint
 DELIVERING = "zc.delivering"  # entry of the state
 AT_EXIT = f"{STATE_WRITER}.inbox"  # key of the ``at_end`` with which the sender of a hint looks for letters left behind
 MALFORMED = "%s %r: a malformed message from %s %r is parked: %s"
@@ -79,6 +82,7 @@ class Inbox(Feature):
         self._is_yielding = False  # at the last mark that it has found
         self._is_hinted = False  # the store may have letters that were not read
         self._is_waiting = False  # for a page, or for the commit that precedes an attempt
+        self._paused_until_s: float | None = None
         self._turns_count = 0  # of TURN in the mailbox
         self._suspects_count = PAGE_LETTERS_MAX if DELIVERING in state.extra_fields else 0
         self._prepared: Delivery | None = None  # it runs after that commit
@@ -98,6 +102,11 @@ class Inbox(Feature):
             self._is_hinted = True
         elif self._state.writer.stages.present is not Stage.NO_ROWS:
             self._read()
+
+    def pause(self) -> None:
+        """Begin no further letter for PAUSE_S."""
+        self._paused_until_s = self._state.writer.now_s() + PAUSE_S
+        self._letters.clear()
 
     def next_due_ms(self) -> int | None:
         return min(self._held.values()) if self._held and not self.is_busy else None
@@ -155,8 +164,9 @@ class Inbox(Feature):
         return not self._state.is_awake
 
     def set_result(self, page: Page[Letter]) -> None:
-        self._letters.extend(page.items)
-        self._is_hinted |= page.may_have_more
+        if self._paused_until_s is None or self._state.writer.now_s() >= self._paused_until_s:
+            self._letters.extend(page.items)
+            self._is_hinted |= page.may_have_more
         self._resume()
 
     def set_exception(self, _: BaseException) -> None:
@@ -298,3 +308,12 @@ class Inbox(Feature):
             self._prepared.unmark()
         if reason == ASLEEP and not self.is_busy:  # it is left to sleep, and the scan starts it for a retry
             at_end(self._state.pid, AT_EXIT, None)
+
+
+@remote(name="zmqcluster.letters:pause_inbox")
+def pause_inbox(kind: str, name: str) -> None:
+    """If this node runs the server, keep it from consuming the letters that ``forget`` is about to return."""
+    writer = current_scheduler().node_local.get(STATE_WRITER)
+    state = None if writer is None else writer.instance_of(Key(kind, name))
+    if state is not None and (inbox := state.find(Inbox)) is not None:
+        inbox.pause()
