@@ -23,7 +23,9 @@ from zmqcluster.commands.cookie import COOKIE
 from zmqcluster.commands.dashboard import DASHBOARD
 from zmqcluster.commands.demo import DEMO
 from zmqcluster.commands.doctor import DOCTOR
+from zmqcluster.commands.find import FIND
 from zmqcluster.commands.forget import FORGET
+from zmqcluster.commands.indexes import INDEXES
 from zmqcluster.commands.lab import LAB
 from zmqcluster.commands.ls import LS
 from zmqcluster.commands.mail import MAIL
@@ -50,6 +52,8 @@ COMMANDS: Mapping[str, Command] = {
     "spawn": SPAWN,
     "top": TOP,
     "states": STATES,
+    "find": FIND,
+    "indexes": INDEXES,
     "forget": FORGET,
     "mail": MAIL,
     "backup": BACKUP,

@@ -34,7 +34,7 @@ from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Saved, Store
 
-__all__ = ["export_states"]
+__all__ = ["export_states", "state_line"]
 
 ATTEMPTS_MAX = 5  # to read a server between two of its commits
 HELD_BYTES_MAX = 1024 * 1024  # lines of a server are held back up to this size; a larger one has one attempt
@@ -101,7 +101,7 @@ class StateExport:
             if letters_count or ReadableRows(saved.state or b"").attributes or _life_with_rows(_entries(saved)):
                 await self._print_server(name)
             else:
-                print(to_json(self._state_line(name, saved)))
+                print(to_json(state_line(self._kind, name, saved)))
             count += 1
         return count
 
@@ -136,20 +136,10 @@ class StateExport:
 
     # --- one line for a server
 
-    def _state_line(self, name: str, saved: Saved) -> Line:
-        line: Line = {"kind": self._kind, "name": name, "version": saved.version}
-        assert saved.state is not None
-        with suppress(DecodeError, TypeError, ValueError):  # it is damaged
-            fields = {field: value for field, value in readable_state(saved.state).items() if not is_internal(field)}
-            line["state"] = shown(fields | ReadableRows(saved.state).summaries())
-            if encode(line["state"]) == saved.state:
-                return line
-        return line | {"encoded": b64encode(saved.state).decode()}
-
     async def _overview(self, name: str, saved: Saved, letters_count: int) -> Line:
         if saved.state is None:
             return {"kind": self._kind, "name": name, "state": None, "messages": letters_count, "omitted": "mail"}
-        line, entries = self._state_line(name, saved), _entries(saved)
+        line, entries = state_line(self._kind, name, saved), _entries(saved)
         readable, life = ReadableRows(saved.state), _life_with_rows(entries)
         omitted = ["rows"] * bool(readable.attributes) + ["mail"] * bool(letters_count)
         if readable.attributes and self._rows is not None and "state" in line:
@@ -180,7 +170,7 @@ class StateExport:
                 if size_bytes > INLINE_BYTES_MAX:
                     return None
             if (await self._load(name)).revision == saved.revision:
-                line = self._state_line(name, saved) | {"encoded_rows": _encoded([[*row] for row in rows])}
+                line = state_line(self._kind, name, saved) | {"encoded_rows": _encoded([[*row] for row in rows])}
                 return line | readable_jobs(jobs_with_rows(saved.state, rows))
         return None
 
@@ -207,7 +197,7 @@ class StateExport:
 
     async def _lines(self, name: str, saved: Saved, counts: dict[str, int]) -> AsyncIterator[Line]:
         if saved.state is not None:
-            yield self._state_line(name, saved) | {"continued": True}
+            yield state_line(self._kind, name, saved) | {"continued": True}
             async for line in self._row_lines(name, saved, counts):
                 yield line
         async for letter in self._letters(name):
@@ -234,6 +224,18 @@ class StateExport:
                 size_bytes += len(row.value)
         if internal:
             yield {"encoded_rows": _encoded(internal)}
+
+
+def state_line(kind: str, name: str, saved: Saved) -> Line:
+    """Return the line of a state, with its exact form in "encoded" unless the JSON has all of it."""
+    line: Line = {"kind": kind, "name": name, "version": saved.version}
+    assert saved.state is not None
+    with suppress(DecodeError, TypeError, ValueError):  # it is damaged
+        fields = {field: value for field, value in readable_state(saved.state).items() if not is_internal(field)}
+        line["state"] = shown(fields | ReadableRows(saved.state).summaries())
+        if encode(line["state"]) == saved.state:
+            return line
+    return line | {"encoded": b64encode(saved.state).decode()}
 
 
 def _entries(saved: Saved) -> dict[str, Any]:

@@ -22,6 +22,7 @@ from uuid import uuid4
 
 from zmqcluster.commands.command import DONE, FAILED, print_remark
 from zmqcluster.commands.export_file import ExportedLetter, ExportedState, Row, read_export
+from zmqcluster.commands.import_withdrawal import ImportWithdrawal
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.readable_state import readable_state
@@ -114,6 +115,7 @@ class StateImport:
         self._store = store
         self._rows = rows
         self._writer = f"import {uuid4()}"
+        self._indexes = ImportWithdrawal(rows)
         self._numbers = count(1)
         self._batch: dict[Key, Server] = {}
         self._rows_count = self._size_bytes = 0  # of the next transaction
@@ -125,6 +127,7 @@ class StateImport:
         if progress.state is None:
             await self._check_receivers(letters)
             await self._save_servers(servers)
+            await self._indexes.finish()
             print_remark("1 state saved" if states_count == 1 else f"{states_count} states saved")
         else:
             noted: Any = decode(progress.state)
@@ -203,8 +206,14 @@ class StateImport:
         return RowChange.of(change, RowWrites(next(self._numbers), server.life, written=server.rows))
 
     async def _save(self, changes: list[Change]) -> None:
-        answers = await self._store.save(changes)
+        kinds = {change.key.kind for change in changes}
+        await self._indexes.withdraw(kinds)
+        try:
+            answers = await self._store.save(changes)
+        finally:
+            await self._indexes.withdraw(kinds)
         if refused := [change for change, is_saved in zip(changes, answers, strict=True) if not is_saved]:
+            await self._indexes.finish()
             raise Refused(f"{len(refused)} states are in use, such as {refused[0].key.name!r}. {REPEAT}")
 
     # --- mail

@@ -1,0 +1,114 @@
+"""``find``: print the saved states that an index finds, as ``Index.find`` does. It needs no class of the program.
+
+$ python -m zmqcluster find orders by_status open --store shop.db
+{"kind": "orders", "name": "1001", "version": 1, "state": {"customer": "ada", "status": "open"}}
+
+Each page is read together with the catalog, so the output is complete, or the command fails.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
+from zmqcluster.commands.command import DONE, Command, Options, non_negative_int, print_remark, to_json, utf_8_text
+from zmqcluster.commands.index_values import parse_value
+from zmqcluster.commands.indexes import listed_in, require_indexes
+from zmqcluster.commands.state_export import state_line
+from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition
+from zmqcluster.otp.durable.indexes.query import Query
+from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
+from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
+from zmqcluster.stores.store import Store
+
+__all__ = ["FIND"]
+
+PAGE_HITS = 250
+
+
+def _configure(options: argparse.ArgumentParser) -> None:
+    options.add_argument("kind", type=utf_8_text, help='durable="KIND" of the class')
+    options.add_argument("index", type=utf_8_text, help="name of the Index in the class")
+    options.add_argument("values", nargs="*", default=[], type=utf_8_text, help="values of its first attributes")
+    options.add_argument("--start", metavar="VALUE", type=utf_8_text, help="the next attribute is at least this")
+    options.add_argument("--stop", metavar="VALUE", type=utf_8_text, help="the next attribute is less than this")
+    options.add_argument("--reverse", action="store_true", help="begin with the highest")
+    options.add_argument("--limit", type=non_negative_int, help="print at most so many states")
+    options.add_argument("--after", metavar="CURSOR", help="continue where --limit has stopped")
+    options.add_argument("--count", action="store_true", help="print only the number of states")
+    add_store(options)
+
+
+def _perform(options: Options) -> int:
+    check_kind(options.kind)
+    if options.count and (options.limit is not None or options.after):
+        raise ConfigError("--count counts all states that match: leave out --limit and --after")
+    try:
+        return run_with_store(_find, options, only_reads=True)
+    except UsageError as error:  # here it is a wrong argument
+        raise ConfigError(str(error)) from None
+
+
+async def _find(any_store: Store, options: Options) -> int:
+    store = await require_indexes(any_store)
+    catalog = Catalog.of(await read_catalog(store, options.kind))
+    query = _query_of(options, listed_in(catalog, options.kind, options.index).definition)
+    for others, problem in query.misfits.items():
+        async with aclosing(_hits(store, query, others)) as hits:
+            if await anext(hits, None) is not None:
+                raise ConfigError(problem)
+    if options.count:
+        text, count = await store.count_index(query.range)
+        query.check(text)
+        print(count)
+    else:
+        await _print_hits(store, query, options)
+    return DONE
+
+
+def _query_of(options: Options, definition: Definition) -> Query:
+    def parsed(position: int, text: str | None) -> object:
+        attributes = definition["attributes"]  # the query refuses a value too many
+        return text if text is None or position >= len(attributes) else parse_value(text, *attributes[position])
+
+    values = [parsed(*each) for each in enumerate(options.values)]
+    start, stop = parsed(len(values), options.start), parsed(len(values), options.stop)
+    return Query(options.kind, options.index, definition, values, start, stop)
+
+
+async def _print_hits(store: IndexStore, query: Query, options: Options) -> None:
+    position, printed_count = query.position_of(options.after) if options.after else None, 0
+    count_max = PAGE_HITS if options.limit is None else min(PAGE_HITS, options.limit + 1)
+    wanted = query.range._replace(count_max=count_max, is_reversed=options.reverse, after=position)
+    async with aclosing(_hits(store, query, wanted)) as hits:
+        async for key, name, saved in hits:
+            if printed_count == options.limit:
+                advice = "" if position is None else f": continue with --after={query.cursor_after(*position)}"
+                print_remark(f"zmqcluster: more states match{advice}")
+                return
+            line = state_line(options.kind, name, saved)
+            if line.pop("encoded", None) is not None:  # it has the secrets; an import refuses the line without it
+                line["omitted"] = "exact form"
+            print(to_json(line))
+            position, printed_count = (key, name), printed_count + 1
+    if not printed_count:
+        print_remark("zmqcluster: no saved state matches")
+
+
+async def _hits(store: IndexStore, query: Query, wanted: IndexRange) -> AsyncGenerator[Hit]:
+    """Raises IndexNotReady, also after some hits."""
+    while True:
+        catalog, (hits, may_have_more) = await store.read_index(wanted)
+        query.check(catalog)
+        for hit in hits:
+            if hit.saved.state is not None:  # else it was deleted with SQL
+                yield hit
+        if not may_have_more:
+            return
+        wanted = wanted._replace(after=(hits[-1].key, hits[-1].name))
+
+
+FIND = Command("find saved states by an index", _configure, _perform)
