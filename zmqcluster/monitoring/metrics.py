@@ -30,6 +30,7 @@ from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, STATE_WRITER, THREA
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.durable.indexes.catalog import Catalog
+from zmqcluster.otp.durable.retention.retained_kind import RETAINED
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.supervision.restart_intensity import RESTARTS
@@ -225,6 +226,11 @@ def _per_kind(name: str, help: str, read: Callable[[Waker], int | None]) -> Metr
     return Metric(name, _kind(name), ("kind",), help, samples)
 
 
+def _expired_workers(node: Node) -> Iterable[Sample]:
+    kinds = node.scheduler.node_local.get(RETAINED, {}).copy()
+    return [Sample((kind,), kinds[kind].forgotten_count) for kind in sorted(kinds)]
+
+
 # --- jobs
 
 
@@ -418,6 +424,13 @@ METRICS: tuple[Metric, ...] = (
         ("kind",),
         "Share of the saved states that the running backfill has read.",
         _backfill_shares,
+    ),
+    Metric(
+        "zmqcluster_workers_expired_total",
+        "counter",
+        ("kind",),
+        "States that this node has deleted because of forget_after_s.",
+        _expired_workers,
     ),
     Metric("zmqcluster_jobs_running", "gauge", ("kind",), "Jobs that run on this node.", _running_jobs),
     Metric("zmqcluster_jobs_queued", "gauge", (), "Jobs that wait for a place on this node.", _queued_jobs),

@@ -99,6 +99,7 @@ class GenServer(Starter):
     mailbox_policy: ClassVar[str] = "drop_new"  # what a full mailbox does; or "drop_old", "refuse"
     hibernate_after_s: ClassVar[float | None] = None  # idle time after which the memory of the mailbox is freed
     max_delivery_attempts: ClassVar[int] = 10  # for a message of ``on_commit`` or ``enqueue``: about nine minutes
+    forget_after_s: ClassVar[float | None] = None  # a durable state that has not changed for this long is deleted
 
     _dest: Destination
     _behaviour: ClassVar[Behaviour | None] = None
@@ -131,6 +132,8 @@ class GenServer(Starter):
         """Return the class's table of handlers for the core. It is built at the first start."""
         if cls._behaviour is None:
             check_settings(cls, GenServer)
+            if cls._durable is None and cls.forget_after_s is not None:
+                _log.warning("%s is not durable, so its forget_after_s forgets nothing", cls.__qualname__)
             if cls._durable is not None and (type(count := cls.max_delivery_attempts) is not int or count < 1):
                 raise ConfigError(f"{cls.__qualname__}.max_delivery_attempts is an int of at least 1, not {count!r}")
             if cls._has_jobs and cls._durable is None:
@@ -195,6 +198,10 @@ class GenServer(Starter):
     def _may_sleep(self) -> bool:
         """Whether an idle durable server may stop until its next call; false while it has letters, jobs or events."""
         return not self._saved.is_busy
+
+    def _handles_undelivered(self) -> bool:
+        """Whether a letter that returns would reach a handler."""
+        return type(self).handle_undelivered is not GenServer.handle_undelivered
 
     def _handles_info(self) -> bool:
         """Whether an alarm would reach a handler."""

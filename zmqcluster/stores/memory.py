@@ -9,7 +9,7 @@ from itertools import compress
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.memory_tables import EntryTable, MailTable, RowTable, page_of
 from zmqcluster.stores.row_store import InboxRange, IndexedChange, Letter, Page, RowChange, RowRange, Stage, StoredRow
-from zmqcluster.stores.sql_rows import FORGET_STEP
+from zmqcluster.stores.sql_rows import FORGET_STEP, TOMBSTONE_MS
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["MemoryStore"]
@@ -29,6 +29,8 @@ class MemoryStore:
         self.present_stage = Stage.UPGRADED
         self.commits_count = 0
         self._numbers: dict[Key, tuple[str, int]] = {}  # the writer and the number of the last RowChange
+        self._tombstones: dict[Key, float] = {}  # with the time of the event loop; the oldest is the first
+        self._first_revision = 0  # above that of each removed tombstone, so that no stale instance knows it
         self._delay_s = delay_s
         self._watchers: list[asyncio.Future[None]] = []
 
@@ -212,16 +214,28 @@ class MemoryStore:
                 return True
             if not self._save_rows(change):
                 return False
-        revision = revision + (FORGET_STEP if change.state is None else 1) if revision else change.loaded + 1
+        step = FORGET_STEP if change.state is None else 1
+        revision = revision + step if revision else (change.loaded or self._first_revision) + 1
+        self._tombstones.pop(change.key, None)
         self.rows[change.key] = (change.writer, Saved(revision, change.version, change.state))
         if change.state is None:
             self.entry_table.remove(change.key)
+            self._add_tombstone(change.key)
         elif isinstance(change, IndexedChange) and change.entries:
             self.entry_table.write(change.key, change.entries)
         self.alarms.pop(change.key, None)
         if change.wake_ms is not None:
             self.alarms[change.key] = change.wake_ms
         return True
+
+    def _add_tombstone(self, key: Key) -> None:
+        """A deletion removes the old tombstones, as in sql_rows.py."""
+        now_s = self._tombstones[key] = asyncio.get_running_loop().time()
+        while self._tombstones[oldest := next(iter(self._tombstones))] < now_s - TOMBSTONE_MS / 1000:
+            del self._tombstones[oldest]
+            if oldest in self.rows and self.rows[oldest][1].state is None:
+                self._first_revision = max(self._first_revision, self.rows.pop(oldest)[1].revision)
+                self._numbers.pop(oldest, None)
 
     def _is_repeated(self, change: RowChange) -> bool:
         writer, number = self._numbers.get(change.key, ("", 0))

@@ -24,6 +24,7 @@ __all__ = [
     "PART_BYTES_MAX",
     "REVISION_BITS",
     "SMALL_STATE_BYTES",
+    "TOMBSTONE_MS",
     "SqlRow",
     "expired_tombstones",
     "now_ms",

@@ -38,7 +38,10 @@ S = TypeVar("S", bound=GenServer)
 
 SHARDS_MAX = 65_536  # every node has a record and a name of each shard
 WOKEN_MAX = 1_000  # workers that the waker starts at the same time
-CLASS_SETTINGS = ("sleep_after_s", "once_window_s", "version", "mailbox_bound", "mailbox_policy", "hibernate_after_s")
+CLASS_SETTINGS = (
+    *("sleep_after_s", "forget_after_s", "once_window_s", "version"),
+    *("mailbox_bound", "mailbox_policy", "hibernate_after_s"),
+)
 
 
 class Workers(HandleSource, Generic[S]):

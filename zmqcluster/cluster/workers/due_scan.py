@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Callable
 from contextlib import suppress
 
 from zmqcluster.cluster.workers.directory import directory_of
@@ -20,6 +21,7 @@ from zmqcluster.core import LocalMessage, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.retention.backfill import DeadlineBackfill
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import monitor, receive, register
@@ -53,11 +55,16 @@ class DueScan:
         self._is_watching = False  # whether a StoreChanged will come
         self._draining: set[Pid] = set()  # due workers of this node's shards that still run on their former node
         self._awake: list[str] = []  # the workers in this node's shards that were awake and due at the last scan
+        self._deadlines: DeadlineBackfill | None = None
+        if waker.starter is not None and (fields := waker.starter.server._durable).forget_after_s is not None:
+            self._deadlines = DeadlineBackfill(fields, self._own_sleepers)
 
     async def run(self) -> None:
         register(f"zmqcluster.due_scan:{self._waker.kind}")
         scheduler, me, now_s = self._scheduler, current_pid(), self._writer.now_s
         self._directory.on_new_keys = lambda: scheduler.deliver(me, NewKeys()) if scheduler.is_alive(me) else None
+        if self._deadlines is not None:
+            self._deadlines.begin()
         scanned_s = now_s()
         next_s, soon_s = scanned_s + SCAN_S, scanned_s + GATHER_S if self._directory.shards_count else math.inf
         while True:
@@ -102,6 +109,8 @@ class DueScan:
         self._waker.begin_scan(is_periodic=is_periodic)
         try:
             await self._wake_due(self._writer.clock.unix_ms_after(0.0 if is_periodic else SCAN_S))
+            if is_periodic and self._deadlines is not None:
+                await self._deadlines.on_scan()
             if is_periodic and not getattr(self._writer.store, "is_in_cluster", False):
                 await self._clusters.look()
             self._is_store_lost = False
@@ -109,6 +118,10 @@ class DueScan:
             if not self._is_store_lost:
                 log.warning("Workers of %r: alarms may ring late: %s", self._waker.kind, problem)
             self._is_store_lost = True
+
+    def _own_sleepers(self) -> Callable[[str], bool]:
+        is_own = self._waker.ownership()
+        return lambda key: is_own(key) and self._directory.layout.find(key) is None
 
     async def _wake_due(self, until_ms: int) -> None:
         waker, servers, me = self._waker, awake_servers(self._waker.kind), self._scheduler.node

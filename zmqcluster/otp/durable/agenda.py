@@ -65,6 +65,11 @@ class Feature:
         """Whether it keeps the server awake."""
         return False
 
+    @property
+    def keeps_state(self) -> bool:
+        """Whether it has something that ``forget_after_s`` must not delete. It is asked again within a day."""
+        return False
+
     def begin(self) -> None:
         """``init`` has returned. A feature that is made later does not get this call."""
 

@@ -90,6 +90,18 @@ def _is_class_variable(hint: Any) -> bool:
     return hint is ClassVar or get_origin(hint) is ClassVar
 
 
+def _forget_after_s(cls: type[Any], names: tuple[str, ...]) -> float | None:
+    """Return the setting. A class of an earlier release may have a field of this name, which deletes nothing."""
+    if "forget_after_s" in names:
+        text = "%s.forget_after_s is a saved attribute, so nothing is forgotten. The setting is `forget_after_s = ...`"
+        log.warning(text + ", without an annotation or with ClassVar", cls.__qualname__)
+        return None
+    period_s: float | None = getattr(cls, "forget_after_s", None)
+    if period_s is not None and not (is_duration(period_s) and period_s > 0):
+        raise ConfigError(f"{cls.__qualname__}.forget_after_s is None or a number of seconds above 0, not {period_s!r}")
+    return period_s
+
+
 def _has_extensions(state: bytes) -> bool:
     """Whether the state may have more than numbers, texts, lists and dicts."""
     return b"\xc7" in state or b"\xc9" in state
@@ -107,7 +119,7 @@ class DurableFields:
     __slots__ = (
         *("cls", "defaults", "encode", "factories", "first_state", "has_init", "has_mutable_defaults", "has_warned"),
         *("collections", "has_jobs", "kind", "names", "names_set", "reported_names", "sleep_after_s", "version"),
-        *("indexed_names", "indexes"),
+        *("forget_after_s", "indexed_names", "indexes"),
     )
 
     def __init__(
@@ -128,6 +140,7 @@ class DurableFields:
         self.has_jobs: bool = getattr(cls, "_has_jobs", False)
         self.version: int = getattr(cls, "version", 1)
         self.sleep_after_s: float | None = getattr(cls, "sleep_after_s", None)
+        self.forget_after_s = _forget_after_s(cls, (*names, *collections))
         self.defaults, self.factories = take_defaults(cls, names)
         self.has_mutable_defaults = any(type(value) not in IMMUTABLE for value in self.defaults.values())
         self.first_state = self._encoded_defaults() if len(self.defaults) == len(names) else b""

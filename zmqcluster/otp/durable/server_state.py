@@ -29,8 +29,8 @@ from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.durable.agenda import AgendaDue, Feature
 from zmqcluster.otp.durable.alarm_timers import Alarms
 from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.due_times import ALARMS, MARKS, REPEATS, RETRIES
 from zmqcluster.otp.durable.expiry.start_gate import start_gate
+from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, MARKS, REPEATS, RETRIES, next_wake_ms
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.indexes.server_entries import (
     assume_entries,
@@ -43,6 +43,7 @@ from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.otp.durable.retention.retention import Retention
 from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.saved_state import Forgotten, SavedState
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
@@ -61,6 +62,7 @@ __all__ = [
 FEATURES: dict[str, Callable[[SavedState], Feature]] = {
     **dict.fromkeys((ALARMS, REPEATS, RETRIES[ALARMS], MARKS[ALARMS]), Alarms),
     JOBS: ServerJobs,
+    DEADLINE: Retention,
 }
 
 # Exit reasons with which a cluster supervisor stops an instance that has, or may have, a duplicate. It must not drain.
@@ -94,7 +96,8 @@ async def load_state(server: Any, name: Any) -> None:
         cls = type(server).__name__
         raise UsageError(f"the state of {cls} is saved under its name: write {cls}.start(name=...), not name={name!r}")
     fields, writer, load = server._durable, current_writer(), StateLoad()
-    state = server._saved = ServerState(fields, new_pair(Key, fields.kind, key), writer)
+    state_class = ServerState if fields.forget_after_s is None else ExpiringState
+    state = server._saved = state_class(fields, new_pair(Key, fields.kind, key), writer)
     start_gate(writer).load(state.store_key, load)
     await load.promise
     state.restore(server, load.saved)
@@ -107,7 +110,8 @@ def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], No
     if register is not None:
         register(pid)
     writer, key, saved, asked_s = loaded
-    state = server._saved = ServerState(server._durable, key, writer)
+    state_class = ServerState if server._durable.forget_after_s is None else ExpiringState
+    state = server._saved = state_class(server._durable, key, writer)
     state.confirmed_s = asked_s
     state.restore(server, saved)
 
@@ -253,6 +257,24 @@ class ServerState(SavedState):
             self.writer.refused[self.store_key] = self
         self.writer.remove(self)
         exit_first(self.writer.pid, self.pid, reason)
+
+
+class ExpiringState(ServerState):
+    """The state of a class with ``forget_after_s``. Each change carries its deadline; other classes pay nothing."""
+
+    __slots__ = ()
+
+    def begin(self, server: Any) -> None:
+        self.feature(Retention)
+        super().begin(server)
+
+    def take_state(self, server: Any) -> None:
+        if self.has_changed(server):
+            self.feature(Retention).begin_period()
+            super().take_state(server)
+
+    def next_wake_ms(self) -> int | None:
+        return next_wake_ms(self.extra_fields)
 
 
 # --- around the user's handlers: see native/process/durable_server.pxi

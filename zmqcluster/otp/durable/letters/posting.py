@@ -14,7 +14,7 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key
 
-__all__ = ["new_body", "new_letter", "post", "post_body"]
+__all__ = ["CLOCK", "new_body", "new_letter", "post", "post_body"]
 
 CLOCK = "zc.clock"  # entry of the state: [Unix time in ms, letters sent]
 
