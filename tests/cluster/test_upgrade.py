@@ -390,3 +390,11 @@ def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
             assert sorted(reply for (each, _), reply in site.replies.items() if each == key) == [*range(1, total + 1)]
 
     site.run(main)
+
+
+@needs_release
+@pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
+def test_a_rollback_clears_the_deadline_of_forget_after_s_and_an_upgrade_sets_it_again(site: Site) -> None:
+    for python, step, states_count in ((NEW, "add", 1), (OLD, "until not due", 1), (NEW, "until forgotten", 0)):
+        command = [python, "-c", "from tests.support.expiring_node import run; run()", site.store, step]
+        assert int(subprocess.check_output(command, cwd=site.folder, timeout=WITHIN_S)) == states_count

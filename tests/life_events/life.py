@@ -16,7 +16,10 @@ from tests.life_events.owner import define_owner
 from tests.life_events.promises import Outcome
 from tests.life_events.row import Release, Row
 from zmqcluster.__main__ import main
+from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS
+from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.sqlite import SqliteStore
+from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation, VirtualLoop
 
 T = TypeVar("T")
@@ -30,6 +33,10 @@ LATE_S = 5.5  # the work of a sleeping worker may begin 5 s late
 SOME_DAY_MS = 100 * 365 * 86_400_000
 # A silent node is down after 2 s, as by default. Heartbeats and digests are rarer, or they would take most of the time.
 TIMING = replace(zc.Timing.of(500, beats_lost=3, delay_ms=500), tick_ms=250, round_trip_ms=2_000)
+
+
+def has_only_deadline(state: bytes | None) -> bool:
+    return bool(entry_of(state, DEADLINE)) and not (entry_of(state, ALARMS) or entry_of(state, TIMEOUTS))
 
 
 @dataclass
@@ -105,7 +112,8 @@ class Life(ExitStack):
         """Return the workers that the store would wake some day, and all letters, also parked ones."""
 
         async def query() -> list[object]:
-            due = [(kind, key) for kind in self.kinds async for key in self.store.due(kind, SOME_DAY_MS)]
+            due = [Key(kind, key) for kind in self.kinds async for key in self.store.due(kind, SOME_DAY_MS)]
+            due = [key for key in due if not has_only_deadline((await self.store.load([key]))[0].state)]
             return [*due, *[letter async for letter in self.store.letters()]]
 
         return self.ask(query, on=self.cluster.running[0])

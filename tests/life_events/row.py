@@ -52,6 +52,9 @@ class Row(ABC):
         """Return ``Outcome.seen``, when all is over."""
         return self.seen
 
+    def check_afterwards(self) -> None:  # noqa: B027
+        """Assert what follows the outcome, if anything does."""
+
     async def record(self, answer: Awaitable[object]) -> None:
         """Add a result to ``seen``, or the class of the error."""
         try:

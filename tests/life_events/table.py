@@ -24,3 +24,4 @@ def check_cell(row: type[Row], event: Event, shards: int | None, folder: Path) -
         event(life)
         outcome = life.end()
         assert outcome == promised, f"{outcome}, but promised is {promised}\n{life.runs}"
+        life.row.check_afterwards()
