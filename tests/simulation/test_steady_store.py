@@ -25,6 +25,7 @@ class Order(zc.GenServer, durable="steady orders"):
     sleep_after_s = 1
     status: str = "open"
     events: zc.Log[str]
+    by_status = zc.Index("status")
 
     @zc.call
     def place(self) -> None:
@@ -98,7 +99,7 @@ def test_a_year_of_steady_work_leaves_a_store_that_has_stopped_growing() -> None
     run(main, store=store)
     for name in weeks[0]:
         assert max(each[name] for each in weeks[20:]) <= max(each[name] for each in weeks[:20]), name
-    assert weeks[-1]["states"] >= 4 * 3
+    assert weeks[-1]["states"] > weeks[-1]["entries"] >= 4 * 3
 
 
 def test_no_table_of_sqlite_keeps_anything_of_earlier_workers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

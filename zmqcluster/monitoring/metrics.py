@@ -30,8 +30,8 @@ from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, STATE_WRITER, THREA
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.durable.indexes.catalog import Catalog
-from zmqcluster.otp.durable.retention.retained_kind import RETAINED
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
+from zmqcluster.otp.durable.retention.retained_kind import RETAINED
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.supervision.restart_intensity import RESTARTS
 from zmqcluster.protocol.replication.replicated_map import ReplicatedMap

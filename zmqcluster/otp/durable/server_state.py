@@ -29,8 +29,8 @@ from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.durable.agenda import AgendaDue, Feature
 from zmqcluster.otp.durable.alarm_timers import Alarms
 from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, MARKS, REPEATS, RETRIES, next_wake_ms
+from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.indexes.server_entries import (
     assume_entries,
