@@ -3,9 +3,19 @@
 from __future__ import annotations
 
 from benchmarks.contender import serve
-from benchmarks.plan import GROWTH, MEASURES
+from benchmarks.plan import GROWTH, MEASURES, STORES
 
+INDEX_GOALS = {
+    "backfill_memory": 1.5,
+    "backfill_share": 0.5,
+    "find_growth": 2.0,
+    "find_plain": 5.0,
+    "moved": 1.0,
+    "unmoved": 1.1,
+    "unused": 1.05,  # nothing, but for the noise between two runs
+}
 GOALS = {
+    **{f"index.{name}_{store}": goal for name, goal in INDEX_GOALS.items() for store in STORES},
     **{name: 1.5 for names in GROWTH.values() for name in names},
     "collector.cpu": 1.1,
     "collector.memory": 1.5,

@@ -190,6 +190,20 @@ MEASURES += [  # plain: a loop that commits the same rows; changes: 1,000 worker
     Measure("commit.lone_send_postgres", TIME, "x", ("goal",), needs="initdb"),
 ]
 
+STORES = {"sqlite": "", "postgres": "initdb"}  # with what each needs
+
+for store, needs in STORES.items():
+    finds = (f"index.find_growth_{store}", f"index.find_plain_{store}")
+    MEASURES += [
+        Measure(f"index.unmoved_{store}", TIME, "x", ("goal",), needs=needs),
+        Measure(f"index.moved_{store}", TIME, "x", ("goal",), needs=needs),
+        Measure(f"index.unused_{store}", TIME, "x", ("goal",), needs=needs, row_s=10.0),
+        Measure(f"index.backfill_rate_{store}", RATE, "states/s", MACHINE, needs=needs),
+        Measure(f"index.backfill_share_{store}", RATE, "x", ("goal",), needs=needs),
+        Measure(f"index.backfill_memory_{store}", SIZE, "x", ("goal",), needs=needs),
+        Measure(f"index.find_{store}", TIME, "x", ("goal",), names=finds, needs=needs, row_s=120.0),  # with the filling
+    ]
+
 MEASURES += [  # durable: the row durable.takeover_ms, measured again beside this one
     Measure("jobs.three_steps_postgres", RATE, "jobs/s", ("dbos",), needs="initdb"),
     Measure("jobs.takeover_ms", TIME, "ms", ("durable",), row_s=15.0, like="durable"),
@@ -277,6 +291,8 @@ FLOORS: dict[tuple[str, str], float] = {
     ("commit.transfers_2_sqlite", "changes"): 0.25,
     ("commit.transfers_2_postgres", "changes"): 0.25,
     ("commit.transfers_2_postgres", "dbos"): 15,
+    ("index.backfill_rate_sqlite", "queue_calls"): 0.09,
+    ("index.backfill_rate_postgres", "queue_calls"): 0.09,
     ("jobs.three_steps_postgres", "dbos"): 25,
     ("jobs.takeover_ms", "durable"): 2,
     ("detect.kill9_ms", "beam"): 4,

@@ -81,6 +81,7 @@ MODULES = {
     ("commit", "plain"): "benchmarks.commit_plain",
     ("commit", "changes"): "benchmarks.commit_changes",
     ("commit", "dbos"): "benchmarks.commit_dbos",
+    ("index", OURS): "benchmarks.index_ours",
     ("jobs", OURS): "benchmarks.jobs_ours",
     ("jobs", "dbos"): "benchmarks.jobs_dbos",
     ("jobs", "durable"): "benchmarks.durable_ours",
@@ -336,6 +337,7 @@ def prepare_beam(folder: Path, timeout_s: float) -> str | None:
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.run", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--only", default="", help="measure only what begins with this; nothing is written")
+    parser.add_argument("--record", action="store_true", help="with --only: write these rows, and keep the others")
     parser.add_argument("--rounds", type=int, help=f"of each row; by default {ROUNDS_COUNT}, of slow rows fewer")
     parser.add_argument("--check", action="store_true", help="exit 1 where a floor does not hold")
     parser.add_argument("--against", type=Path, metavar="FOLDER", help="compare with another, built checkout alone")
@@ -373,10 +375,18 @@ def measure_with(options: argparse.Namespace, measures: list[Measure], beam_fold
     print(summary)
     if summary.failed:
         return 1
-    if os.environ.get("BENCH_QUICK") != "1" and not options.only and options.against is None:
+    if os.environ.get("BENCH_QUICK") != "1" and (options.record or not options.only) and options.against is None:
+        rows = with_recorded(rows) if options.only else rows
         OUTPUT.write_text(json.dumps(rows, indent=1) + "\n", encoding="utf-8")
         print(f"written to {OUTPUT.relative_to(Path.cwd()) if OUTPUT.is_relative_to(Path.cwd()) else OUTPUT}")
     return 1 if options.check and summary.missed else 0
+
+
+def with_recorded(rows: list[Row]) -> list[Row]:
+    """Return these rows and the recorded ones of all other figures, in the order of the plan."""
+    measured = {row["name"] for row in rows}
+    rows = rows + [row for row in json.loads(OUTPUT.read_text(encoding="utf-8")) if row["name"] not in measured]
+    return [row for each in MEASURES for name in each.figures() for row in rows if row["name"] == name]
 
 
 def measure_all(
