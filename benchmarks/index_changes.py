@@ -22,7 +22,7 @@ from zmqcluster.stores.open_store import open_store
 
 Call = Callable[[int], Awaitable[object]]
 
-TURNS_COUNT = 7
+TURNS_COUNT = scaled(7_000) // 1_000 or 1
 
 
 class OrderWithTable(UnindexedOrder, durable="benchmark orders with tables"):

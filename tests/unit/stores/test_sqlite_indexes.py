@@ -73,6 +73,21 @@ def test_entries_add_two_statements_to_a_batch(tmp_path: Path) -> None:
     using(tmp_path / "s.db", main)
 
 
+def test_large_state_is_of_the_same_commit_as_its_entry(tmp_path: Path) -> None:
+    def change_before_loading(statement: str) -> None:
+        if "json_each" in statement:
+            with closing(sqlite3.connect(tmp_path / "s.db", isolation_level=None)) as other:
+                other.execute("UPDATE zmqcluster_state SET state = x'00'")
+
+    async def main(store: SqliteStore) -> None:
+        await store.save([indexed(at(b"k"), state=bytes(5_000))])
+        store._reader().set_trace_callback(change_before_loading)
+        for expected in (bytes(5_000), b"\0"):
+            assert (await store.read_index(WHOLE))[1].items[0].saved.state == expected
+
+    using(tmp_path / "s.db", main)
+
+
 def test_late_deletion_keeps_the_entries_of_the_next_life(tmp_path: Path) -> None:
     async def main(store: SqliteStore) -> None:
         await store.save([indexed(at(b"old"))])

@@ -1,4 +1,4 @@
-"""Queries for index entries and catalogs, for SQLite. The caller has begun a transaction, so that they see one commit.
+"""Queries for index entries and catalogs, for SQLite. One that loads states sees a single commit.
 
 Both are rows with ``life = 0``. That is a literal in each statement, because the database index is partial. Results are
 JSON, as in batches.py, and have the small states. Larger ones are loaded once it is known where the page ends.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from binascii import unhexlify
 from typing import Any
 
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange
@@ -32,6 +33,7 @@ __all__ = [
 ]
 
 Row = list[Any]  # a name, the columns of SAVED, and one more
+_new = tuple.__new__  # faster than the constructor of a NamedTuple
 
 ORPHANS_COUNT = 500  # in a page
 
@@ -97,11 +99,16 @@ def catalogs(database: sqlite3.Connection, kinds: list[str] | None) -> dict[str,
 
 
 def read_index(database: sqlite3.Connection, wanted: IndexRange) -> tuple[str | None, Page[Hit]]:
-    """See ``IndexStore.read_index``."""
+    """See ``IndexStore.read_index``. Without large states it is one statement, which needs no transaction."""
     catalog, found = database.execute(FIND_REVERSED if wanted.is_reversed else FIND, _values_of(wanted)).fetchone()
     rows, may_have_more = _page_of(json.loads(found), wanted.count_max)
-    states = _states_of(database, wanted.kind, rows)
-    hits = [Hit(bytes.fromhex(row[-1]), row[0], saved) for row, saved in zip(rows, states, strict=True)]
+    large = _large_keys(wanted.kind, rows)
+    if large and not database.in_transaction:
+        with database:
+            database.execute("BEGIN")
+            return read_index(database, wanted)
+    states = _states_of(database, rows, large)
+    hits = [_new(Hit, (unhexlify(row[-1]), row[0], saved)) for row, saved in zip(rows, states, strict=True)]
     return _text_of(catalog), Page(hits, may_have_more)
 
 
@@ -112,14 +119,14 @@ def count_index(database: sqlite3.Connection, wanted: IndexRange, count_max: int
 
 
 def scan_states(database: sqlite3.Connection, kind: str, after: str, count_max: int) -> Page[IndexedState]:
-    """See ``IndexStore.scan_states``."""
+    """See ``IndexStore.scan_states``. Call it in a transaction."""
     (found,) = database.execute(SCAN, (kind, after, count_max)).fetchone()
     rows, may_have_more = _page_of(json.loads(found), count_max)
     return Page(_indexed_states_of(database, kind, rows), may_have_more)
 
 
 def load_indexed(database: sqlite3.Connection, kind: str, names: list[str]) -> list[IndexedState]:
-    """See ``IndexStore.load_indexed``."""
+    """See ``IndexStore.load_indexed``. Call it in a transaction."""
     parts = read(database, LOAD, "(?, ?)", [(kind, name) for name in names])
     return [each for _, rows in parts for each in _indexed_states_of(database, kind, rows)]
 
@@ -152,7 +159,7 @@ def _values_of(wanted: IndexRange) -> dict[str, object]:
 
 
 def _text_of(stored: str | None) -> str | None:
-    return None if stored is None else bytes.fromhex(stored).decode(errors="replace")
+    return None if stored is None else unhexlify(stored).decode(errors="replace")
 
 
 def _page_of(rows: list[Row], count_max: int) -> tuple[list[Row], bool]:
@@ -164,24 +171,27 @@ def _page_of(rows: list[Row], count_max: int) -> tuple[list[Row], bool]:
     return rows, len(rows) == count_max
 
 
-def _states_of(database: sqlite3.Connection, kind: str, rows: list[Row]) -> list[Saved]:
-    large_keys = [Key(kind, name) for name, _, _, size_bytes, state, _ in rows if size_bytes and state is None]
-    large = iter(batches.load(database, large_keys))
+def _large_keys(kind: str, rows: list[Row]) -> list[Key]:
+    return [Key(kind, name) for name, _, _, size_bytes, state, _ in rows if size_bytes and state is None]
+
+
+def _states_of(database: sqlite3.Connection, rows: list[Row], large_keys: list[Key]) -> list[Saved]:
+    large = iter(batches.load(database, large_keys) if large_keys else ())
     return [
         next(large)
         if size_bytes and state is None
-        else tuple.__new__(Saved, (revision, version, None if state is None else bytes.fromhex(state)))
+        else _new(Saved, (revision, version, None if state is None else unhexlify(state)))
         for _, revision, version, size_bytes, state, _ in rows
     ]
 
 
 def _indexed_states_of(database: sqlite3.Connection, kind: str, rows: list[Row]) -> list[IndexedState]:
-    states = _states_of(database, kind, rows)
-    return [IndexedState(row[0], saved, _entries_of(row[-1])) for row, saved in zip(rows, states, strict=True)]
+    states = _states_of(database, rows, _large_keys(kind, rows))
+    return [_new(IndexedState, (row[0], saved, _entries_of(row[-1]))) for row, saved in zip(rows, states, strict=True)]
 
 
 def _entries_of(found: list[list[str]]) -> Entries:
     entries: dict[str, dict[bytes, bytes]] = {}
     for index_name, key, columns in found:
-        entries.setdefault(index_name, {})[bytes.fromhex(key)] = bytes.fromhex(columns)
+        entries.setdefault(index_name, {})[unhexlify(key)] = unhexlify(columns)
     return entries

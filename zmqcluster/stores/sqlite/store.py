@@ -172,7 +172,7 @@ class SqliteStore(SqlStore):
         return await self._run(lambda: index_reads.has_indexes(self._reader()))
 
     async def read_index(self, wanted: IndexRange) -> tuple[str | None, Page[Hit]]:
-        return await self._run(self._read, index_reads.read_index, wanted)
+        return await self._run(lambda: index_reads.read_index(self._reader(), wanted))
 
     async def count_index(self, wanted: IndexRange) -> tuple[str | None, int]:
         catalog, count = await self._run(lambda: index_reads.count_index(self._reader(), wanted, SHORT_COUNT))
