@@ -80,6 +80,15 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.rows.collection.VALUE_BYTES_MAX") / MIB,
             of("otp.durable.rows.table_keys.KEY_BYTES_MAX"),
         ],
+        "the key of an [index": [
+            of("otp.durable.indexes.index.ATTRIBUTES_MAX"),
+            of("otp.durable.indexes.keys.VALUE_BYTES_MAX"),
+        ],
+        "hits that `find`": [of("otp.durable.indexes.hits.PAGE_HITS"), of("stores.row_store.PAGE_BYTES_MAX") / MIB],
+        "states that the backfill": [
+            of("otp.durable.indexes.scan.PAGE_STATES"),
+            of("stores.row_store.PAGE_BYTES_MAX") / MIB,
+        ],
         "one transaction": [
             of("otp.durable.committer.ROWS_MAX"),
             of("otp.durable.committer.SAVED_BYTES_MAX") / MIB,

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import date
+from datetime import date, datetime
 from difflib import get_close_matches
 from enum import Enum
 from types import UnionType
 from typing import Any, Union
-from uuid import UUID
 from zlib import crc32
 
 from zmqcluster.errors import ConfigError, StateNotEncodable
@@ -31,6 +30,8 @@ NO_TYPES: tuple[object, ...] = (type(None), UnionType, Union)
 NO_COLUMNS = b"{}"
 ORDERED = "str, int, Decimal, bool, bytes, UUID, date, datetime, enums of these, tuples of these, and None"
 IN_JSON = "the types of an index, float, and lists and dicts of these"
+# Pydantic's classes that only stand for another type, by the end of their names: EmailStr, AwareDatetime, PastDate.
+STAND_INS: dict[str, type[Any]] = {"EmailStr": str, "Datetime": datetime, "Date": date}
 
 
 class IndexDefinition:
@@ -101,7 +102,8 @@ class IndexDefinition:
         for cls in self._classes_of(name, hints):
             for each in [type(member.value) for member in cls] if issubclass(cls, Enum) else [cls]:
                 if (known := type_name(each)) is not None:
-                    found.add(known)
+                    has_unknown_items = known == "tuple" and cls is not tuple  # a NamedTuple, or an enum
+                    found.update(TYPE_NAMES.values() if has_unknown_items else [known])
                 elif each not in NO_TYPES:
                     raise ConfigError(f"{self.place} cannot order {name!r} by {each.__qualname__}: it takes {ORDERED}")
         return sorted(set(TYPE_NAMES.values()) if found == {"tuple"} else found)
@@ -114,8 +116,8 @@ class IndexDefinition:
     def _classes_of(self, name: str, hints: Hints) -> list[type[Any]]:
         hint, scope = hints[name]
         found = [each for each in (*named_by(hint, scope), *_literal_types(hint)) if each not in NO_TYPES]
-        classes = [each for each in found if isinstance(each, type)]
-        if not classes or classes != found:
+        classes = [_type_of_values(each) for each in found if isinstance(each, type)]
+        if not classes or len(classes) < len(found):
             raise ConfigError(
                 f"{self.place} needs the type of {name!r}, and {hint!r} is not known when the class is defined: "
                 "define or import it before the class, also outside of `if TYPE_CHECKING`"
@@ -128,11 +130,22 @@ class IndexDefinition:
             self.entries_of(fields.defaults)
         except StateNotEncodable as error:
             raise ConfigError(f"the default of {error.path} does not fit: {error.problem}") from None
-        # A default such as datetime.now() differs from node to node, and they would never agree.
-        defaults = [each for each in map(fields.defaults.get, self.names) if not isinstance(each, date | UUID)]
+        defaults = [fields.defaults.get(name) for name in self.names]
+        for name, default in zip(self.names, defaults, strict=True):
+            if isinstance(default, datetime) and default.microsecond not in (0, datetime.max.microsecond):
+                raise ConfigError(
+                    f"{self.place} needs the same default of {name!r} on all nodes, and {default} looks like the time "
+                    "of the import: use None, whole seconds, or dataclasses.field(default_factory=zc.now)"
+                )
         sets_state = MACHINE_STATE in self.names and "Next" in mentioned_names(fields.cls, "code_change")
         version = fields.version if sets_state or may_change(fields.cls, "code_change", self.names) else 1
         return f"{version}-{crc32(json_of(defaults).encode()):08x}"
+
+
+def _type_of_values(cls: type[Any]) -> type[Any]:
+    if not cls.__module__.startswith("pydantic."):
+        return cls
+    return next((meant for end, meant in STAND_INS.items() if cls.__name__.endswith(end)), cls)
 
 
 def _literal_types(hint: object) -> Iterator[type[Any]]:

@@ -72,6 +72,9 @@ class Hits:
     if not TYPE_CHECKING:
 
         def __await__(self):
-            raise UsageError("find() returns an asynchronous iterator: write [hit async for hit in index.find(...)]")
+            raise UsageError(
+                "find() returns an asynchronous iterator: write [hit async for hit in index.find(...)], "
+                "or in sync code cluster.iterate(index.find, ...)"
+            )
 
         __iter__ = __await__

@@ -13,7 +13,7 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.indexes.backfill import lacking
 from zmqcluster.otp.durable.indexes.definition import IndexDefinition
-from zmqcluster.otp.durable.indexes.hosts import hosted_classes
+from zmqcluster.otp.durable.indexes.hosts import ask_hosts, hosted_classes
 from zmqcluster.otp.durable.indexes.query import Query
 from zmqcluster.otp.durable.indexes.saved_attributes import read_attributes
 from zmqcluster.otp.durable.pending_rows import LIFE
@@ -116,12 +116,16 @@ class IndexReader:
         if own.links is not None and members_of_0_2(own):
             raise IndexNotReady(self._kind, self._index.name, lacking([]))
         if own.store is not None:
-            writer = current_writer()
-            writer.check_stores()
-            store = writer.indexes.store_for(self._index.place)
-            if catalog is None and not (await store.scan_states(self._kind, "", 1)).items:
-                return  # no server of the kind has run yet
+            current_writer().check_stores()
+            if catalog is None and await self._has_never_run():
+                return
         self._query.check(catalog)
+
+    async def _has_never_run(self) -> bool:
+        """A store without a trace of a kind that others host may be the wrong one, which they tell a moment later."""
+        if (await current_writer().indexes.store_for(self._index.place).scan_states(self._kind, "", 1)).items:
+            return False
+        return self._kind in hosted_classes() or not (await ask_hosts(self._kind)).declared
 
     async def _ask_host(self, function: Callable[..., Any], wanted: IndexRange) -> Any:
         peers, problem = node().nodes_without_clients(), None

@@ -1,10 +1,12 @@
 """What is checked when a class is defined, which changes need a new backfill, and the order of keys."""
 
 import json
-from datetime import UTC
+from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import Any, Literal, Optional
+from typing import Any, Literal, NamedTuple, Optional
+from uuid import UUID
 
+import pydantic
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -49,6 +51,57 @@ def test_only_a_version_that_may_change_the_attribute_is_another_index():
     assert define(version=2) == define(version=2, code_change=unrelated) == define()
     assert define() not in [define(version=2, code_change=each) for each in (direct, indirect)]
     assert define(status="open") != define(status="new")
+
+
+def test_a_change_through_a_handler_or_a_closure_is_noticed():
+    @zc.call
+    def pay(self):
+        self.status = "paid"
+
+    def through_handler(self, old_version, extra):
+        self.pay()
+
+    def through_closure(self, old_version, extra):
+        any(step(self) for step in extra)
+
+    assert define() not in [define(version=2, pay=pay, code_change=each) for each in (through_handler, through_closure)]
+
+
+def test_code_that_pythons_compile_differently_is_the_same_index():
+    class Migrations:
+        def code_change(self, old_version, extra):
+            super().code_change(old_version, extra)
+            self.prices = sorted([each * self.rate for each in self.prices], key=lambda each: abs(each - self.mean))
+            self.count += 1
+
+    assert define(version=2, code_change=Migrations.code_change) == define()
+
+
+@pytest.mark.parametrize("defaults", [(date.min, date.max), (datetime.min, datetime.max), (UUID(int=1), UUID(int=2))])
+def test_another_constant_default_is_another_index(defaults):
+    one, other = (define(type(each), status=each) for each in defaults)
+    assert one != other
+
+
+def test_the_time_of_the_import_is_no_default():
+    with pytest.raises(zc.ConfigError, match=r"default_factory=zc\.now"):
+        define(datetime, status=datetime(2030, 1, 1, 12, 3, 4, 567))
+
+
+def test_pydantics_types_count_as_those_of_their_values():
+    assert define(pydantic.EmailStr) == define(str)
+    assert define("pydantic.AwareDatetime | None") == define(datetime)
+    assert define(pydantic.PastDate) == define(date)
+    with pytest.raises(zc.ConfigError, match="SecretStr"):
+        define(pydantic.SecretStr)
+
+
+def test_a_named_tuple_may_be_part_of_a_tuple():
+    class Seat(NamedTuple):
+        row: str
+
+    [[_, types]] = define(tuple[Seat, int])["attributes"]
+    assert encode_value((Seat("a"), 2), types) < encode_value((Seat("b"), 1), types)
 
 
 NUMBERS = st.integers() | st.decimals(-(10**30), 10**30, places=8)
