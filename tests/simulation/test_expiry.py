@@ -240,6 +240,15 @@ def test_nothing_is_edited_during_a_partition(site: Site) -> None:
     site.until_expired()
 
 
+def test_a_longer_window_on_another_node_is_respected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.fill()
+    with monkeypatch.context() as deploy:
+        deploy.setattr("zmqcluster.otp.durable.expiry.host.window_s_of", lambda _: YEAR_S)
+        site.run_s(2 * DAY_S)
+    assert site.rows()[REPLIES] == MANY
+    site.until_expired()
+
+
 def test_a_mark_of_another_clock_begins_again(site: Site) -> None:
     """As after an import into an older store."""
     site.fill()

@@ -110,7 +110,9 @@ class RowSweep:
             return
         self._ticked_s = now_s
         start_gate(self._writer).drop_failed_starts()
-        for kind in sorted(self.kinds - self._running) if self._writer.stage is not Stage.NO_ROWS else ():
+        if self._writer.stage is Stage.NO_ROWS or node().is_client():  # a client may not know all nodes
+            return
+        for kind in sorted(self.kinds - self._running):
             self._running.add(kind)
             spawn(self._run, self._writer.row_store, kind)
 

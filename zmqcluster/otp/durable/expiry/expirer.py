@@ -93,7 +93,8 @@ class Expirer:
         kind, names, began_s = changes[0].key.kind, [each.key.name for each in changes], writer.now_s()
         try:
             here = self._host.hold(step_id, kind, names, time)
-            request = ("hold", step_id, kind, names, time[:3], began_s - time.read_s + HOLD_S_MAX)
+            age_s = began_s - time.read_s + HOLD_S_MAX  # of the reading, when the request arrives
+            request = ("hold", step_id, kind, names, time[:3], age_s, window_s_of_kind(kind))
             held = set(here).intersection(*await asyncio.gather(*[_ask(peer, request, names) for peer in peers]))
             if not is_in_touch(writer) or writer.now_s() - began_s > HOLD_S_MAX / 2:
                 raise TimeoutError("a node is missing or slow, or has just joined")

@@ -13,6 +13,7 @@ from typing import Any
 
 from zmqcluster.core import Call, current_scheduler
 from zmqcluster.errors import ClusterError
+from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.expiry.rules import next_edit
 from zmqcluster.otp.durable.expiry.start_gate import start_gate
@@ -53,9 +54,11 @@ class ExpiryHost:
         register(HOST)
         while True:
             match await receive():
-                case Call(("hold", hold_id, kind, names, times, age_s, *_)) as call:
+                case Call(("hold", hold_id, kind, names, times, age_s, window_s, *_)) as call:
                     time = SweepTime._make([*times, self._writer.now_s() - age_s])
-                    call.reply(self.hold(hold_id, kind, names, time))
+                    held = self.hold(hold_id, kind, names, time)
+                    keeps_longer = any(window_s_of(each) > window_s for each in awake_servers(kind).classes)
+                    call.reply([] if keeps_longer else held)  # as in a deploy that extends the window
                 case ("release", hold_id):
                     start_gate(self._writer).release(hold_id)
                 case _:
