@@ -42,6 +42,7 @@ class Till(zc.GenServer, durable=KIND):
     sleep_after_s: ClassVar = 2.0
     total: int = 0
     owner: Owner | None = None
+    by_total = zc.Index("total")
 
     def init(self) -> None:
         RUNS["init"] += 1
@@ -65,6 +66,10 @@ class Till(zc.GenServer, durable=KIND):
 
 
 tills = zc.Workers(Till)
+
+
+async def find(total: int) -> list[str]:
+    return [name async for name, _ in Till.by_total.find(total)]
 
 
 class Shop(zc.Supervisor):
@@ -111,6 +116,7 @@ def test_a_sleeping_worker_keeps_only_its_last_replies(site: Site) -> None:
     site.run_s(1)
     after = site.store.rows[key][1]
     assert (RUNS["init"], after.version, site.store.alarms[key]) == (1, 3, wake_ms)
+    assert site.run_on("a", lambda: find(MANY)) == ["x"]
     assert noted_entries(after.state)["owner"] == noted_entries(before.state)["owner"]
     assert [site.add(number) - 1 for number in range(MANY - LAST, MANY)] == list(range(MANY - LAST, MANY))
     with pytest.raises(zc.NoSuchJob):
