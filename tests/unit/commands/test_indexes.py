@@ -12,12 +12,12 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.postgres_server import new_database
+from tests.support.running import run
 from tests.unit.commands.stored_business import Terminal
 from zmqcluster.commands import find, indexes
 from zmqcluster.commands.index_values import parse_value
 from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.stores.sqlite import SqliteStore
-from tests.support.running import run
 
 KIND = "test found orders"
 

@@ -9,7 +9,7 @@ from tests.support.layouts import both_layouts
 from tests.support.postgres_server import new_database
 from tests.unit.commands.stored_business import Terminal
 from zmqcluster.stores.row_store import Letter, Stage
-from zmqcluster.stores.store import Key
+from zmqcluster.stores.store import Change, Key
 
 pytestmark = both_layouts
 
@@ -75,11 +75,14 @@ def test_forget_removes_state_and_rows_and_keeps_mail(terminal: Terminal) -> Non
     assert len(terminal.lines("mail", "--json")) == 4
 
 
-@pytest.mark.parametrize("sort", ["memory", "sqlite", "postgresql"])
+@pytest.mark.parametrize("sort", ["memory", "custom", "sqlite", "postgresql"])
 def test_forget_with_mail_returns_or_deletes_each_letter(terminal: Terminal, sort: str) -> None:
     store = new_database() if sort == "postgresql" else "new.db" if sort == "sqlite" else "new"
     assert terminal.run("mail", KIND, "--park", "all") == 0
     assert terminal.load(terminal.export(), store) == 0
+    if sort == "custom":  # it ignores the writes of a tombstone
+        save = terminal.stores[store].save
+        terminal.stores[store].save = lambda changes: save([Change(*each) for each in changes])
 
     def forget(name: str) -> str:
         assert terminal.run("forget", KIND, name, "--mail", store=store) == 0 and "keeps" not in terminal.err

@@ -46,6 +46,7 @@ class InboxRemoval:
         self._ids: list[bytes] = []  # this and the next two are of the last read
         self._held: list[Letter] = []
         self.returns: list[Letter] = []
+        self._counted_ids: set[bytes] = set()  # a custom store may ignore the writes of a tombstone
         self.returned_count = self.deleted_count = 0
 
     def __str__(self) -> str:
@@ -105,6 +106,7 @@ class InboxRemoval:
         return RowChange.of(tombstone, writes) if self._ids else tombstone
 
     def on_committed(self) -> None:
+        self._counted_ids = set(self._ids)
         self.returned_count += len(self.returns)
         self.deleted_count += len(self._ids) - len(self.returns)
 
@@ -140,7 +142,8 @@ class InboxRemoval:
 
     async def _remove(self, letter: Letter) -> bool:
         back = _return_of(letter)
-        if is_removed := await self._store.replace_letter(letter, back):
+        is_removed = await self._store.replace_letter(letter, back)
+        if is_removed and letter.id not in self._counted_ids:
             self.returned_count += back is not None
             self.deleted_count += back is None
         return is_removed
