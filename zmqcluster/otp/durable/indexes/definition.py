@@ -98,7 +98,7 @@ class IndexDefinition:
     def _types_of(self, name: str, hints: Hints) -> list[str]:
         if name == MACHINE_STATE:
             return ["number", "str"]
-        found = set()
+        found: set[str] = set()
         for cls in self._classes_of(name, hints):
             for each in [type(member.value) for member in cls] if issubclass(cls, Enum) else [cls]:
                 if (known := type_name(each)) is not None:
