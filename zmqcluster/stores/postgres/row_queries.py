@@ -29,7 +29,7 @@ __all__ = [
 
 ANSWER_BYTES_MAX = 16 * PAGE_BYTES_MAX  # of all pages of one query, so that it fits the timeout
 FEW_LETTERS = 200
-SKIPPED_MAX = 30  # index entries in one step of LIVES
+SKIPPED_PER_LIFE = 40  # index entries that LIVES may pass, for each life that it may return
 
 
 def cut(query: str, columns: str, bytes_max: int) -> str:
@@ -80,19 +80,19 @@ WITH deleted AS (
     RETURNING 1
 ) SELECT count(*) FROM deleted
 """
-# One descent of the index for each life after ($2, $3). With $4 = 1 it ends at the first other name. Among index
-# entries a step may end with life 0, so that a request stays short however many there are.
+# One descent of the index for each life after ($2, $3). With $4 = 1 it ends at the first other name. After many index
+# entries it ends early, with a life 0 to continue from, so that a request stays short however many there are.
 LIVES = f"""
-WITH RECURSIVE lives(name, full_name, life) AS (
-    SELECT {indexed("$2")} COLLATE "C", $2 COLLATE "C", $3
+WITH RECURSIVE lives(name, full_name, life, budget) AS (
+    SELECT {indexed("$2")} COLLATE "C", $2 COLLATE "C", $3, CASE $4 WHEN 0 THEN {SKIPPED_PER_LIFE} * $5 ELSE 0 END
     UNION ALL SELECT next.* FROM lives, LATERAL (
         SELECT name, (
             SELECT {FULL_NAME} FROM zmqcluster_rows WHERE kind = $1 AND name = ahead.name AND life = ahead.life LIMIT 1
-        ) AS full_name, life FROM (
+        ) AS full_name, life, CASE life WHEN 0 THEN -1 ELSE budget - position + 1 END FROM (
             SELECT name, life, row_number() OVER (ORDER BY name, life ROWS UNBOUNDED PRECEDING) AS position
             FROM zmqcluster_rows r WHERE kind = $1 AND (r.name, r.life) > (lives.name, lives.life)
-        ) AS ahead WHERE life > 0 OR position = {SKIPPED_MAX} LIMIT 1
-    ) AS next WHERE $4 = 0 OR next.full_name = $2
+        ) AS ahead WHERE life > 0 OR position > budget LIMIT 1
+    ) AS next WHERE budget >= 0 AND ($4 = 0 OR next.full_name = $2)
 ) SELECT full_name, life FROM lives OFFSET 1 LIMIT $5
 """
 

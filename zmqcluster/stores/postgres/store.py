@@ -283,7 +283,7 @@ class PostgresStore(PostgresIndexes, SqlStore):
             for last in page:
                 if last[1]:
                     yield last
-            if len(page) < PAGE_ROWS:
+            if not page or (last[1] and len(page) < PAGE_ROWS):
                 return
 
     async def remove_life(self, key: Key, life: int, count_max: int, loaded: int | None = None) -> int:
