@@ -31,12 +31,12 @@ def start(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
     (tmp_path / "tests").symlink_to(ROOT / "tests")  # in ROOT, an earlier release would import this one
 
     @contextmanager
-    def start(python: str, *names: str) -> Iterator[Callable[..., Any]]:
+    def start(python: str, *names: str, program: str = "expiry_node") -> Iterator[Callable[..., Any]]:
         def ask(*request: object) -> Any:
             print(json.dumps(request), file=node.stdin, flush=True)
             return json.loads(node.stdout.readline())
 
-        command = [python, "-c", "from tests.support.expiry_node import main; main()", store, *names]
+        command = [python, "-c", f"from tests.support.{program} import main; main()", store, *names]
         pipe, environment = subprocess.PIPE, os.environ | {"ZMQCLUSTER_COOKIE": COOKIE}
         with subprocess.Popen(command, cwd=tmp_path, env=environment, stdin=pipe, stdout=pipe, text=True) as node:
             try:

@@ -54,7 +54,8 @@ def rewrite_here(kind: str, names: list[str], dropped: list[str]) -> None:
     if kind in hosted_classes():
         for state in filter(None, map(awake_servers(kind).find, names)):
             rewrite_entries(state)
-            state.entries = {**{name: {} for name in dropped}, **(state.entries or {})}
+            own = {index.name for index in state.fields.indexes}  # the request may be older than a deploy
+            state.entries = {**{name: {} for name in dropped if name not in own}, **(state.entries or {})}
 
 
 async def leave_to_instances(kind: str, names: list[str], dropped: list[str]) -> None:

@@ -43,6 +43,7 @@ class NodeIndexes:
         self._hosted = hosted_classes()
         self._backfills: dict[str, Backfill] = {}
         self._announced: set[Any] = set()  # the classes for which the catalog has been read
+        self._unused: set[Any] = set()
         self._read_s = -math.inf
 
     def host(self, fields: Any) -> None:
@@ -83,24 +84,24 @@ class NodeIndexes:
         """Called periodically, and when members change. An idle node whose kinds have no index reads nothing."""
         writer = self._writer
         has_committed = writer.commits and writer.commits[-1][1] >= self._read_s
-        if has_committed or writer.catalogs or self._backfills or self.until_s == -math.inf:
+        if has_committed or writer.catalogs or self._backfills or self._unused or self._announced != self.classes:
             self.refresh()
 
     async def _read_catalogs(self, requests: list[None]) -> list[None]:
+        self._drop_unused_classes()
         await self.renew()
         return requests
 
     async def renew(self) -> None:
         """Read the catalogs, and withdraw what this node lacks. It is part of a request to the store."""
         assert self.store is not None
-        self._drop_unused_classes()
         began_s, classes, kinds = self._writer.now_s(), set(self.classes), sorted(self._hosted)
         if self._writer.stage is not Stage.NO_ROWS:
             texts = await self.store.catalogs(kinds)
             for kind in kinds:
                 await self._on_catalog(self.store, kind, Catalog.of(texts.get(kind)))
         self._announced, self._read_s = classes, began_s
-        if classes == self.classes:
+        if classes == self.classes and self._writer.commits:  # the backfill of a new kind waits for no lease
             self.until_s = began_s + LEASE_S
 
     async def _on_catalog(self, store: IndexStore, kind: str, catalog: Catalog) -> None:
@@ -125,8 +126,12 @@ class NodeIndexes:
         return replace(withdrawn, has_outside_writer=True) if is_overlooked else withdrawn
 
     def _drop_unused_classes(self) -> None:
+        """Drop a class at the second query that finds no server of it. Its last changes are committed between them."""
+        writer, unused = self._writer, set()
         for kind, classes in self._hosted.items():
-            if len(classes) > 1 and self._announced.issuperset(classes) and not self._writer.backlog_count:
-                used = {classes[-1], *(state.fields for state in awake_servers(kind).states())}
-                self.classes -= set(classes) - used
-                classes[:] = [each for each in classes if each in used]
+            if len(classes) > 1 and self._announced.issuperset(classes) and writer.backlog_count <= writer.queued_count:
+                used = {state.fields for state in (*awake_servers(kind).states(), *writer.queued())}
+                unused |= set(classes[:-1] if used.isdisjoint(classes) else classes) - used
+                self.classes -= unused & self._unused
+                classes[:] = [each for each in classes if each in self.classes]
+        self._unused = unused

@@ -14,6 +14,7 @@ from typing import Any
 from uuid import UUID
 
 from zmqcluster.core import CommitTracker, dictionary
+from zmqcluster.errors import ProcessExit, ServerExited
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.own_state import DRY_RUN
@@ -26,6 +27,7 @@ from zmqcluster.stores.store import Key, Saved
 __all__ = ["read_attributes"]
 
 Attributes = dict[str, Any]
+CODE_CHANGE_S = 15.0  # for one state
 
 
 class DryState(SavedState):
@@ -48,7 +50,7 @@ async def read_attributes(fields: Any, writer: Committer, states: Sequence[tuple
     """Return the attributes of each state, with those that the class does not know, and without Logs and Tables.
 
     Raises:
-        Exception: a state cannot be decoded, or ``code_change`` raises. The last note of the error names its key.
+        Exception: a state cannot be decoded, or ``code_change`` raises or hangs. The error's last note names its key.
     """
     found = [_as_saved(fields, name, saved) for name, saved in states]
     if None not in found:
@@ -100,7 +102,7 @@ async def _converted(fields: Any, writer: Committer, name: str, saved: Saved) ->
         state.extra_fields = fields.load(server, saved.state, name)
         drawn = _drawn_defaults(fields, attributes, saved) if fields.factories else {}
         if saved.version < fields.version:
-            await convert(server, state.extra_fields, saved.version)
+            await _convert(server, state, saved.version)
     except Exception as error:
         error.add_note(f"in the saved state of {fields.kind} {name!r}")
         raise
@@ -110,6 +112,14 @@ async def _converted(fields: Any, writer: Committer, name: str, saved: Saved) ->
     attributes.update({each: None for each, default in drawn.items() if attributes.get(each) is default})
     own = {each: attributes[each] for each in fields.names if each in attributes}
     return _without_internal(state.extra_fields) | own
+
+
+async def _convert(server: Any, state: DryState, old_version: int) -> None:
+    try:
+        async with asyncio.timeout(CODE_CHANGE_S):
+            await convert(server, state.extra_fields, old_version)
+    except ProcessExit as end:  # as when a linked task crashes
+        raise ServerExited("code_change", end.reason) from None
 
 
 def _drawn_defaults(fields: Any, attributes: Attributes, saved: Saved) -> Attributes:

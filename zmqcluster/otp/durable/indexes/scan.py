@@ -27,7 +27,8 @@ __all__ = ["CatalogChanged", "Scan"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-PAGE_STATES = 1_000
+PAGE_STATES, PAGE_STATES_MIN = 1_000, 10
+PAGE_S = 2.0  # a slow code_change makes pages smaller, or another host would take over before each one ends
 TURN_STATES = 250  # compared in one turn of the event loop: a few milliseconds
 PAUSE_SHARE = 0.5  # of the time of a page, after it. Workers also commit while it waits for the store
 PAUSE_S_MAX = 1.0
@@ -59,15 +60,17 @@ class Scan:
         if self._progress.after is None:
             self._progress = replace(self._progress, after="", total_count=await self._store.count_states(self._kind))
         now_s, has_more, logged_s = self._writer.now_s, True, -LOG_S
+        count = PAGE_STATES_MIN
         while has_more:
-            began_s = now_s()
-            states, has_more = await self._store.scan_states(self._kind, self._progress.after or "", PAGE_STATES)
+            began_s, count = now_s(), min(count, PAGE_STATES)
+            states, has_more = await self._store.scan_states(self._kind, self._progress.after or "", count)
             if states:
                 if not await self._repair(states):
                     return
                 done_count = self._progress.done_count + len(states)
                 self._progress = replace(self._progress, after=states[-1].name, done_count=done_count)
             if has_more:
+                count = 4 * count if now_s() - began_s < PAGE_S else max(count // 4, PAGE_STATES_MIN)
                 if began_s - logged_s >= LOG_S:
                     logged_s = began_s
                     self._log_progress()
