@@ -46,6 +46,7 @@ from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.retention.retention import Retention
 from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.saved_state import Forgotten, SavedState
+from zmqcluster.otp.durable.state_entries import is_placeholder
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
 from zmqcluster.runtime.current_node import node
@@ -157,7 +158,7 @@ class ServerState(SavedState):
         self.start_from(revision, fields.unchanged(server, self.extra_fields, state))
         if (fields.collections or self.extra_fields) and version == fields.version:
             open_collections(self, fields)
-        if fields.indexes and version == fields.version:
+        if fields.indexes and version == fields.version and not is_placeholder(state):  # which has no entries
             assume_entries(self, server, state)
         if fields.has_init:  # remember the fields before ``init``, see ``check_kept``
             self._before_init = fields.encoded_fields(server)
