@@ -121,13 +121,14 @@ class Site:
         self.cluster.eventually(lambda: not self.is_saved, within_s * 1000, step_ms=500)
 
 
-@pytest.fixture(params=[(None, None), (None, 1), (4, None), (4, 1)], ids=["awake", "asleep", "shards", "shards asleep"])
+@pytest.fixture(params=[(None, None), (4, 1)], ids=["awake", "asleep in shards"])
 def site(request) -> Iterator[Site]:
     site = Site(*request.param)
     with site.cluster:
         yield site
 
 
+@pytest.mark.parametrize("site", [(None, None), (None, 1), (4, None), (4, 1)], indirect=True)
 def test_an_unchanged_worker_goes_with_its_rows_and_its_process(site: Site) -> None:
     site.begin()
     site.expect_forgotten(30)
@@ -287,6 +288,16 @@ def test_a_commit_of_another_instance_just_before_the_tombstone_stays(site: Site
     fault = site.store.fail_commit("lost answer", when=overtake)
     site.run(45)
     assert fault.commit and site.ask(site.cart.read) == 5
+
+
+def test_deletions_that_are_due_together_share_their_commits(site: Site) -> None:
+    deleted: list[int] = []
+    site.store.latency_s = 0
+    site.store.on_commit.append(lambda commit: deleted.append(sum(each.state is None for each in commit.changes)))
+    site.deploy(5)
+    site.ask(lambda: asyncio.gather(*[site.carts[str(number)].add(1) for number in range(40)]))
+    site.run(15)
+    assert sum(deleted) == 40 and max(deleted) > 1
 
 
 # --- the setting

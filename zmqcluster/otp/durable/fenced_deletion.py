@@ -25,9 +25,22 @@ class FencedDeletion:
 
     async def run(self) -> Saved | None:
         """Return what was saved before; None if the instance is stale, and stops."""
+        return self._result(await self._instance.writer.queries.ask(self._delete, self._instance.store_key))
+
+    async def run_batched(self) -> Saved | None:
+        """As ``run``, for an instance that handles no call and changes nothing meanwhile.
+
+        Each step joins the node's next batch, so thousands of deletions at once do not hold up its commits.
+        """
         instance = self._instance
-        answer = await instance.writer.queries.ask(self._delete, instance.store_key)
-        if answer:
+        self._found = await instance.writer.read(instance.store_key)
+        if not await instance.is_current():
+            return None
+        return self._result(self._found.state is None or await instance.writer.submit(await self._new_tombstone()))
+
+    def _result(self, is_deleted: bool | None) -> Saved | None:
+        instance = self._instance
+        if is_deleted:
             return self._found
         if not instance.is_refused:
             instance.on_answer(False)
@@ -42,9 +55,7 @@ class FencedDeletion:
                 return [False]
             if self._found.state is None:
                 return [True]
-            loaded = self._found.revision - getattr(store, "forget_step", 1) + 1
-            tombstone = Change(own.key, f"forget {own.writer}", loaded, self._found.version, None)
-            self._tombstone = await self._complete(tombstone)
+            self._tombstone = await self._new_tombstone()
         answer: bool | None = None
         try:
             (answer,) = await store.save([self._tombstone])
@@ -52,6 +63,11 @@ class FencedDeletion:
             if answer is not False:
                 instance.on_deleting()
         return [answer]
+
+    async def _new_tombstone(self) -> Change:
+        own = self._instance.last_change(Change)
+        loaded = self._found.revision - getattr(self._instance.writer.store, "forget_step", 1) + 1
+        return await self._complete(Change(own.key, f"forget {own.writer}", loaded, self._found.version, None))
 
     async def _complete(self, tombstone: Change) -> Change:
         """Return the change to save. A subclass adds to it."""

@@ -20,6 +20,7 @@ __all__ = ["RETAINED", "RetainedKind", "retained_kind"]
 
 log = logging.getLogger("zmqcluster.durable")
 
+REQUESTS_MAX = 16  # that cannot be batched; a commit may wait behind them
 RETAINED: NodeKey[dict[str, RetainedKind]] = NodeKey("durable.retained")
 
 
@@ -37,7 +38,7 @@ class RetainedKind:
         self.senders = LetterSenders(self._writer)
         self.has_workers = False
         self.forgotten_count = 0
-        self._turn = asyncio.Lock()  # commits wait for one request at most, and deletions cannot outrun their rows
+        self._turn = asyncio.Semaphore(REQUESTS_MAX)  # for both, so that deletions cannot outrun their rows
 
     def new_deadline(self, writer_name: str, period_ms: int) -> Deadline:
         return Deadline(self._writer.clock.unix_ms() + period_ms, writer_name, period_ms, self.clock.mark())

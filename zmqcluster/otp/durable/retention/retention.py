@@ -174,7 +174,7 @@ class Retention(Feature):
 
     async def _forget(self) -> Stop | None:
         state = self._state
-        if (found := await FencedDeletion(state).run()) is None:
+        if (found := await FencedDeletion(state).run_batched()) is None:
             return None  # it is stale, and stops
         self._kind.on_forgotten(state.store_key, found)
         if not self._kind.has_workers:  # no message would start it, so its supervisor must
