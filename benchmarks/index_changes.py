@@ -70,11 +70,15 @@ def moved(address: str) -> float:
 
 
 def unused(address: str) -> float:
-    async def typical_s(has_indexes: bool) -> float:
+    async def second_turn_s(has_indexes: bool) -> float:
         assert isinstance(zc.node().store, IndexStore) is has_indexes
         await zc.Supervisor.start_link([unindexed])
-        return statistics.median([await cpu_s(adding(unindexed)) for _ in range(1 + TURNS_COUNT)][1:])
+        await call_from_all(adding(unindexed), 1)
+        return await cpu_s(adding(unindexed))
 
-    store = open_store(address)
-    store.__class__ = type("StoreWithoutIndexes", (type(store),), {"catalogs": None})
-    return zc.run(typical_s, True, store=address) / zc.run(typical_s, False, store=store)
+    def ratio() -> float:
+        store = open_store(address)
+        store.__class__ = type("StoreWithoutIndexes", (type(store),), {"catalogs": None})
+        return zc.run(second_turn_s, True, store=address) / zc.run(second_turn_s, False, store=store)
+
+    return statistics.median(ratio() for _ in range(TURNS_COUNT))

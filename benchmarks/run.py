@@ -42,6 +42,7 @@ OTHER = "other_checkout"
 ROUNDS_COUNT = 5
 ROW_S = 4.0
 ANSWER_S_MAX = 60.0
+TIMEOUT_FACTORS = {"index": 5}  # by family: one of its answers fills a store with a million states
 OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = ("pyzmq", "msgpack", "uvloop")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
@@ -138,7 +139,7 @@ class Baselines:
         else:
             module = SHARED_MODULES.get(name) or MODULES[family, name]
             command = [str(PEERS[name][0]) if name in PEERS else sys.executable, "-m", module]
-        return ContenderProcess(command, self.timeout_s)
+        return ContenderProcess(command, self.timeout_s * TIMEOUT_FACTORS.get(family, 1))
 
 
 def request_of(measure: Measure, name: str) -> str:
