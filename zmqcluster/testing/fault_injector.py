@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
+from zmqcluster.otp.durable.expiry.sweep_record import SWEEPS
 from zmqcluster.testing.fault_plan import Fault
 from zmqcluster.testing.scenario_run import ScenarioRun
 from zmqcluster.testing.simulated_store import Commit, CommitFault, Failure
@@ -103,6 +104,8 @@ class FaultInjector:
             self._woken.set_result(None)
 
     def _on_commit(self, commit: Commit) -> None:
+        if _is_of_idle_node(commit):
+            return
         self.commits_count += bool(commit.changes)
         self._writer = commit.node
         if any(is_due() for is_due in self._waiting.values()):
@@ -159,7 +162,7 @@ class FaultInjector:
         self, fault: Fault, failure: Failure, text: str, delay_s: float = 0.0, reconnect_s: float = 0.0
     ) -> Steps[str]:
         def strikes(commit: Commit) -> bool:
-            if self.commits_count < fault.commits_count or commit.node not in fault.nodes:
+            if self.commits_count < fault.commits_count or commit.node not in fault.nodes or _is_of_idle_node(commit):
                 return False
             keys = [f"{each.key.kind}[{each.key.name!r}]" for each in commit.changes]
             shown = ", ".join(keys[:SHOWN_KEYS_MAX]) + (" and others" if keys[SHOWN_KEYS_MAX:] else "")
@@ -297,3 +300,8 @@ class FaultInjector:
         yield fault.size
         self._outages.remove(names)
         self._store.away = {name for each in self._outages for name in each}
+
+
+def _is_of_idle_node(commit: Commit) -> bool:
+    """During a long wait there are so many of these that hardly a fault would hit the program's own commits."""
+    return {change.key.kind for change in commit.changes} == {SWEEPS}
