@@ -613,7 +613,7 @@ class InboxFull(ProcessError):
 
 
 class IndexNotReady(ProcessError):
-    """The index {0.index} of {0.kind} cannot be used yet: {0.progress}. Calls and zc.states() are not affected."""
+    """The index {0.index} of {0.kind} cannot be used yet: {0.progress}. No state is affected."""
 
     FIELDS = ("kind", "index", "progress")
     kind: str

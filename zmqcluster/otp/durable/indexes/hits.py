@@ -26,6 +26,7 @@ class Hits:
         self._is_reversed, self._left_count = bool(reverse), limit
         self._read_to = self._yielded_to = None if after in (None, "") else query.position_of(after)
         self._page: list[tuple[bytes, str, dict[str, Any]]] = []  # the next is the last
+        self._compared = index.names[: len(query.equal_values or ())]
         self._has_more, self._has_read = True, False
 
     @property
@@ -59,11 +60,13 @@ class Hits:
         found, self._has_more = await self._reader.page(wanted)
         self._has_read = True
         if found:
-            self._read_to = found[-1].key, found[-1].name
+            self._read_to = found[-1][:2]
         self._page = [(key, name, state) for key, name, state in found[::-1] if state is not None and self._fits(state)]
 
     def _fits(self, state: dict[str, Any]) -> bool:
         """An entry is wrong only if its state was written behind the catalog's back, as by release 0.2."""
+        if [*map(state.get, self._compared)] == self._query.equal_values:  # far quicker than the key
+            return True
         try:
             return self._query.range.start <= self._index.key_of(state) < self._query.range.end
         except StateNotEncodable:

@@ -23,6 +23,7 @@ class Query:
 
     Attributes:
         range: the entries that match.
+        equal_values: of the first attributes; None if there are bounds too.
         misfits: ranges that must be empty, each with the text of its UsageError. An annotation does not say whether a
             datetime has a time zone, so only the entries can show that a bound cannot be compared with them.
     """
@@ -43,6 +44,7 @@ class Query:
         for position, value in enumerate(values):
             self._prefix += self._encoded(position, value)
         first, end = self._bounds(len(values), start, stop) if has_bounds else (b"", AFTER_ALL_KEYS)
+        self.equal_values = None if has_bounds else list(values)
         self.range = IndexRange(kind, name, self._prefix + first, self._prefix + end)
 
     def _encoded(self, position: int, value: object) -> bytes:

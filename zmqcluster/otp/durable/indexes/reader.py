@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from copy import deepcopy
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import IndexNotReady, NoConnectionError, NoProcessError, NotExported, RemoteExit, UsageError
@@ -37,14 +37,9 @@ PATIENCE_S, PAUSE_S = 3.0, 0.05
 PATIENT_UNTIL: NodeKey[dict[tuple[str, str], float]] = NodeKey("durable.indexes.patience")
 HOST_S = 30.0
 NO_HOST = "this node has no store, and no connected node hosts the kind"
+ROWS_TEXT = ROWS.encode()
 
-
-class Found(NamedTuple):
-    """A hit. ``state`` is None if it was deleted with SQL."""
-
-    key: bytes
-    name: str
-    state: dict[str, Any] | None
+Found = tuple[bytes, str, dict[str, Any] | None]  # the key and the name of a hit; its state, unless SQL has deleted it
 
 
 class IndexReader:
@@ -69,10 +64,14 @@ class IndexReader:
 
     async def _when_ready(self, read: Callable[[IndexRange], Awaitable[T]], wanted: IndexRange) -> T:
         scheduler, index = current_scheduler(), (self._kind, self._index.name)
-        deadlines = scheduler.node_local.setdefault(PATIENT_UNTIL, {})
+        deadlines, is_retry = scheduler.node_local.setdefault(PATIENT_UNTIL, {}), False
         while True:
             try:
                 result = await read(wanted)
+            except ConnectionError:
+                if is_retry:
+                    raise
+                is_retry = True  # an idle connection fails once after a restart of the database
             except IndexNotReady:
                 if index not in deadlines:
                     deadlines[index] = scheduler.loop.time() + PATIENCE_S
@@ -90,14 +89,14 @@ class IndexReader:
             catalog, sent, has_more = await self._ask_host(read_for_client, wanted)
             await self._check(catalog)
             defaults = self._index.fields.defaults
-            found = [Found(key, name, each and deepcopy(defaults) | decode_state(each)) for key, name, each in sent]
+            found = [(key, name, each and deepcopy(defaults) | decode_state(each)) for key, name, each in sent]
             return found, has_more
         store = current_writer().indexes.store_for(self._index.place)
         catalog, (hits, has_more) = await store.read_index(wanted)
         await self._check(catalog)
         found = await _with_attributes(self._index.fields, hits)
         for (_, name, saved), (_, _, state) in zip(hits, found, strict=True):
-            if state is not None and (heads := entry_of(saved.state, ROWS)):
+            if ROWS_TEXT in (saved.state or b"") and state is not None and (heads := entry_of(saved.state, ROWS)):
                 entries = {ROWS: heads, LIFE: entry_of(saved.state, LIFE) or 0}
                 for attribute, view in saved_collections(store, Key(self._kind, name), entries).items():
                     state.setdefault(attribute, view)
@@ -144,7 +143,7 @@ class IndexReader:
 async def _with_attributes(fields: Any, hits: list[Hit]) -> list[Found]:
     stored = [(name, saved) for _, name, saved in hits if saved.state is not None]
     states = iter(await read_attributes(fields, current_writer(), stored))
-    return [Found(key, name, None if saved.state is None else next(states)) for key, name, saved in hits]
+    return [(key, name, None if saved.state is None else next(states)) for key, name, saved in hits]
 
 
 # These return None if the node does not host the kind, and a text if its store is unreachable.
