@@ -68,8 +68,8 @@ class IndexReader:
         while True:
             try:
                 result = await read(wanted)
-            except ConnectionError:
-                if is_retry:
+            except OSError as problem:
+                if is_retry or isinstance(problem, TimeoutError):
                     raise
                 is_retry = True  # an idle connection fails once after a restart of the database
             except IndexNotReady:
