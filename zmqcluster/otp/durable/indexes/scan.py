@@ -75,10 +75,18 @@ class Scan:
                     logged_s = began_s
                     self._log_progress()
                 await asyncio.sleep(min(PAUSE_S_MAX, (now_s() - began_s) * PAUSE_SHARE))
+        if await self._remove_orphans():
+            await self._finish()
+
+    async def _remove_orphans(self) -> bool:
+        names: list[str] = []
         async for name in self._store.orphans(self._kind):
-            if not await self._repair(await self._store.load_indexed(self._kind, [name])):
-                return
-        await self._finish()
+            names.append(name)
+            if len(names) == TURN_STATES:
+                if not await self._repair(await self._store.load_indexed(self._kind, names)):
+                    return False
+                names = []
+        return not names or await self._repair(await self._store.load_indexed(self._kind, names))
 
     async def _repair(self, states: list[IndexedState]) -> bool:
         """Return False if one of them cannot be indexed. The catalog then says so."""
