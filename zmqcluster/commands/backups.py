@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text
+from zmqcluster.commands.restored_catalogs import present_catalogs, withdraw_unknown
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.otp.durable.state_writer import CHECK_S
@@ -75,7 +76,10 @@ def _restore(options: Options) -> None:
     contents = Contents()
     with closing(sqlite_backup.read_rows(file)) as rows:
         first = list(islice(rows, 1))  # which checks the file, before a new store is created
-        module.restore_rows(store, contents.count(chain(first, rows)), may_replace=options.replace)
+        items = contents.count(chain(first, rows))
+        if options.replace:
+            items = withdraw_unknown(items, present_catalogs(_name_of_store(options)))
+        module.restore_rows(store, items, may_replace=options.replace)
     print_text(f"restored {contents}")
     if options.replace:
         print_remark(f"zmqcluster: running nodes switch to these states within {CHECK_S:g} s")
@@ -99,8 +103,7 @@ def _file_of(options: Options) -> Path:
     return Path(text)
 
 
-def _store_of(options: Options) -> tuple[Any, Any]:
-    """Return the module that reads and restores the store, and what its functions take: a path, or a URL."""
+def _name_of_store(options: Options) -> str:
     setting = find_settings().get("store")
     name = options.store if options.store is not None else setting.value if setting else None
     if name is None:
@@ -110,6 +113,12 @@ def _store_of(options: Options) -> tuple[Any, Any]:
             "copies in the memory of nodes have no common point in time. Export each kind with: states KIND --node "
             "NAME, and import it with: states --import FILE --node NAME"
         )
+    return str(name)
+
+
+def _store_of(options: Options) -> tuple[Any, Any]:
+    """Return the module that reads and restores the store, and what its functions take: a path, or a URL."""
+    name = _name_of_store(options)
     path = getattr(open_store(name), "path", None)
     if path is not None:
         from zmqcluster.stores.sqlite import backup as sqlite_backup

@@ -91,10 +91,12 @@ def test_find_is_complete_or_fails_after_each_command(terminal: Terminal, store:
     assert is_refused("by_customer") and "imported" in terminal.err
     assert terminal.run("backup", "later.db", store=store) == 0
     assert terminal.run("restore", "shop.db", "--replace", store=store) == 0
-    assert names(terminal, store, "by_customer") == "20134"
+    assert is_refused("by_customer") and "restored" in terminal.err  # a running node may lack it
     assert terminal.run("restore", "later.db", "--replace", store=store) == 0 and is_refused("by_customer")
     run_node(SqliteStore("later.db"))
     assert names(terminal, "later.db", "by_customer") == "02934"
+    assert terminal.run("restore", "shop.db", "--replace", store="later.db") == 0
+    assert names(terminal, "later.db", "by_customer") == "20134"
 
 
 def test_wrong_arguments_are_errors(terminal: Terminal) -> None:
