@@ -63,8 +63,6 @@ class DueScan:
         register(f"zmqcluster.due_scan:{self._waker.kind}")
         scheduler, me, now_s = self._scheduler, current_pid(), self._writer.now_s
         self._directory.on_new_keys = lambda: scheduler.deliver(me, NewKeys()) if scheduler.is_alive(me) else None
-        if self._deadlines is not None:
-            self._deadlines.begin()
         scanned_s = now_s()
         next_s, soon_s = scanned_s + SCAN_S, scanned_s + GATHER_S if self._directory.shards_count else math.inf
         while True:

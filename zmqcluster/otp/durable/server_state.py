@@ -47,6 +47,7 @@ from zmqcluster.otp.durable.retention.retention import Retention
 from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.saved_state import Forgotten, SavedState
 from zmqcluster.otp.durable.state_entries import is_placeholder
+from zmqcluster.otp.durable.state_format import split_entries
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
 from zmqcluster.runtime.current_node import node
@@ -264,6 +265,17 @@ class ExpiringState(ServerState):
     """The state of a class with ``forget_after_s``. Each change carries its deadline; other classes pay nothing."""
 
     __slots__ = ()
+
+    def restore(self, server: Any, saved: Saved) -> None:
+        """At the deadline, the defaults of new attributes are no change, or each such deploy would begin a period."""
+        super().restore(server, saved)
+        fields, entries = self.fields, self.extra_fields
+        if DEADLINE not in entries or entries[DEADLINE][0] > self.writer.clock.unix_ms():
+            return
+        fixed = {*fields.defaults, *split_entries(saved.state or b"")}  # a factory may be random, so its value is saved
+        if saved.version == fields.version and fields.names_set <= fixed:
+            values = {name: vars(server)[name] for name in fields.names}
+            self.start_from(saved.revision, fields.encode({**entries, **values}))
 
     def begin(self, server: Any) -> None:
         self.feature(Retention)

@@ -19,6 +19,7 @@ from zmqcluster.ids import Ref
 from zmqcluster.otp.durable.awake_servers import AWAKE, AwakeServers
 from zmqcluster.otp.durable.committer import ROWS_MAX, Committer
 from zmqcluster.otp.durable.idle_round import IdleRound
+from zmqcluster.otp.durable.retention.age_clock import AGE_CLOCKS
 from zmqcluster.otp.durable.row_sweep import RowSweep
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.current_node import node
@@ -75,6 +76,8 @@ class Sweeper:
         now_s, epoch_s = writer.now_s(), writer.clock.epoch_s()
         has_jumped, self._epoch_s = abs(epoch_s - self._epoch_s) > JUMP_S_MIN, epoch_s
         self._rows.start_if_due(now_s)
+        for clock in current_scheduler().node_local.get(AGE_CLOCKS, ()):
+            clock.start_tick()
         for servers in list(self._kinds.values()):
             if has_jumped:
                 await self._restart_timers(servers)

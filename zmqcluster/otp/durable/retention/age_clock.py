@@ -8,15 +8,21 @@ The node that has made a mark knows its exact age. Any other uses the running ti
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from typing import Any
 
-from zmqcluster.core import hash64
+from zmqcluster.core import current_scheduler, hash64
+from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.expiry.sweep_record import TAKEOVER_S, TICK_S, SweepRecord
+from zmqcluster.runtime.process import spawn
 
-__all__ = ["AgeClock"]
+__all__ = ["AGE_CLOCKS", "AgeClock"]
 
+log = logging.getLogger("zmqcluster.durable")
+
+AGE_CLOCKS: NodeKey[list[AgeClock]] = NodeKey("durable.age_clocks")  # the sweeper keeps them going
 LAG_S = 2 * TAKEOVER_S  # how far the stored clock may have been behind when a node read it
 
 
@@ -24,11 +30,24 @@ class AgeClock:
     """The clock of one kind on one node."""
 
     def __init__(self, writer: Committer, kind: str) -> None:
-        self._now_s = writer.now_s
+        self._kind, self._now_s = kind, writer.now_s
         self._id = hash64(f"{writer.pid!r} {writer.pid.incarnation} {writer.clock.unix_ms()}".encode()) >> 1
         self._record = SweepRecord(writer, f"{kind} forget_after_s")
         self._ticked_s = -math.inf
         self._ticking = asyncio.Lock()
+        current_scheduler().node_local.setdefault(AGE_CLOCKS, []).append(self)
+        self.start_tick()  # a mark that is made before the first reading counts only on this node
+
+    def start_tick(self) -> None:
+        """As ``tick_if_due``, in the background."""
+        if self._now_s() - self._ticked_s >= TICK_S and not self._ticking.locked():
+            spawn(self._try_tick)
+
+    async def _try_tick(self) -> None:
+        try:
+            await self.tick_if_due()
+        except Exception as problem:
+            log.info("%s: the clock of forget_after_s is advanced later: %r", self._kind, problem)
 
     async def tick_if_due(self) -> None:
         async with self._ticking:
@@ -41,12 +60,17 @@ class AgeClock:
         time = self._record.time
         return [self._id, int(self._now_s() * 1000), None if time is None else time.mark()]
 
+    def knows(self, mark: list[Any]) -> bool:
+        """Whether the mark grows older on this node."""
+        time = self._record.time
+        return mark[0] == self._id or (time is not None and mark[2] is not None and time.knows(mark[2]))
+
     def age_ms(self, mark: list[Any]) -> int:
         """Return how much time has passed at least."""
         if mark[0] == self._id:
             return int(self._now_s() * 1000 - mark[1])
         time = self._record.time
-        if time is None or mark[2] is None or not time.knows(mark[2]):
+        if time is None or not self.knows(mark):
             return 0
         return max(0, int((time.running_s_since(mark[2]) - LAG_S) * 1000))
 

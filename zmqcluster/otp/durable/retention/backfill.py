@@ -49,16 +49,6 @@ class DeadlineBackfill:
         self._due_s = -math.inf
         self._numbers = count()
 
-    def begin(self) -> None:
-        """Read the stored clock. A deadline that is written before that counts only on this node."""
-        spawn_link(self._read_clock)
-
-    async def _read_clock(self) -> None:
-        try:
-            await self._kind.clock.tick_if_due()
-        except Exception as problem:
-            log.info("%s: the clock of forget_after_s is read at the next scan: %r", self._fields.kind, problem)
-
     async def on_scan(self) -> None:
         """The first periodic scan comes when the node knows its peers."""
         await self._kind.clock.tick_if_due()
@@ -108,5 +98,7 @@ class DeadlineBackfill:
     async def _holds(self, key: Key, deadline: Deadline, period_ms: int) -> bool:
         writer = self._writer
         if deadline.period_ms != period_ms or deadline.wake_ms > writer.clock.unix_ms() + period_ms + AHEAD_MS_MAX:
+            return False
+        if not self._kind.clock.knows(deadline.began):
             return False
         return bool(await writer.queries.ask(writer.store.check, deadline.probe(key)))
