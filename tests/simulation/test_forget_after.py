@@ -180,7 +180,7 @@ def test_any_feature_can_keep_the_state(site: Site) -> None:
     site.is_vetoed = True
     site.begin()
     site.run(60)
-    assert site.is_saved
+    assert site.is_saved and site.store.rows[KEY][1].revision <= 3  # each check is a commit
 
 
 def test_nothing_is_forgotten_beside_a_node_of_0_2(site: Site, monkeypatch, caplog) -> None:

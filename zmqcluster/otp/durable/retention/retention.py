@@ -36,7 +36,7 @@ __all__ = ["EXPIRED", "Retention"]
 log = logging.getLogger("zmqcluster.durable")
 
 EXPIRED = Shutdown("expired")  # the exit reason of a worker
-RECHECK_MS_MIN, RECHECK_MS_MAX = 1_000, 86_400_000  # between these, the pause is the time since the period has ended
+RECHECK_MS_MIN, RECHECK_MS_MAX = 1_000, 86_400_000  # between these, the pause is half the age of the state
 OLD_MEMBERS = "%s: forget_after_s forgets nothing while nodes of release 0.2 are members: %s"
 NOT_CHECKED = "%s %r is kept beyond forget_after_s, and is checked again later: %r"
 
@@ -123,7 +123,7 @@ class Retention(Feature):
         elif age_ms < deadline.period_ms:
             self._postpone(server, deadline, deadline.period_ms - age_ms)
         elif answer is Answer.KEEP or self._is_in_use(server) or self._has_old_members():
-            self._postpone(server, deadline, min(age_ms - deadline.period_ms, RECHECK_MS_MAX))
+            self._postpone(server, deadline, min(age_ms // 2, RECHECK_MS_MAX))
         else:
             return self._forget()
         return None
