@@ -260,7 +260,7 @@ def test_overdue_alarms_share_a_mark_and_keep_their_order_after_one_loss():
 def test_a_node_that_is_back_does_not_yield_because_another_one_is_missing():
     ticks = []
 
-    class Ticker(zc.GenServer, durable="tickers"):
+    class Ticker(zc.GenServer, durable="agenda tickers"):
         count: int = 0
 
         @zc.call
