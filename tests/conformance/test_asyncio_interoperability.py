@@ -21,6 +21,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.running import now_ms, run, run_real
+from zmqcluster.core import current_scheduler
 
 Work = Callable[[], Awaitable[None]]
 
@@ -250,6 +251,18 @@ def test_subprocess_returns_its_output_and_exit_code() -> None:
         assert (output, child.returncode) == (b"HELLO", 3)
 
     run_real(main)
+
+
+def test_gather_is_cancelled_although_its_last_call_has_a_reply() -> None:
+    async def main() -> None:
+        open_call, answered = current_scheduler().promise(), current_scheduler().promise()
+        answered.reply(1)
+        gathered = asyncio.gather(open_call, answered, return_exceptions=True)
+        gathered.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await gathered
+
+    run(main)
 
 
 def test_gather_of_calls_and_coroutines_returns_results_and_raises_the_first_failure() -> None:

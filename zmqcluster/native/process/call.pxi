@@ -286,9 +286,9 @@ cdef class Call(Runnable):
         self.settle()
         return True
 
-    # Used by ``gather``.
+    # Used by ``gather``, which asks its last child, cancelled or not.
     def _make_cancelled_error(self):
-        return self.failure()
+        return self.failure() if self.state == CANCELLED else CancelledError()
 
     @property
     def _cancel_message(self):
