@@ -71,7 +71,7 @@ NAMES_OF_MODULES = {
     "otp.durable.functions": "own_key saved states",
     "otp.durable.jobs.listing": "JobInfo",
     "otp.durable.jobs.method": "job",
-    "otp.durable.jobs.steps": "current_job sleep step step_key",
+    "otp.durable.jobs.functions": "current_job sleep step step_key wait",
     "otp.durable.letters.delivery": "Undelivered",
     "otp.durable.rows.log": "Log",
     "otp.durable.rows.position": "Position",

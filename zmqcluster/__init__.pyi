@@ -78,9 +78,9 @@ from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_al
 from zmqcluster.otp.durable.forgetting import forget
 from zmqcluster.otp.durable.functions import own_key, saved, states
 from zmqcluster.otp.durable.indexes.index import Index
+from zmqcluster.otp.durable.jobs.functions import current_job, sleep, step, step_key, wait
 from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.durable.jobs.method import job
-from zmqcluster.otp.durable.jobs.steps import current_job, sleep, step, step_key
 from zmqcluster.otp.durable.letters.delivery import Undelivered
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.position import Position
@@ -344,6 +344,7 @@ __all__ = [
     "unalias",
     "unlink",
     "unregister",
+    "wait",
     "whereis",
 ]
 __all__ += errors.__all__

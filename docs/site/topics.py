@@ -11,7 +11,7 @@ TOPICS = {
         "Workers Log Position Table Index own_key saved states forget "
         "set_alarm cancel_alarm get_alarm Alarm now Undelivered"
     ),
-    "Jobs": "job step sleep current_job step_key JobInfo",
+    "Jobs": "job step sleep current_job step_key wait JobInfo",
     "Processes": (
         "spawn send receive self exit link unlink monitor demonitor spawn_link spawn_monitor trap_exits is_alive "
         "register unregister whereis send_after start_timer cancel_timer read_timer alias unalias asend dictionary "

@@ -68,7 +68,7 @@ def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
     sleep = Steps.sleep
 
     async def sleep_unless_saved(steps: Steps, name: str, delay_s: float) -> None:
-        if name not in steps._saved:
+        if name not in steps.history.steps:
             await sleep(steps, name, delay_s)
 
     patch.setattr(Steps, "sleep", sleep_unless_saved)

@@ -20,6 +20,7 @@ sends the request; inside the server the plain function is ``Counter.add.functio
 from __future__ import annotations
 
 import logging
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
 
 from zmqcluster.core import Addressed, Behaviour, Call, call, caller, cast, check_reason, current_scheduler
@@ -29,6 +30,8 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp.durable.annotations_in_init import warn_of_annotations_in_init
 from zmqcluster.otp.durable.field_defaults import OF_HANDLES
 from zmqcluster.otp.durable.fields import DurableFields, durable_fields
+from zmqcluster.otp.durable.jobs.listing import JobInfo
+from zmqcluster.otp.durable.jobs.own_methods import DURABLE_METHODS
 from zmqcluster.otp.durable.letters.delivery import Undelivered
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
@@ -123,6 +126,8 @@ class GenServer(Starter):
         if not issubclass(cls, Handle):
             local = local_names(cls)
             cls._durable = durable_fields(cls, durable, GenServer, local)
+            for method in DURABLE_METHODS if durable is not None else ():
+                setattr(cls, method.name, method)
             declare_methods(cls, local)
             check_methods(cls, GenServer)
             register_server_class(cls)
@@ -180,6 +185,15 @@ class GenServer(Starter):
         """
         hint = misspelt(self, "handle_undelivered", GenServer)
         raise Refusal(UsageError(f"{type(self).__name__} has no handle_undelivered for {undelivered.error!r}{hint}"))
+
+    if TYPE_CHECKING:  # a program of 0.2 may have a typed method with this name
+
+        def handle_job_ended(self, job: JobInfo) -> Any:
+            """Called once for each job of this worker that fails or is cancelled, like the handler of a letter."""
+
+    @classmethod
+    def _handles_job_ends(cls) -> bool:
+        return isinstance(getattr(cls, "handle_job_ended", None), FunctionType)
 
     def terminate(self, reason: Any) -> Any:
         """Called before the server exits: after Stop or a crash, or after its parent's exit if it traps exits."""

@@ -40,7 +40,7 @@ from zmqcluster.otp.durable.indexes.server_entries import (
 )
 from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.stored_format import FAILED, JOBS
 from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.retention.retention import Retention
@@ -63,7 +63,7 @@ __all__ = [
 # A server whose state has one of these entries starts with that feature.
 FEATURES: dict[str, Callable[[SavedState], Feature]] = {
     **dict.fromkeys((ALARMS, REPEATS, RETRIES[ALARMS], MARKS[ALARMS]), Alarms),
-    JOBS: ServerJobs,
+    **dict.fromkeys((JOBS, FAILED), ServerJobs),
     DEADLINE: Retention,
 }
 

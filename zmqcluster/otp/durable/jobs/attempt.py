@@ -7,27 +7,42 @@ crashes, the attempt waits without one, and the next instance adopts it: see ser
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, Protocol
 
 from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
 from zmqcluster.errors import MailboxFull, NoProcessError, NotSaved, Overloaded, ProcessExit, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, Status
+from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, Status, StepRecord
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.process import exit, process_info, send, spawn
+from zmqcluster.runtime.process import process_info, send, spawn
 
-__all__ = ["CALL", "CAST", "SAVE", "Attempt", "JobFunction", "Pause", "held"]
+__all__ = ["CALL", "CAST", "SAVE", "SAVE_ALL", "Attempt", "Failure", "JobFunction", "Pause", "held"]
 
 # Typed methods that ``@job`` adds to its class. Their first arguments are the job's id and the attempt's number.
-CALL, CAST, SAVE = "@job call", "@job cast", "@job save"
+CALL, CAST, SAVE, SAVE_ALL = "@job call", "@job cast", "@job save", "@job save all"
 OVER = Shutdown("the attempt of the job is over")
 RETRY_S = 0.05  # between two tries of a call that the server has not taken
 HELD_CASTS_MAX = 10_000  # while its server restarts
 
-OnExit = Callable[["Attempt"], None]
+
+class Places(Protocol):
+    """The NodeJobs of node_jobs.py."""
+
+    def take_place(self, attempt: Attempt) -> asyncio.Future[None]: ...
+
+    def give_up_place(self, attempt: Attempt) -> None: ...
+
+    def count(self, kind: str, event: str) -> None: ...
+
+
+class Order(Protocol):
+    """The Sequencer of sequencer.py."""
+
+    def poke(self) -> None: ...
+
+    def end_after_steps(self, ending: Pause) -> None: ...
 
 
 class Pause(NamedTuple):
@@ -36,6 +51,17 @@ class Pause(NamedTuple):
     status: Status
     wake_ms: int
     problem: str = ""
+    awaited: tuple[str, ...] = ()  # the signals for which it waits
+    number: int = 0  # the highest of its steps
+
+
+class Failure(NamedTuple):
+    """The ending of an attempt whose job has raised: the last fields of a FailedJob."""
+
+    error_type: str
+    text: str
+    steps: list[bytes]
+    tries_count: int
 
 
 def held(problem: str) -> Pause:
@@ -61,12 +87,18 @@ class Attempt(UndroppableMessage):
         state: that of its server; None while the server restarts.
         ending: None after its exit: the attempt was lost.
         is_over: it was stopped, or has set its ending. It runs no further step, and sends nothing.
+        last_rows: of steps, to commit with its ending.
+        signals: those that are committed, by the step that waits for them.
     """
 
+    order: Order | None = None  # while its job runs
+    last_rows: dict[str, bytes] | None = None
+
     def __init__(
-        self, state: SavedState, on_exit: OnExit, job: JobFunction, job_id: str, number: int, origin: bytes | JobRecord
+        self, state: SavedState, places: Places, job: JobFunction, job_id: str, number: int, origin: bytes | JobRecord
     ) -> None:
-        self._give_up_place = on_exit
+        self.places = places
+        self.signals: dict[str, StepRecord] = {}
         self.function = job
         self.id = job_id
         self.number = number
@@ -77,8 +109,8 @@ class Attempt(UndroppableMessage):
         self.life = state.pending_rows().life
         self.writer = state.writer
         self.state: SavedState | None = state
-        self.ending: Outcome | Pause | None = None
-        self.is_launched = self.is_over = self.has_exited = False
+        self.ending: Outcome | Failure | Pause | None = None
+        self.is_launched = self.is_over = self.has_exited = self.has_place = False
         self._pid: Pid | None = None
         self._held_casts: list[tuple[tuple[Any, ...], dict[str, Any] | None]] = []
 
@@ -92,9 +124,13 @@ class Attempt(UndroppableMessage):
         """End the attempt without a word to its server."""
         self.is_over, self.state = True, None
         if self._pid is None:
-            self._give_up_place(self)
-        elif not self.has_exited:
-            exit(self._pid, Kill() if (process_info(self._pid) or {}).get("trap_exits") else OVER)
+            self.places.give_up_place(self)
+        self._exit()
+
+    def _exit(self) -> None:
+        if self._pid is not None and not self.has_exited:
+            reason = Kill() if (process_info(self._pid) or {}).get("trap_exits") else OVER
+            current_scheduler().exit(self.writer.pid, self._pid, reason)
 
     def adopt(self, state: SavedState) -> None:
         """Continue with the instance that has replaced a crashed one."""
@@ -107,12 +143,12 @@ class Attempt(UndroppableMessage):
             send(server, self)
 
     def _on_exit(self, _: Pid) -> None:
-        if is_stopping():
-            self.end(self.interruption())
+        if self.ending is None and is_stopping():
+            self.ending = self.interruption()
         self.is_over = self.has_exited = True
         if self.state is not None:
             send(self.state.pid, self)
-        self._give_up_place(self)
+        self.places.give_up_place(self)
 
     # --- called by the job
 
@@ -138,15 +174,26 @@ class Attempt(UndroppableMessage):
         """Return the ending after which the job resumes at once, and that does not count as a loss."""
         return Pause("interrupted", self.writer.clock.unix_ms())
 
-    def end(self, ending: Outcome | Pause) -> None:
+    def take_place(self) -> asyncio.Future[None]:
+        return self.places.take_place(self)
+
+    def give_up_place(self) -> None:
+        """The job only waits."""
+        if self.has_place:
+            self.places.give_up_place(self)
+
+    def end(self, ending: Outcome | Failure | Pause, last_rows: dict[str, bytes] | None = None) -> None:
         if not self.is_over:
-            self.is_over, self.ending = True, ending
+            self.is_over, self.ending, self.last_rows = True, ending, last_rows
+
+    def interrupt(self, pause: Pause, last_rows: dict[str, bytes] | None = None) -> None:
+        """End the attempt from anywhere, and leave the job to a later one."""
+        self.end(pause, last_rows)
+        self._exit()
 
     def pause(self, pause: Pause) -> NoReturn:
-        """End the attempt from any of its tasks, and leave the job to a later one."""
-        self.end(pause)
-        if self._pid is not None and not self.has_exited:
-            exit(self._pid, OVER)
+        """As ``interrupt``, from one of its tasks."""
+        self.interrupt(pause)
         raise ProcessExit(OVER)
 
     async def call(
@@ -168,7 +215,8 @@ class Attempt(UndroppableMessage):
                     if timeout_s is not None or not _is_about(error, server):
                         raise
                 except (NoProcessError, NotSaved, ServerExited) as error:
-                    if method != SAVE and not (isinstance(error, NoProcessError) and error.dest == server):
+                    is_not_taken = isinstance(error, NoProcessError) and error.dest == server
+                    if method not in (SAVE, SAVE_ALL) and not is_not_taken:
                         self.check()
                         raise
             await asyncio.sleep(RETRY_S)

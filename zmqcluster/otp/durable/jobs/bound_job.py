@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Awaitable, Callable, Generator
+from contextlib import nullcontext
+from functools import partial
 from typing import Any, Generic, NoReturn, ParamSpec, TypeVar
 
 from zmqcluster.core import THREAD_POOL, current_scheduler, decode
@@ -24,16 +26,21 @@ from zmqcluster.errors import (
     ServerExited,
     UsageError,
 )
+from zmqcluster.otp.durable.jobs import commands
+from zmqcluster.otp.durable.jobs.commands import check_id
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
+from zmqcluster.otp.durable.jobs.own_methods import CANCEL, LIST, WAIT
+from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
+from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, Outcome
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import is_duration
 
-__all__ = ["CANCEL", "LIST", "WAIT", "BoundJob"]
+__all__ = ["BoundJob"]
 
-CANCEL, LIST, WAIT = "@job cancel", "@job list", "@job wait"  # calls that ``@job`` adds to its class
+ON_HANDLE = "await it on a handle to the worker"
 RETRY_S = 0.25
 # NoSuchMethod: the worker runs on a node whose release of its class has no jobs.
 IN_FAILOVER = (
@@ -50,6 +57,24 @@ class Done:
 
     def __await__(self) -> Generator[Any, None, None]:
         yield from ()
+
+
+class CancelCall:
+    """``cancel`` on a handle. The plain call keeps the message of release 0.2, and is retried through a failover."""
+
+    def __init__(self, name: str, bind: Callable[[str], Any]) -> None:
+        self._name, self._bind = name, bind
+
+    def __getattr__(self, attribute: str) -> Any:
+        return getattr(self._bind(f"{self._name}.cancel"), attribute)
+
+    async def __call__(self, job_id: str | None = None) -> None:
+        call = self._bind(CANCEL)
+        if job_id is not None:
+            check_id(job_id)
+            if STEP.get() is None:  # with the time, because a job that had failed may have been retried since
+                call = call.once(f"{self._name} {job_id} {current_scheduler().loop.time()}")
+        await call(self._name, job_id)
 
 
 class BoundJob(Generic[P, R_co]):
@@ -71,39 +96,77 @@ class BoundJob(Generic[P, R_co]):
 
     def __call__(self, *_: object, **__: object) -> NoReturn:
         name = self._method.name
-        raise UsageError(f"{name} is a job, which a handler starts: write self.{name}.start(...), without await")
+        raise UsageError(f"{name} is a job, which is started: write self.{name}.start(...), on a handle with await")
 
-    # --- in a handler
+    # --- In a handler these are a part of its change. On a handle they are calls, with all that a call has.
 
-    def start(self, /, *arguments: P.args, **keywords: P.kwargs) -> str:
-        """Begin a job if, and only if, the running handler's change is committed. Return its id.
+    @property
+    def start(self) -> Any:
+        """``start(*arguments)`` begins a job if, and only if, the change is committed. It returns the job's id.
 
         Raises:
-            UsageError: this is not a handler of the server, or the arguments do not fit.
-            EncodeError: an argument cannot be stored.
+            UsageError: the arguments do not fit. EncodeError: one cannot be stored.
             TooManyJobs, CommitTooLarge: a bound is reached. No job was started.
         """
-        method = self._method
-        state = self._own_state("start", f"call a @zc.call method that returns self.{method.name}.start(...)")
+        return self._start if self._bind is None else self._command("start")
+
+    @property
+    def signal(self) -> Any:
+        """``signal(name, value=None, job_id=None)`` ends ``zc.wait(name)`` in one job, or in all of this method.
+
+        It returns whether a job has taken the signal. One that has not waited for that name yet keeps it.
+        """
+        return self._command("signal")
+
+    @property
+    def cancel(self) -> Any:
+        """``cancel(job_id=None)`` ends an unfinished job, or all of this method. It runs no further step or call."""
+        return self._cancel if self._bind is None else CancelCall(self._method.name, self._bind)
+
+    @property
+    def accept(self) -> Any:
+        """``accept(job_id=None)`` resumes held jobs with their saved steps, whatever arguments these have now."""
+        return self._command("accept")
+
+    @property
+    def retry(self) -> Any:
+        """``await retry(job_id, from_step=None, force=False)`` continues a failed job; False if there is none.
+
+        Raises:
+            UsageError: it needs ``from_step``, because steps have finished after the failed one; or ``force``, because
+                the key of that step may have expired. The job stays failed.
+        """
+        return self._command("retry")
+
+    @property
+    def discard(self) -> Any:
+        """``await discard(job_id)`` deletes a failed job that needs no repair; False if there is none."""
+        return self._command("discard")
+
+    def _command(self, name: str) -> Any:
+        return partial(self._run, name) if self._bind is None else self._bind(f"{self._method.name}.{name}")
+
+    def _run(self, command: str, /, *arguments: Any, **keywords: Any) -> Any:
+        state = self._own_state(command, ON_HANDLE)
+        return getattr(commands, command)(state, self._method.name, *arguments, **keywords)
+
+    def _start(self, /, *arguments: Any, **keywords: Any) -> str:
+        method, state = self._method, self._own_state("start", ON_HANDLE)
         return state.feature(ServerJobs).start(method, method.encode_arguments(arguments, keywords))
+
+    def _cancel(self, job_id: str | None = None) -> Awaitable[None]:
+        self._run("cancel", job_id)
+        return Done()
+
+    # --- in a handler
 
     def unfinished(self) -> builtins.list[JobInfo]:
         """Return the jobs of this method that have not ended, the oldest first. Callers use ``list``."""
         state = self._own_state("unfinished", f"write await worker.{self._method.name}.list()")
-        return [job for job in infos_of(state.extra_fields.get(JOBS, {})) if job.name == self._method.name]
+        return [job for job in infos_of(state.extra_fields.get(JOBS, {})) if self._is_own(job.name)]
 
-    def cancel(self, job_id: str | None = None) -> Awaitable[None]:
-        """End a job, or all of this method; nothing happens to one that has ended. It runs no further step or call.
-
-        In a handler this is a part of its change, and needs no await. A caller awaits the commit.
-        """
-        if job_id is not None:
-            _check_id(job_id)
-        if self._state is None:
-            return self._cancel(job_id)
-        state = self._own_state("cancel", "await it on a handle to the worker")
-        state.feature(ServerJobs).cancel(self._method.name, job_id)
-        return Done()
+    def _is_own(self, name: str) -> bool:
+        return name == self._method.name or name in self._method.names
 
     def _own_state(self, function: str, advice: str) -> SavedState:
         if self._state is None or not self._state.is_running_now():
@@ -129,7 +192,7 @@ class BoundJob(Generic[P, R_co]):
             CallTimeout: it has not ended within ``timeout_s``, and continues.
             RestartsExceeded: its worker fails to start. The job resumes when it does.
         """
-        _check_id(job_id)
+        check_id(job_id)
         if timeout_s is None:
             reply = await self._wait(job_id)
         elif is_duration(timeout_s):
@@ -144,7 +207,7 @@ class BoundJob(Generic[P, R_co]):
         else:
             raise ConfigError(f"a timeout is None or a number of seconds of at least 0, not {timeout_s!r}")
         name = self._method.name
-        if not reply or (outcome := Outcome(*reply[:3])).name != name:
+        if not reply or not self._is_own((outcome := Outcome(*reply[:3])).name):
             raise NoSuchJob(name, job_id)
         if outcome.status == "failed":
             raise JobFailed(name, job_id, *outcome.value)
@@ -154,6 +217,10 @@ class BoundJob(Generic[P, R_co]):
         return result  # type: ignore[no-any-return]
 
     async def _wait(self, job_id: str) -> Any:
+        with nullcontext() if (steps := STEPS.get()) is None else steps.waiting():
+            return await self._poll(job_id)
+
+    async def _poll(self, job_id: str) -> Any:
         advice = "the job could not end while a handler waits for it. Return its id, and let the caller wait"
         while True:
             began_s = current_scheduler().loop.time()
@@ -165,16 +232,7 @@ class BoundJob(Generic[P, R_co]):
                     raise
                 await asyncio.sleep(max(0.0, began_s + RETRY_S - current_scheduler().loop.time()))
 
-    async def _cancel(self, job_id: str | None) -> None:
-        call = self._call(CANCEL, "")
-        await (call if job_id is None else call.once(f"{self._method.name} {job_id}"))(self._method.name, job_id)
-
     def _call(self, name: str, advice: str) -> Any:
         if self._bind is None:
             raise UsageError(f"this method of the job {self._method.name} is for callers, not for `self`: {advice}")
         return self._bind(name)
-
-
-def _check_id(job_id: object) -> None:
-    if not isinstance(job_id, str):
-        raise ConfigError(f"a job is named by the id that start() has returned, a str, not {job_id!r:.80}")

@@ -51,7 +51,7 @@ class JobHandle:
         if isinstance(member, CastMethod):
             return JobCast(attempt, name)
         if isinstance(member, JobFunction):
-            return BoundJob(member, None, partial(self._of_server, cls))
+            return BoundJob(member, None, self._call_of_job)
         if isinstance(member, StreamMethod):
             return self._of_server(cls, name)
         if isinstance(member, staticmethod | classmethod) or not (member is self or hasattr(member, "__get__")):
@@ -61,6 +61,10 @@ class JobHandle:
 
     def __setattr__(self, name: str, value: object) -> NoReturn:
         raise UsageError(NO_STATE.format(self._attempt.function.name, "change", name))
+
+    def _call_of_job(self, name: str) -> Any:
+        method = getattr(self._attempt.cls, name)
+        return self._of_server(self._attempt.cls, name) if method.read_only else JobCall(self._attempt, method)
 
     def _of_server(self, cls: type[Any], name: str) -> Any:
         self._attempt.check()

@@ -4,10 +4,23 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Literal
 
 from zmqcluster.core import message
-from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord, Status, StepRecord, row_range
+from zmqcluster.otp.durable.jobs.signals import Signals
+from zmqcluster.otp.durable.jobs.stored_format import (
+    ERRORS,
+    JOBS,
+    NEVER_MS,
+    RETRYING,
+    FailedJob,
+    JobRecord,
+    Status,
+    StepRecord,
+    Tries,
+    row_range,
+    step_name,
+)
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.state_entries import entry_of
@@ -17,6 +30,8 @@ from zmqcluster.stores.store import Key
 __all__ = [
     "JobInfo",
     "StepInfo",
+    "info_of",
+    "info_of_failed",
     "infos_of",
     "inline_rows",
     "job_rows",
@@ -30,7 +45,7 @@ __all__ = [
 @message(tag="durable.step")
 @dataclass(frozen=True, slots=True)
 class StepInfo:
-    """A finished step. ``status`` is "done", "failed" or "sleep"; ``at_ms`` is the Unix time at which it was saved."""
+    """A step that is "done", "failed", "cancelled", a "sleep" or a "wait", saved at the Unix time ``at_ms``."""
 
     name: str
     status: str
@@ -41,35 +56,62 @@ class StepInfo:
 @message(tag="durable.job")
 @dataclass(frozen=True, slots=True)
 class JobInfo:
-    """An unfinished job. Times are Unix times in ms.
+    """A job. Times are Unix times in ms.
 
     Attributes:
         name: that of its method.
-        status: "running"; "sleeping" in ``zc.sleep``; "interrupted" by a loss or a shutdown; or "waiting" for a release
-            that can run it, and ``problem`` says why.
-        wake_ms: when its next attempt is due; None while it runs.
+        status: "running"; "sleeping" in ``zc.sleep``; "suspended" in ``zc.wait``; "retrying" a step; "interrupted" by a
+            loss or a shutdown; "waiting" for a release that can run it, and ``problem`` says why; "failed"; or,
+            for ``handle_job_ended``, "cancelled".
+        wake_ms: when its next attempt or try is due; None while it runs, and without such a time.
+        signals: the names for which it waits.
+        step: the one that is retried or has failed the job, which has failed ``tries`` times.
+        error_type, error: the class and the text of the last exception of that step, or of the job.
+        earlier_errors: the time, the class and the text of its failures before a ``retry``.
         steps: the finished ones, only in a listing that is read from the store.
     """
 
     id: str
     name: str
-    status: Status
+    status: Status | Literal["retrying", "failed", "cancelled"]
     attempt: int
     started_ms: int
     wake_ms: int | None = None
     problem: str = ""
     steps: tuple[StepInfo, ...] = ()
+    signals: tuple[str, ...] = ()
+    step: str = ""
+    tries: int = 0
+    error_type: str = ""
+    error: str = ""
+    failed_ms: int | None = None
+    earlier_errors: tuple[tuple[int, str, str], ...] = ()
+
+
+def info_of(job_id: str, record: JobRecord) -> JobInfo:
+    """Return an unfinished job. Its saved status only says whether it has an attempt, which may be waiting."""
+    wake_ms = None if record.status == "running" or record.wake_ms >= NEVER_MS else record.wake_ms
+    job = JobInfo(job_id, record.name, record.status, record.attempt, record.started_ms, wake_ms, record.problem)
+    if not (details := record.details):
+        return job
+    errors = tuple(map(tuple, details.get(ERRORS, ())))
+    job = replace(job, signals=tuple(Signals(details).awaited()), earlier_errors=errors)
+    if RETRYING in details:
+        step, tries = details[RETRYING][0], Tries(*details[RETRYING][1 : 1 + len(Tries._fields)])
+        job = replace(job, step=step, tries=tries.failed_count, error_type=tries.error_type, error=tries.text)
+        return job if job.status == "waiting" else replace(job, status="retrying", wake_ms=tries.retry_ms)
+    return replace(job, status="suspended") if job.signals and job.status == "running" else job
+
+
+def info_of_failed(job_id: str, failed: FailedJob) -> JobInfo:
+    job = replace(info_of(job_id, failed.record), status="failed", wake_ms=None, signals=(), failed_ms=failed.failed_ms)
+    step = failed.steps[0].decode(errors="replace") if failed.steps else ""
+    return replace(job, step=step, tries=failed.tries_count, error_type=failed.error_type, error=failed.text)
 
 
 def infos_of(table: dict[str, list[Any]]) -> list[JobInfo]:
     """Return the jobs in the entry JOBS of a state."""
-    infos = []
-    for job_id, entry in table.items():
-        name, status, attempt, started_ms, wake_ms, _, problem, *_ = JobRecord.of(entry)
-        infos.append(
-            JobInfo(job_id, name, status, attempt, started_ms, None if status == "running" else wake_ms, problem)
-        )
-    return infos
+    return [info_of(job_id, JobRecord.of(entry)) for job_id, entry in table.items()]
 
 
 def jobs_in(state: bytes | None) -> list[JobInfo]:
@@ -94,9 +136,8 @@ def with_steps(job: JobInfo, rows: Iterable[tuple[str, bytes]]) -> JobInfo:
     """Return a job with the steps in its rows, which are those of ``job_rows``."""
     steps: dict[tuple[int, str], StepInfo] = {}
     for name, row in rows:
-        if name:
-            step = StepRecord.of(row)
-            steps[step.number, name] = StepInfo(name, step.status, step.at_ms, len(step.value))
+        if name and (step := StepRecord.of(row)).status not in ("signal", "tries"):
+            steps[step.number, name] = StepInfo(step_name(name, step), step.status, step.at_ms, len(step.value))
     return replace(job, steps=tuple(steps[each] for each in sorted(steps)))
 
 

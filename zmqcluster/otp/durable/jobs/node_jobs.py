@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections import Counter
+from collections.abc import Sequence
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.node_local import NodeKey
@@ -11,6 +14,9 @@ from zmqcluster.otp.durable.orphans import Orphans
 
 __all__ = ["NODE_JOBS", "NodeJobs", "node_jobs"]
 
+log = logging.getLogger("zmqcluster.durable")
+
+NO_PLACE = "%d jobs run on this node, so further ones wait until one of them ends or only waits"
 RUNNING_MAX = 10_000  # further attempts wait for a place
 QUEUED_MAX = 100_000  # with so many waiting, no job is started
 
@@ -31,7 +37,7 @@ class NodeJobs:
     def __init__(self) -> None:
         self.running: Counter[str] = Counter()
         self.events: Counter[tuple[str, str]] = Counter()
-        self.queued: dict[Attempt, None] = {}
+        self.queued: dict[Attempt, list[asyncio.Future[None]]] = {}  # with their steps, if they have begun
         self._scheduler = current_scheduler()
         self.orphans = Orphans(self._stop_orphans)
         self._running_count = 0
@@ -45,28 +51,46 @@ class NodeJobs:
         self.count(attempt.kind, "started" if attempt.number == 1 else "resumed")
         if attempt.state is not None:
             attempt.is_launched = attempt.state.agenda.has_attempted = True
-            self._launch(attempt)
+            if self._running_count >= RUNNING_MAX:
+                self._queue(attempt)
+            else:
+                self._give_place(attempt, ())
 
-    def _launch(self, attempt: Attempt) -> None:
-        """Run an attempt now, or when those before it have had their place."""
+    def take_place(self, attempt: Attempt) -> asyncio.Future[None]:
+        """For an attempt that has given up its place, and now has a step to run."""
+        placed: asyncio.Future[None] = self._scheduler.loop.create_future()
         if self._running_count >= RUNNING_MAX:
-            self.queued[attempt] = None
-            return
+            self._queue(attempt).append(placed)
+        else:
+            self._give_place(attempt, [placed])
+        return placed
+
+    def _queue(self, attempt: Attempt) -> list[asyncio.Future[None]]:
+        if attempt.writer.may_log(NO_PLACE):
+            log.warning(NO_PLACE, RUNNING_MAX)
+        return self.queued.setdefault(attempt, [])
+
+    def _give_place(self, attempt: Attempt, steps: Sequence[asyncio.Future[None]]) -> None:
         self._running_count += 1
         self.running[attempt.kind] += 1
-        attempt.spawn()
+        attempt.has_place = True
+        if not steps:
+            attempt.spawn()
+        for placed in steps:
+            if not placed.done():
+                placed.set_result(None)
 
-    def on_exit(self, attempt: Attempt) -> None:
-        """It has exited, or was stopped before it had a process."""
-        if not attempt.has_exited:
+    def give_up_place(self, attempt: Attempt) -> None:
+        """It only waits, has exited, or was stopped before it had a process."""
+        if not attempt.has_place:
             self.queued.pop(attempt, None)
             return
+        attempt.has_place = False
         self._running_count -= 1
         self.running[attempt.kind] -= 1
         if self.queued:
             first = next(iter(self.queued))
-            del self.queued[first]
-            self._launch(first)
+            self._give_place(first, self.queued.pop(first))
 
     def _stop_orphans(self, _: object, orphans: list[Attempt]) -> None:
         for attempt in orphans if self._scheduler.process_count else ():  # else they have ended with the node

@@ -13,7 +13,8 @@ from typing import Any
 from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, encode
 from zmqcluster.errors import NotSaved, Refusal
 from zmqcluster.otp.durable.expiry.subject import EXPIRY
-from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome
+from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
+from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome, is_job_id
 from zmqcluster.otp.durable.rows.garbage import delete_later
 from zmqcluster.otp.durable.rows.reader import key_after
 from zmqcluster.otp.durable.rows.server_rows import reader_of
@@ -25,7 +26,6 @@ __all__ = ["KEPT_MS", "POLL_S", "UNKNOWN", "Outcomes", "outcome_key"]
 
 KEPT_MS = 86_400_000
 POLL_S = 30.0  # a caller is told to ask again after at most this time, so one that has left is not kept
-ID_LENGTH_MAX = 64
 UNKNOWN = ()  # the reply for a job without an outcome, beside None for one that is unfinished
 NO_REPLY = NoReply()
 
@@ -64,7 +64,7 @@ class Outcomes:
                 scheduler = current_scheduler()
                 self._timer = scheduler.loop.call_later(POLL_S, self._end_poll, context=scheduler.context.copy())
         else:
-            may_exist = ENDED in entries and len(job_id) <= ID_LENGTH_MAX and job_id.isascii()
+            may_exist = ENDED in entries and is_job_id(job_id)
             spawn(self._reply_from_store, caller(), job_id, entries[ENDED][0] if may_exist else -1)
         return NO_REPLY
 
@@ -95,6 +95,10 @@ class Outcomes:
                 key = outcome_key(each, job_id)
                 for _, row in (await reader_of(state).page(ENDED, key, key_after(key), 1)).items:
                     return decode(row)
+        if (failed := await find_failed(state, job_id)) is not None:
+            return failed.record.name, "failed", (failed.error_type, failed.text)
+        if job_id in state.extra_fields.get(JOBS, ()):  # it was retried meanwhile
+            return None
         if not await state.is_current():  # a later instance may have the job
             raise NotSaved(*state.store_key)
         return UNKNOWN

@@ -28,9 +28,10 @@ UNORDERED = (
 class RunningStep:
     """One try of a step. A task that it has started may outlive it, and then ``is_running`` is false."""
 
-    __slots__ = ("_counts", "_job_id", "_senders", "_server", "is_running", "name", "retry")
+    __slots__ = ("_counts", "_job_id", "_repeat", "_senders", "_server", "is_running", "name", "retry")
 
-    def __init__(self, server: Key, job_id: str, name: str, retry: int) -> None:
+    def __init__(self, server: Key, job_id: str, name: str, retry: int, repeat: int = 0) -> None:
+        self._repeat = repeat  # how often ``retry(from_step=...)`` has run it again after its success
         self._server = server
         self._job_id = job_id
         self._counts: dict[object, int] = {}
@@ -43,7 +44,8 @@ class RunningStep:
     def key(self) -> str:
         """32 hexadecimal digits, the same in each try and attempt. Stored replies depend on how they are computed."""
         origin = "\0".join((*self._server, self._job_id, self.name))
-        return blake2b(origin.encode(errors="surrogatepass"), digest_size=16).hexdigest()
+        salt = self._repeat.to_bytes(8)  # zeros are the default
+        return blake2b(origin.encode(errors="surrogatepass"), digest_size=16, salt=salt).hexdigest()
 
     def key_by_order(self, to: Key, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str | None:
         """Return a key that has only the number of the message. Raises UsageError if that depends on a race."""

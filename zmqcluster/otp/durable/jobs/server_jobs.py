@@ -8,6 +8,7 @@ which does not count. After a crash the attempts wait for the next instance, whi
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -16,35 +17,57 @@ from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.due_times import TIMEOUTS
 from zmqcluster.otp.durable.idle_round import ASLEEP
-from zmqcluster.otp.durable.jobs.attempt import Attempt, JobFunction, Pause, held
+from zmqcluster.otp.durable.jobs.attempt import Attempt, Failure, JobFunction, Pause, held
+from zmqcluster.otp.durable.jobs.failed_jobs import keep_failed
+from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes
+from zmqcluster.otp.durable.jobs.signals import Signals
 from zmqcluster.otp.durable.jobs.stored_format import (
     COUNT,
+    FAILED,
+    HELD_AT,
     INLINE_BYTES_MAX,
     INLINE_JOBS_MAX,
     JOBS,
+    NEVER_MS,
+    RETRYING,
+    WAIT,
+    FailedJob,
     JobRecord,
     Outcome,
+    StepRecord,
+    encode_name,
     row_key,
     row_range,
+    step_name,
 )
+from zmqcluster.otp.durable.letters.posting import new_body, post_body
 from zmqcluster.otp.durable.retry_rules import backoff_ms, spread_backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Stage
 
-__all__ = ["ServerJobs", "check_store"]
+__all__ = ["NAME", "STATUS", "TELL_END", "ServerJobs", "check_store", "details_of"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 JOBS_MAX = 1_000  # unfinished ones of a server
 JOB_BYTES = 896  # memory of a record and an attempt; with ROW_BYTES, a start counts as 1 KiB
+TELL_END = "@job ended"  # the method of a letter to the server itself
 WAITS = "%s %r: the job %s (%s) waits for a release that can run it: %s"
 LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
 # Positions in the saved list of a JobRecord, which is changed in place.
-NAME, STATUS, ATTEMPT, STARTED_MS, WAKE_MS, LOSSES, PROBLEM, INLINE, ROOM_BYTES, HOLDS = range(len(JobRecord._fields))
+NAME, STATUS, ATTEMPT, STARTED_MS, WAKE_MS, LOSSES, PROBLEM, INLINE, ROOM_BYTES, HOLDS, DETAILS = range(11)
 Entry = list[Any]
+
+
+def details_of(entry: Entry) -> dict[str, Any]:
+    """Return the details of a job, to change in place. Most jobs are saved without any."""
+    if len(entry) <= DETAILS or entry[DETAILS] is None:
+        entry[: DETAILS + 1] = JobRecord.of(entry)._replace(details={})
+    details: dict[str, Any] = entry[DETAILS]
+    return details
 
 
 def check_store(state: SavedState) -> None:
@@ -78,34 +101,51 @@ class ServerJobs(Feature):
     def is_busy(self) -> bool:
         return bool(self._attempts)
 
-    # --- called by the handlers
+    @property
+    def keeps_state(self) -> bool:
+        return FAILED in self._state.extra_fields
+
+    # --- called by the handlers: see also commands.py
+
+    def check_room(self) -> None:
+        """Raise TooManyJobs."""
+        state = self._state
+        if (has_too_many := len(state.extra_fields.get(JOBS, ())) >= JOBS_MAX) or self._node_jobs.is_full:
+            report_overload(current_scheduler(), "job_refused", state.store_key.kind)
+            if has_too_many:
+                raise TooManyJobs(f"{state.store_key.kind} {state.key!r}", JOBS_MAX)
+            raise TooManyJobs(f"the node {current_scheduler().node}", QUEUED_MAX)
 
     def start(self, function: JobFunction, arguments: bytes) -> str:
         """Add a job to the running handler's change; return its id."""
         state = self._state
         fields, now_ms = state.extra_fields, state.writer.clock.unix_ms()
-        if (has_too_many := len(fields.get(JOBS, ())) >= JOBS_MAX) or self._node_jobs.is_full:
-            report_overload(current_scheduler(), "job_refused", state.store_key.kind)
-            if has_too_many:
-                raise TooManyJobs(f"{state.store_key.kind} {state.key!r}", JOBS_MAX)
-            raise TooManyJobs(f"the node {current_scheduler().node}", QUEUED_MAX)
+        self.check_room()
         rows = state.pending_rows()
         rows.reserve(JOB_BYTES + len(arguments), "a start of the job", function.name)
         count = fields[COUNT] = fields.get(COUNT, 0) + 1
         job_id = f"{hash64(f'{rows.life} {count} {now_ms}'.encode()):016x}"  # a restored backup repeats the count
         table = fields.setdefault(JOBS, {})
         entry = table[job_id] = [function.name, "running", 1, now_ms, now_ms, 0, "", {}, INLINE_BYTES_MAX]
-        self._put_row(job_id, entry, len(table), b"", arguments)
+        self.put_row(job_id, entry, b"", arguments)
         self._begin_attempt(function, job_id, 1, arguments)
-        self._save_wake_time()
+        self.on_change()
         return job_id
 
-    def cancel(self, name: str, job_id: str | None) -> None:
-        """End an unfinished job of the method ``name``, or all of them, with the running handler's change."""
-        for each in list(self.table) if job_id is None else [job_id]:
-            if each in self.table and self.table[each][NAME] == name:
-                self._end(each, Outcome(name, "cancelled"))
-        self._save_wake_time()
+    def resume_soon(self, job_id: str, entry: Entry) -> None:
+        """Resume a job that has no attempt: with this commit, unless the server is ending."""
+        now_ms = self._state.writer.clock.unix_ms()
+        entry[STATUS], entry[WAKE_MS] = "interrupted", now_ms
+        if not self._state.is_leaving:
+            self._resume(job_id, entry, now_ms)
+        self._state.agenda.plan()
+
+    def on_signal(self, job_id: str, step: str, record: StepRecord) -> None:
+        """A signal is committed. An attempt that begins later finds it among its rows."""
+        if (attempt := self._attempts.get(job_id)) is not None:
+            attempt.signals[step] = record
+            if attempt.order is not None:
+                attempt.order.poke()
 
     def check_current(self, job_id: str, number: int) -> None:
         """Refuse the message of an attempt whose job has ended, or has a later attempt."""
@@ -122,8 +162,32 @@ class ServerJobs(Feature):
             raise _over(job_id, number)
         entry[LOSSES] = 0
         if len(entry) > HOLDS:
+            self._on_progress(entry, None)
+        self.put_row(job_id, entry, name, row)
+
+    def save_rows(self, job_id: str, number: int, rows: dict[bytes, bytes], retrying: list[Any] | None) -> None:
+        """As ``save_step``, for rows of any status."""
+        self.check_current(job_id, number)
+        entry = self.table[job_id]
+        self._put_rows(job_id, entry, rows)
+        self._on_progress(entry, retrying)
+
+    def _on_progress(self, entry: Entry, retrying: list[Any] | None) -> None:
+        entry[LOSSES] = 0
+        if retrying is not None or len(entry) > HOLDS:
+            details = details_of(entry)
             entry[HOLDS] = 0
-        self._put_row(job_id, entry, len(table), name, row)
+            details.pop(HELD_AT, None)
+            details.pop(RETRYING, None)
+            if retrying is not None:
+                details[RETRYING] = retrying
+            self.on_change()
+
+    def _put_rows(self, job_id: str, entry: Entry, rows: dict[bytes, bytes]) -> None:
+        for name, row in rows.items():
+            self.put_row(job_id, entry, name, row)
+            if (record := StepRecord.of(row)).fingerprint == WAIT:
+                Signals(details_of(entry)).on_saved(step_name(name.decode(), record), record)
 
     # --- the agenda
 
@@ -137,7 +201,7 @@ class ServerJobs(Feature):
         if self._is_new:
             return 0
         times = [entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts]
-        return min(times) if times and not self._state.is_leaving else None
+        return min(times) if times and min(times) < NEVER_MS and not self._state.is_leaving else None
 
     def run_due(self, now_ms: int) -> None:
         is_new, self._is_new, agenda = self._is_new, False, self._state.agenda
@@ -153,18 +217,21 @@ class ServerJobs(Feature):
                 self._pause(job_id, entry, self._lost(job_id, entry, now_ms, not has_rival))
             if entry[WAKE_MS] <= now_ms or (is_new and entry[STATUS] == "waiting"):
                 self._resume(job_id, entry, now_ms)
-        self._save_wake_time()
+        self.on_change()
 
     def on_attempt_ended(self, attempt: Attempt) -> None:
         if self._attempts.get(attempt.id) is attempt and self.is_current(attempt.id, attempt.number):
             del self._attempts[attempt.id]
-            if isinstance(attempt.ending, Outcome):
-                self._end(attempt.id, attempt.ending)
+            if attempt.last_rows:
+                rows = {encode_name(name): row for name, row in attempt.last_rows.items()}
+                self._put_rows(attempt.id, self.table[attempt.id], rows)
+            if isinstance(attempt.ending, Outcome | Failure):
+                self.end(attempt.id, attempt.ending)
             else:
                 entry, now_ms = self.table[attempt.id], self._state.writer.clock.unix_ms()
                 self._pause(attempt.id, entry, attempt.ending or self._lost(attempt.id, entry, now_ms, True))
                 self._state.agenda.plan()
-        self._save_wake_time()
+        self.on_change()
 
     def _resume(self, job_id: str, entry: Entry, now_ms: int) -> None:
         cls = self._state.fields.cls
@@ -180,11 +247,13 @@ class ServerJobs(Feature):
 
     # --- changes of a job
 
-    def _put_row(self, job_id: str, entry: Entry, jobs_count: int, name: bytes, row: bytes) -> None:
+    def put_row(self, job_id: str, entry: Entry, name: bytes, row: bytes) -> None:
+        """Write a row of a job, or replace it."""
         inline, room_bytes = entry[INLINE], entry[ROOM_BYTES] - len(name) - len(row)
         if inline and name in inline:
-            return  # the attempt has repeated its call after a crash
-        if room_bytes >= 0 and jobs_count <= INLINE_JOBS_MAX:
+            freed_bytes = len(name) + len(inline.pop(name))
+            room_bytes += freed_bytes if entry[ROOM_BYTES] >= 0 else 0
+        if room_bytes >= 0 and len(self._state.extra_fields[JOBS]) <= INLINE_JOBS_MAX:
             inline[name], entry[ROOM_BYTES] = row, room_bytes
         else:
             entry[ROOM_BYTES] = -1
@@ -193,7 +262,7 @@ class ServerJobs(Feature):
     def _begin_attempt(self, function: JobFunction, job_id: str, number: int, origin: bytes | JobRecord) -> None:
         state = self._state
         writes = state.pending_rows().writes()
-        attempt = self._attempts[job_id] = Attempt(state, self._node_jobs.on_exit, function, job_id, number, origin)
+        attempt = self._attempts[job_id] = Attempt(state, self._node_jobs, function, job_id, number, origin)
         writes.callbacks.append(partial(self._node_jobs.on_committed, attempt))
 
     def _lost(self, job_id: str, entry: Entry, now_ms: int, is_counted: bool) -> Pause:
@@ -207,38 +276,58 @@ class ServerJobs(Feature):
 
     def _pause(self, job_id: str, entry: Entry, pause: Pause) -> None:
         state = self._state
-        entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = pause
-        if pause.status == "waiting":
-            entry[: HOLDS + 1] = JobRecord.of(entry)
+        entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = pause[:3]
+        if pause.status in ("sleeping", "suspended") and len(entry) > HOLDS:
+            details_of(entry).pop(HELD_AT, None)
+            if not {*pause.awaited} <= {*Signals(details_of(entry)).awaited()}:  # one came as the attempt ended
+                entry[STATUS], entry[WAKE_MS] = "interrupted", state.writer.clock.unix_ms()
+        elif pause.status == "waiting":
+            details_of(entry)[HELD_AT] = pause.number
             entry[HOLDS] += 1
             entry[WAKE_MS] = state.writer.clock.unix_ms() + backoff_ms(entry[HOLDS] + 1)
             self._node_jobs.count(state.store_key.kind, "waiting")
             if state.writer.may_log((state.store_key.kind, entry[NAME], WAITS)):
                 log.warning(WAITS, *state.store_key, entry[NAME], job_id, pause.problem)
 
-    def _end(self, job_id: str, outcome: Outcome) -> None:
+    def end(self, job_id: str, ending: Outcome | Failure) -> None:
         state = self._state
         entry, writes = state.extra_fields[JOBS][job_id], state.pending_rows().writes()
         state.put(JOBS, job_id, None)
+        if isinstance(ending, Failure):
+            outcome = Outcome(entry[NAME], "failed", ending[:2])
+            failed = FailedJob(JobRecord.of(entry), state.writer.clock.unix_ms(), *ending)
+            keep_failed(state, job_id, failed)
+            self._tell_end(info_of_failed(job_id, failed))
+        else:
+            outcome = ending
+            if len(entry) <= ROOM_BYTES or entry[ROOM_BYTES] < 0:
+                writes.delete_range(JOBS, *row_range(job_id))
+            if outcome.status == "cancelled":
+                self._tell_end(replace(info_of(job_id, JobRecord.of(entry)), status="cancelled", wake_ms=None))
         self.outcomes.write(writes, job_id, outcome)
-        if len(entry) <= ROOM_BYTES or entry[ROOM_BYTES] < 0:
-            writes.delete_range(JOBS, *row_range(job_id))
         writes.callbacks.append(partial(self._on_ended, job_id, outcome))
 
+    def _tell_end(self, job: JobInfo) -> None:
+        state = self._state
+        if state.fields.cls._handles_job_ends():
+            post_body(state, state.store_key, new_body(TELL_END, (job,), {}, life=state.pending_rows().life))
+
     def _on_ended(self, job_id: str, outcome: Outcome) -> None:
-        if (attempt := self._attempts.pop(job_id, None)) is not None:
+        if outcome.status == "cancelled" and (attempt := self._attempts.pop(job_id, None)) is not None:
             attempt.stop()
         self._node_jobs.count(self._state.store_key.kind, outcome.status)
         self.outcomes.on_committed(job_id, outcome)
 
-    def _save_wake_time(self, is_awake: bool = True) -> None:
-        """Have the server started for its first job. A held one stays due while the server is awake, and may move."""
-        first_ms = None
+    def on_change(self, is_awake: bool = True) -> None:
+        """Called after each change of a job's status. It has the server started for its first job.
+
+        A held one stays due while the server is awake, and may move.
+        """
+        first_ms = NEVER_MS
         for entry in self._state.extra_fields.get(JOBS, {}).values():
             due_ms = entry[STARTED_MS if is_awake and entry[STATUS] == "waiting" else WAKE_MS]
-            if first_ms is None or due_ms < first_ms:
-                first_ms = due_ms
-        self._state.put(TIMEOUTS, JOBS, None if first_ms is None else (first_ms, None))
+            first_ms = min(first_ms, due_ms)
+        self._state.put(TIMEOUTS, JOBS, None if first_ms == NEVER_MS else (first_ms, None))
 
     # --- the end of the server
 
@@ -250,7 +339,7 @@ class ServerJobs(Feature):
             elif self.is_current(job_id, attempt.number):
                 self.table[job_id][STATUS] = "interrupted"
             attempt.stop()
-        self._save_wake_time(reason != ASLEEP)
+        self.on_change(reason != ASLEEP)
 
     def on_exit(self) -> None:
         """After a crash the attempts continue, if all that they have seen of the server is committed."""

@@ -3,13 +3,19 @@
     in the state      "zc.jobs": {id: JobRecord}                       the unfinished jobs, the oldest first
                       "zc.jobs.count": 12                              how many were started
                       "zc.jobs.ended": [generation, when it began]     see outcomes.py
+                      "zc.jobs.failed": {method: how many are kept}
                       "zc.timeouts": {"zc.jobs": (Unix time in ms, None)}
     "zc.jobs"         id "/"                 -> the arguments
                       id "/" name of a step  -> StepRecord
+                      id "/" NUL status " " name of a step  -> StepRecord: its "signal", "tries" or "cancelled"
+    "zc.jobs.failed"  id -> FailedJob                                  its rows in "zc.jobs" stay
     "zc.jobs.ended"   generation (8 bytes) id -> Outcome
 
 The first rows of a job are stored inline, in its record, while they fit INLINE_BYTES_MAX. So a small job writes,
 reads and deletes no rows but its outcome.
+
+Release 0.2 keeps the fields that it does not know. It takes the rows with a NUL for steps that its job never asks for,
+and deletes them with the job.
 
 The entry in "zc.timeouts" is no timeout, and never fires. It is the time of the first job, in a table from which 0.2
 also takes the time to start a sleeping server.
@@ -24,29 +30,31 @@ from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
 
 __all__ = [
-    "COUNT",
-    "ENDED",
-    "INLINE_BYTES_MAX",
-    "INLINE_JOBS_MAX",
-    "JOBS",
-    "VALUE_BYTES_MAX",
-    "JobRecord",
-    "Outcome",
-    "Status",
-    "StepRecord",
-    "encode_bounded",
-    "encode_name",
-    "row_key",
-    "row_range",
+    "ACCEPTED", "COUNT", "ENDED", "ERRORS", "FAILED", "HELD_AT", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS",
+    "NAME_LENGTH_MAX", "NEVER_MS", "REPEATS", "RETRYING", "SIGNALS", "SLEEP", "VALUE_BYTES_MAX", "WAIT",
+    "FailedJob", "JobRecord", "Outcome", "Status", "StepRecord", "Tries",
+    "encode_bounded", "encode_name", "is_job_id", "row_key", "row_name", "row_range", "signal_of", "step_name",
+    "wait_name",
 ]
 
-JOBS, COUNT, ENDED = "zc.jobs", "zc.jobs.count", "zc.jobs.ended"
+JOBS, COUNT, ENDED, FAILED = "zc.jobs", "zc.jobs.count", "zc.jobs.ended", "zc.jobs.failed"
+NAME_LENGTH_MAX, ID_LENGTH_MAX = 200, 64
+SLEEP, WAIT = -1, -2  # in place of a fingerprint
+NEVER_MS = 1 << 49  # the deadline of a wait without a timeout
 VALUE_BYTES_MAX = 1024 * 1024  # of the arguments of a job, and of each result
 # Each commit of a server writes its inline rows again, so they are few.
 INLINE_BYTES_MAX = 384  # of one job
 INLINE_JOBS_MAX = 4  # a server with more unfinished jobs adds none
 
-Status = Literal["running", "sleeping", "interrupted", "waiting"]
+# The details of a job.
+SIGNALS = "signals"  # see signals.py
+RETRYING = "retrying"  # [the step that has failed last, *its Tries]
+HELD_AT = "held_at"  # its highest number when it was held, until it makes progress
+ACCEPTED = "accepted"  # up to this number, steps need not fit the code
+REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated it on purpose}
+ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a retry
+
+Status = Literal["running", "sleeping", "suspended", "interrupted", "waiting"]
 
 
 class JobRecord(NamedTuple):
@@ -62,6 +70,7 @@ class JobRecord(NamedTuple):
     inline: dict[bytes, bytes] | None = None  # its first rows, by the encoded name of their step
     room_bytes: int = -1  # left for these; negative: the later ones are in the store's table
     holds: int = 0  # how often it was held for a release since it has last finished a step
+    details: dict[str, Any] | None = None
 
     @classmethod
     def of(cls, entry: list[Any]) -> JobRecord:
@@ -69,13 +78,29 @@ class JobRecord(NamedTuple):
 
 
 class StepRecord(NamedTuple):
-    """A finished step. ``value`` is its result, its error (saved_errors.py), or the time at which a sleep ends."""
+    """A step. Most are saved without the fields that have defaults.
 
-    status: Literal["done", "failed", "sleep"]
+    ``value`` is its result, its error (saved_errors.py), the deadline of a sleep or a wait, the value of a signal, its
+    Tries, or for a cancelled one the number of the last end that its job had seen.
+    """
+
+    status: Literal["done", "failed", "sleep", "wait", "signal", "tries", "cancelled"]
     number: int  # in the order in which the steps of its job have ended
     fingerprint: int  # of its arguments
     at_ms: int
     value: bytes
+    phase: Literal["", "open", "ended"] = ""
+    after: str = ""  # the last step that the job had asked for when this one ended; "" if it was alone
+    lag_ms: int = 0  # how long the job may take to ask for both, or to cancel this one
+    seen: int = -1  # the number of the last end that the job had seen when it asked
+
+    @property
+    def has_ended(self) -> bool:
+        return self.phase == "ended" or self.status in ("done", "failed")
+
+    def follows(self, number: int) -> bool:
+        """Whether the job had seen that end when it asked for this step."""
+        return self.number > number if self.seen < 0 else self.seen >= number
 
     @classmethod
     def of(cls, row: bytes) -> StepRecord:
@@ -83,7 +108,42 @@ class StepRecord(NamedTuple):
         fields: Any = decode(row)
         if type(fields) is not tuple or tuple(map(type, fields[:5])) != (str, int, int, int, bytes):
             raise DecodeError(0, "a step of a job is malformed")
-        return tuple.__new__(cls, fields[:5])
+        return cls(*fields[: len(cls._fields)])
+
+
+class Tries(NamedTuple):
+    """The failed tries of a step that is retried, and the last error. Times are Unix times."""
+
+    failed_count: int
+    retry_ms: int
+    first_ms: int
+    error_type: str
+    text: str
+
+    @classmethod
+    def of(cls, record: StepRecord) -> Tries:
+        fields: Any = decode(record.value)
+        return cls(*fields[: len(cls._fields)])
+
+
+class FailedJob(NamedTuple):
+    """A job that has failed. ``steps`` are the encoded names of those whose exceptions have ended it."""
+
+    record: JobRecord
+    failed_ms: int
+    error_type: str
+    text: str
+    steps: list[bytes]
+    tries_count: int  # of the first of them
+
+    @classmethod
+    def of(cls, row: bytes) -> FailedJob:
+        fields: Any = decode(row)
+        return cls(JobRecord.of(fields[0]), *fields[1 : len(cls._fields)])
+
+    @property
+    def step_names(self) -> list[str]:
+        return [each.decode("utf-8", "surrogatepass") for each in self.steps]
 
 
 class Outcome(NamedTuple):
@@ -96,6 +156,32 @@ class Outcome(NamedTuple):
 
 def encode_name(step: str) -> bytes:
     return step.encode("utf-8", "surrogatepass")
+
+
+def row_name(status: str, step: str) -> str:
+    """Return the name of a further row of a step."""
+    return f"\0{status} {step}"
+
+
+def step_name(name: str, record: StepRecord) -> str:
+    """Return the step of the row ``name``."""
+    return name.removeprefix(row_name(record.status, ""))
+
+
+def wait_name(signal: str, number: int) -> str:
+    """Return the step that is a job's first, second or later wait for a signal."""
+    return f"{signal} (wait {number})"
+
+
+def signal_of(step: str) -> tuple[str, int]:
+    """Return what ``wait_name`` was given."""
+    signal, _, number = step.removesuffix(")").rpartition(" (wait ")
+    return signal, int(number)
+
+
+def is_job_id(text: str) -> bool:
+    """Whether a row may have it as its key."""
+    return len(text) <= ID_LENGTH_MAX and text.isascii()
 
 
 def row_key(job_id: str, step: bytes = b"") -> bytes:

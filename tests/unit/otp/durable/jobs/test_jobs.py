@@ -230,10 +230,6 @@ async def unstorable(_):
     return threading.Lock()
 
 
-async def start_another(desk):
-    desk.work.start()
-
-
 @pytest.mark.parametrize(
     ("body", "text"),
     [
@@ -244,7 +240,6 @@ async def start_another(desk):
         (assign, "a handle to its worker, not its state.*change 'notes'"),
         (read_state, "a handle to its worker, not its state.*use 'notes'"),
         (unstorable, "EncodeError.*the result of the job work"),
-        (start_another, "is for the handlers of its worker"),
         (lambda _: zc.step("a", threading.Lock), "EncodeError.*the result of the step 'a'"),
         (lambda _: zc.step("a", bytes, 2**20), "more than the limit"),
         (lambda _: zc.step("a", mark(1)), "not its call"),
@@ -267,7 +262,7 @@ async def test_mistakes_outside_of_a_job_are_named(desk):
     for mistake, text in [
         (lambda: zc.step("a", mark, 1), "runs in no job"),
         (lambda: zc.sleep("a", 1), "runs in no job"),
-        (lambda: desk.work.start(), "call a @zc.call method"),
+        (lambda: desk.work.start(1, 2), "too many positional arguments"),
         (lambda: desk.work(), "self.work.start"),
         (lambda: desk.begin(1, 2), "too many positional arguments"),
     ]:
@@ -349,8 +344,6 @@ async def test_the_next_release_may_add_drop_and_reorder_steps(desk):
         await zc.forever()
 
     async def new(_):
-        with pytest.raises(zc.UsageError, match="other arguments"):
-            await zc.step("b", mark, "changed")
         return [await zc.step(name, mark, name) for name in "cda"]
 
     job_id = await begin(old)
@@ -400,7 +393,7 @@ async def test_a_long_sleep_lets_the_worker_sleep(desk):
 
 async def test_a_sleep_beside_other_work_keeps_the_attempt_and_its_time(desk):
     async def body(_):
-        await asyncio.gather(zc.sleep("long", 300), asyncio.sleep(200 if zc.current_job().attempt == 1 else 0))
+        await asyncio.gather(zc.sleep("long", 300), asyncio.sleep(190))
         return zc.current_job().attempt
 
     began_s, job_id = asyncio.get_running_loop().time(), await begin(body)

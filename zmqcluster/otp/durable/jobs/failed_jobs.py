@@ -1,0 +1,92 @@
+"""The failed jobs of one running server. Each is a row, beside the rows of its steps; the state only counts them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zmqcluster.core import encode
+from zmqcluster.otp.durable.jobs.listing import job_rows
+from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
+from zmqcluster.otp.durable.jobs.signals import Signals
+from zmqcluster.otp.durable.jobs.stored_format import (
+    ERRORS,
+    FAILED,
+    JOBS,
+    REPEATS,
+    RETRYING,
+    FailedJob,
+    JobRecord,
+    encode_name,
+    is_job_id,
+    row_key,
+    row_range,
+)
+from zmqcluster.otp.durable.reply_rows import window_s_of
+from zmqcluster.otp.durable.rows.reader import key_after
+from zmqcluster.otp.durable.rows.server_rows import reader_of
+from zmqcluster.otp.durable.saved_state import SavedState
+
+__all__ = ["discard_failed", "find_failed", "keep_failed", "reopen_failed"]
+
+ERRORS_MAX = 5  # earlier ones that a job keeps: the first, and the latest
+
+
+def keep_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
+    """Add a job to the running handler's change."""
+    state.pending_rows().writes().put(FAILED, job_id.encode(), encode((list(job.record), *job[1:])))
+    _count(state, job, 1)
+
+
+async def find_failed(state: SavedState, job_id: str) -> FailedJob | None:
+    """Return a failed job, unless the running handler has retried or discarded it."""
+    if FAILED not in state.extra_fields or not is_job_id(job_id):
+        return None
+    key = job_id.encode()
+    rows, _ = await reader_of(state).page(FAILED, key, key_after(key), 1)
+    unsettled = state.pending_rows().unsettled
+    return FailedJob.of(rows[0][1]) if rows and (unsettled is None or (FAILED, key) not in unsettled.written) else None
+
+
+def discard_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
+    _remove(state, job_id, job)
+    if job.record.room_bytes < 0:
+        state.pending_rows().writes().delete_range(JOBS, *row_range(job_id))
+
+
+async def reopen_failed(
+    state: SavedState, job_id: str, job: FailedJob, from_step: str | None, force: bool
+) -> JobRecord:
+    """Return the record with which a job continues. If it raises UsageError, nothing has changed."""
+    rows = {name: row async for name, row in job_rows(reader_of(state), job_id, job.record)}
+    now_ms = state.writer.clock.unix_ms()
+    plan = plan_retry(job, rows, from_step, now_ms, None if force else window_s_of(state.fields))
+    inline, details = job.record.inline or {}, job.record.details or {}
+    for name in map(encode_name, plan.rows):
+        inline.pop(name, None)
+        if job.record.room_bytes < 0:
+            state.pending_rows().writes().put(JOBS, row_key(job_id, name), None)
+    for name in map(encode_name, plan.repeated):
+        repeats = details.setdefault(REPEATS, {})
+        repeats[name] = repeats.get(name, 0) + 1
+    for step in plan.waits:
+        Signals(details).reset(step)
+    _keep_error(details, job)
+    _remove(state, job_id, job)
+    return job.record._replace(status="interrupted", wake_ms=now_ms, losses=0, holds=0, inline=inline, details=details)
+
+
+def _keep_error(details: dict[str, Any], job: FailedJob) -> None:
+    errors = details.setdefault(ERRORS, [])
+    errors.append([job.failed_ms, job.error_type, job.text])
+    del errors[1 : 1 - ERRORS_MAX]
+    details.pop(RETRYING, None)
+
+
+def _remove(state: SavedState, job_id: str, job: FailedJob) -> None:
+    state.pending_rows().writes().put(FAILED, job_id.encode(), None)
+    _count(state, job, -1)
+
+
+def _count(state: SavedState, job: FailedJob, change: int) -> None:
+    count = state.extra_fields.get(FAILED, {}).get(job.record.name, 0) + change
+    state.put(FAILED, job.record.name, count if count > 0 else None)

@@ -1,0 +1,69 @@
+"""Signals: what the record of a job says about its waits. Only handlers change it, so a signal or a timeout wins.
+
+The waits for one name are numbered from 1. A signal is taken by the wait that is open, and is kept for the first one if
+that has not begun. Between two waits it is not taken: the job may be acting on the timeout of the first.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zmqcluster.core import decode
+from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.jobs.stored_format import NAME_LENGTH_MAX, SIGNALS, StepRecord, signal_of, wait_name
+
+__all__ = ["EARLY_MAX", "Signals", "checked_signal"]
+
+EARLY_MAX = 64  # signals of one job whose waits have not begun
+EARLY, ENDED = -1, 0  # in place of the deadline of an open wait
+
+
+def checked_signal(name: object) -> str:
+    if not isinstance(name, str) or not 0 < len(name) <= NAME_LENGTH_MAX or not name.isprintable():
+        raise ConfigError(f"a signal has a name of 1 to {NAME_LENGTH_MAX} printable characters, not {name!r:.80}")
+    return str.__str__(name)
+
+
+class Signals:
+    """A view of the details of one job: ``{name: [the number of its last wait, its deadline or EARLY or ENDED]}``."""
+
+    def __init__(self, details: dict[str, Any]) -> None:
+        self._details = details
+        self._last: dict[str, list[int]] = details.get(SIGNALS, {})
+
+    def awaited(self) -> list[str]:
+        return [name for name, (_, deadline_ms) in self._last.items() if deadline_ms > ENDED]
+
+    def is_full_for(self, name: str) -> bool:
+        return name not in self._last and sum(each[1] == EARLY for each in self._last.values()) >= EARLY_MAX
+
+    def take(self, name: str, now_ms: int) -> str | None:
+        """Return the name of the step that gets this signal, if any."""
+        if name not in self._last:
+            self._set(name, 1, EARLY)
+        elif now_ms < self._last[name][1]:
+            self._set(name, self._last[name][0], ENDED)
+        else:
+            return None
+        return wait_name(name, self._last[name][0])
+
+    def on_saved(self, step: str, record: StepRecord) -> None:
+        """The attempt has saved the beginning or the end of a wait. It may repeat that."""
+        name, number = signal_of(step)
+        last_number, last_ms = self._last.get(name, (0, ENDED))
+        if record.phase == "open" and number > last_number:
+            deadline_ms: Any = decode(record.value)
+            self._set(name, number, max(1, deadline_ms))
+        elif number >= last_number and (record.phase != "open" or last_ms == EARLY):
+            self._set(name, number, ENDED)
+
+    def reset(self, step: str) -> None:
+        """A retry has removed this wait, and the job will begin it again."""
+        name, number = signal_of(step)
+        if number == 1:
+            self._last.pop(name, None)
+        elif self._last.get(name, [0])[0] >= number:
+            self._set(name, number - 1, ENDED)
+
+    def _set(self, name: str, number: int, deadline_ms: int) -> None:
+        self._details[SIGNALS], self._last[name] = self._last, [number, deadline_ms]
