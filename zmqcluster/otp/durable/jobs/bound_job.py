@@ -6,8 +6,8 @@ import asyncio
 import builtins
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import nullcontext
-from functools import partial
-from typing import Any, Generic, NoReturn, ParamSpec, TypeVar
+from types import MethodType
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar, cast
 
 from zmqcluster.core import THREAD_POOL, current_scheduler, decode
 from zmqcluster.errors import (
@@ -28,6 +28,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.otp.durable.jobs import commands
 from zmqcluster.otp.durable.jobs.commands import check_id
+from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awaited
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
 from zmqcluster.otp.durable.jobs.own_methods import CANCEL, LIST, WAIT
@@ -37,6 +38,9 @@ from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, Outcome
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import is_duration
+
+if TYPE_CHECKING:
+    from zmqcluster.otp.durable.jobs.command_types import CommandProperty, StartCommand
 
 __all__ = ["BoundJob"]
 
@@ -77,6 +81,12 @@ class CancelCall:
         await call(self._name, job_id)
 
 
+def command(in_handler: Callable[Concatenate[Any, P], R_co]) -> CommandProperty[P, R_co]:
+    """Decorate a method of BoundJob that runs in a handler, and is a call with the same parameters on a handle."""
+    bound = property(lambda job: job._command(in_handler.__name__, in_handler), doc=in_handler.__doc__)
+    return cast("CommandProperty[P, R_co]", bound)
+
+
 class BoundJob(Generic[P, R_co]):
     """The jobs of one method of one server.
 
@@ -101,62 +111,61 @@ class BoundJob(Generic[P, R_co]):
     # --- In a handler these are a part of its change. On a handle they are calls, with all that a call has.
 
     @property
-    def start(self) -> Any:
+    def start(self) -> StartCommand[P]:
         """``start(*arguments)`` begins a job if, and only if, the change is committed. It returns the job's id.
 
         Raises:
             UsageError: the arguments do not fit. EncodeError: one cannot be stored.
             TooManyJobs, CommitTooLarge: a bound is reached. No job was started.
         """
-        return self._start if self._bind is None else self._command("start")
-
-    @property
-    def signal(self) -> Any:
-        """``signal(name, value=None, job_id=None)`` ends ``zc.wait(name)`` in one job, or in all of this method.
-
-        It returns whether a job has taken the signal. One that has not waited for that name yet keeps it.
-        """
-        return self._command("signal")
-
-    @property
-    def cancel(self) -> Any:
-        """``cancel(job_id=None)`` ends an unfinished job, or all of this method. It runs no further step or call."""
-        return self._cancel if self._bind is None else CancelCall(self._method.name, self._bind)
-
-    @property
-    def accept(self) -> Any:
-        """``accept(job_id=None)`` resumes held jobs with their saved steps, whatever arguments these have now."""
-        return self._command("accept")
-
-    @property
-    def retry(self) -> Any:
-        """``await retry(job_id, from_step=None, force=False)`` continues a failed job; False if there is none.
-
-        Raises:
-            UsageError: it needs ``from_step``, because steps have finished after the failed one; or ``force``, because
-                the key of that step may have expired. The job stays failed.
-        """
-        return self._command("retry")
-
-    @property
-    def discard(self) -> Any:
-        """``await discard(job_id)`` deletes a failed job that needs no repair; False if there is none."""
-        return self._command("discard")
-
-    def _command(self, name: str) -> Any:
-        return partial(self._run, name) if self._bind is None else self._bind(f"{self._method.name}.{name}")
-
-    def _run(self, command: str, /, *arguments: Any, **keywords: Any) -> Any:
-        state = self._own_state(command, ON_HANDLE)
-        return getattr(commands, command)(state, self._method.name, *arguments, **keywords)
+        start: StartCommand[P] = self._command("start", BoundJob._start)
+        return start
 
     def _start(self, /, *arguments: Any, **keywords: Any) -> str:
         method, state = self._method, self._own_state("start", ON_HANDLE)
         return state.feature(ServerJobs).start(method, method.encode_arguments(arguments, keywords))
 
-    def _cancel(self, job_id: str | None = None) -> Awaitable[None]:
-        self._run("cancel", job_id)
+    @command
+    def signal(self, name: str, value: object = None, *, job_id: str | None = None) -> bool:
+        """End ``zc.wait(name)`` in one job, or in all of this method. Return whether a job has taken the signal.
+
+        One that has not waited for that name yet keeps it.
+        """
+        return commands.signal(self._own_state("signal", ON_HANDLE), self._method.name, name, value, job_id)
+
+    @command
+    def cancel(self, job_id: str | None = None) -> Awaitable[None]:
+        """End an unfinished job, or all of this method. It runs no further step or call."""
+        commands.cancel(self._own_state("cancel", ON_HANDLE), self._method.name, job_id)
         return Done()
+
+    @command
+    def accept(self, job_id: str | None = None) -> bool:
+        """Resume held jobs with their saved steps, whatever arguments these have now; False if there is none."""
+        return commands.accept(self._own_state("accept", ON_HANDLE), self._method.name, job_id)
+
+    @command
+    def retry(self, job_id: str, *, from_step: str | None = None, force: bool = False) -> Awaitable[bool]:
+        """Continue a failed job; False if there is none. A handler awaits it too.
+
+        Raises:
+            UsageError: it needs ``from_step``, because steps have finished after the failed one; or ``force``, because
+                the key of that step may have expired. The job stays failed.
+        """
+        check_awaited(f"{self._method.name}.retry")
+        return commands.retry(self._own_state("retry", ON_HANDLE), self._method.name, job_id, from_step, force)
+
+    @command
+    def discard(self, job_id: str) -> Awaitable[bool]:
+        """Delete a failed job that needs no repair; False if there is none. A handler awaits it too."""
+        check_awaited(f"{self._method.name}.discard")
+        return commands.discard(self._own_state("discard", ON_HANDLE), self._method.name, job_id)
+
+    def _command(self, name: str, in_handler: Callable[..., Any]) -> Any:
+        if self._bind is None:
+            return MethodType(in_handler, self)
+        path = f"{self._method.name}.{name}"
+        return HandleCommand(path, CancelCall(self._method.name, self._bind) if name == "cancel" else self._bind(path))
 
     # --- in a handler
 

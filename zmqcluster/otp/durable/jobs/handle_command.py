@@ -1,0 +1,89 @@
+"""``start``, ``signal`` and the other commands on a handle, where a missing ``await`` is an error.
+
+A handler writes the same words without ``await``, and type checkers cannot tell it from a caller.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable
+from contextvars import ContextVar
+from dis import opname
+from typing import Any
+
+from zmqcluster.errors import UsageError
+
+__all__ = ["UNAWAITED", "HandleCommand", "check_all_awaited", "check_awaited"]
+
+NOT_AWAITED = "{0}(...) has done nothing, because it is not awaited: write await before it"
+DROPS_OR_TESTS = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")  # how such instructions begin
+
+# In a job: the coroutines of its commands that may not have begun, with their names.
+UNAWAITED: ContextVar[dict[Any, str] | None] = ContextVar("zmqcluster.unawaited", default=None)
+
+
+def check_awaited(name: str) -> None:
+    """Raise UsageError if the result of the calling function is about to be dropped, or used as a condition."""
+    caller = sys._getframe(2)
+    code, position = caller.f_code.co_code, caller.f_lasti + 2
+    while opname[code[position]] in ("CACHE", "EXTENDED_ARG"):
+        position += 2
+    if opname[code[position]].startswith(DROPS_OR_TESTS):
+        raise UsageError(NOT_AWAITED.format(name))
+
+
+def check_all_awaited() -> None:
+    """Raise UsageError if the running job has kept a command, as in ``job_id = order.pay.start()``."""
+    names = []
+    for coroutine, name in (UNAWAITED.get() or {}).items():
+        if not _has_begun(coroutine):
+            coroutine.close()
+            names.append(name)
+    if names:
+        raise UsageError(NOT_AWAITED.format(names[0]))
+
+
+def _has_begun(coroutine: Any) -> bool:
+    return inspect.getcoroutinestate(coroutine) != inspect.CORO_CREATED
+
+
+class CoroutineMethod:
+    """Marks a plain method that returns a coroutine, as ``inspect.markcoroutinefunction`` of Python 3.12 does."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        return self._unbound if instance is None else self._function.__get__(instance)
+
+    async def _unbound(self, /, *arguments: Any, **keywords: Any) -> Any:
+        return await self._function(*arguments, **keywords)
+
+
+class HandleCommand:
+    """It has the attributes of ``call``, such as ``enqueue``."""
+
+    __slots__ = ("_call", "_name")
+
+    def __init__(self, name: str, call: Any) -> None:
+        self._name, self._call = name, call
+
+    def __getattr__(self, attribute: str) -> Any:
+        return getattr(object.__getattribute__(self, "_call"), attribute)
+
+    def once(self, key: str) -> HandleCommand:
+        return HandleCommand(self._name, self._call.once(key))
+
+    def within(self, timeout_s: float | None) -> HandleCommand:
+        return HandleCommand(self._name, self._call.within(timeout_s))
+
+    @CoroutineMethod  # so that a step runs it on the loop
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        check_awaited(self._name)
+        reply = self._call(*arguments, **keywords)
+        if (unawaited := UNAWAITED.get()) is not None and inspect.iscoroutine(reply):
+            while unawaited and _has_begun(next(reversed(unawaited))):
+                unawaited.popitem()
+            unawaited[reply] = self._name
+        return reply
