@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import CommitTracker
 from zmqcluster.otp.durable.indexes.columns import json_of
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.state_format import split_entries
 from zmqcluster.stores.row_store import IndexedChange
 from zmqcluster.stores.store import Change
@@ -27,8 +28,9 @@ class Snapshot(NamedTuple):
 
 
 def rewrite_entries(state: CommitTracker) -> None:
-    """Have the next change write all entries."""
-    state.indexed = {"": UNKNOWN}
+    """Have the next change write all entries of the class's own indexes."""
+    before = state.indexed or {}
+    state.indexed = {JOBS: before[JOBS]} if JOBS in before else {"": UNKNOWN}
 
 
 def assume_entries(state: CommitTracker, server: Any, loaded: bytes) -> None:
@@ -57,7 +59,9 @@ def update_entries(state: CommitTracker, server: Any) -> None:
             if not changed.isdisjoint(index.names):
                 entries[index.name] = index.entries_of(attributes)
         state.entries = entries
-    state.indexed = now
+    if JOBS in before:  # see job_entries.py
+        before[JOBS].update(state)
+    state.indexed = now or None
 
 
 def attach_entries(state: CommitTracker, change: Change) -> IndexedChange:

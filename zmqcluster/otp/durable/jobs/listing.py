@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
@@ -38,6 +38,7 @@ __all__ = [
     "jobs_in",
     "records_in",
     "saved_jobs",
+    "status_of",
     "with_steps",
 ]
 
@@ -88,19 +89,33 @@ class JobInfo:
     earlier_errors: tuple[tuple[int, str, str], ...] = ()
 
 
+def status_of(saved: Status, details: dict[str, Any] | None) -> tuple[Any, Sequence[str]]:
+    """Return the status of an unfinished job, and the signals that it awaits.
+
+    Its saved status only says whether it has an attempt, which may be waiting.
+    """
+    if not details:
+        return saved, ()
+    signals = Signals(details).awaited()
+    if RETRYING in details and saved != "waiting":
+        return "retrying", signals
+    return "suspended" if signals and saved == "running" else saved, signals
+
+
 def info_of(job_id: str, record: JobRecord) -> JobInfo:
-    """Return an unfinished job. Its saved status only says whether it has an attempt, which may be waiting."""
+    """Return an unfinished job."""
     wake_ms = None if record.status == "running" or record.wake_ms >= NEVER_MS else record.wake_ms
     job = JobInfo(job_id, record.name, record.status, record.attempt, record.started_ms, wake_ms, record.problem)
     if not (details := record.details):
         return job
     errors = tuple(map(tuple, details.get(ERRORS, ())))
-    job = replace(job, signals=tuple(Signals(details).awaited()), earlier_errors=errors)
+    status, signals = status_of(record.status, details)
+    job = replace(job, status=status, signals=tuple(signals), earlier_errors=errors)
     if RETRYING in details:
         step, tries = details[RETRYING][0], Tries(*details[RETRYING][1 : 1 + len(Tries._fields)])
         job = replace(job, step=step, tries=tries.failed_count, error_type=tries.error_type, error=tries.text)
-        return job if job.status == "waiting" else replace(job, status="retrying", wake_ms=tries.retry_ms)
-    return replace(job, status="suspended") if job.signals and job.status == "running" else job
+        return job if job.status == "waiting" else replace(job, wake_ms=tries.retry_ms)
+    return job
 
 
 def info_of_failed(job_id: str, failed: FailedJob) -> JobInfo:
