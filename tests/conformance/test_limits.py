@@ -142,6 +142,15 @@ def figures() -> dict[str, list[float]]:
         ],
         "arguments of a job": [of("otp.durable.jobs.stored_format.VALUE_BYTES_MAX") / MIB],
         "casts of a job": [of("otp.durable.jobs.attempt.HELD_CASTS_MAX")],
+        "signals that a job keeps": [
+            of("otp.durable.jobs.signals.EARLY_MAX"),
+            of("otp.durable.jobs.stored_format.VALUE_BYTES_MAX") / MIB,
+            of("otp.durable.jobs.stored_format.NAME_LENGTH_MAX"),
+        ],
+        "failed jobs": [
+            of("otp.durable.jobs.failed_jobs.KEEP_S") / 86_400,
+            of("otp.durable.jobs.failed_jobs.ERRORS_MAX"),
+        ],
         "outcomes of ended jobs": [of("otp.durable.jobs.outcomes.KEPT_MS") / 1000],
         "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],
         "replies that a server keeps": [

@@ -30,8 +30,10 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp.durable.annotations_in_init import warn_of_annotations_in_init
 from zmqcluster.otp.durable.field_defaults import OF_HANDLES
 from zmqcluster.otp.durable.fields import DurableFields, durable_fields
+from zmqcluster.otp.durable.jobs.end_letters import warn_of_unusable_handler
+from zmqcluster.otp.durable.jobs.failed_jobs import KEEP_S, keep_s_of
 from zmqcluster.otp.durable.jobs.listing import JobInfo
-from zmqcluster.otp.durable.jobs.own_methods import DURABLE_METHODS
+from zmqcluster.otp.durable.jobs.own_methods import add_durable_methods
 from zmqcluster.otp.durable.letters.delivery import Undelivered
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
@@ -103,6 +105,7 @@ class GenServer(Starter):
     hibernate_after_s: ClassVar[float | None] = None  # idle time after which the memory of the mailbox is freed
     max_delivery_attempts: ClassVar[int] = 10  # for a message of ``on_commit`` or ``enqueue``: about nine minutes
     forget_after_s: ClassVar[float | None] = None  # a durable state that has not changed for this long is deleted
+    keep_failed_jobs_s: ClassVar[float | None] = KEEP_S  # for a retry; None keeps them for ever
 
     _dest: Destination
     _behaviour: ClassVar[Behaviour | None] = None
@@ -126,8 +129,9 @@ class GenServer(Starter):
         if not issubclass(cls, Handle):
             local = local_names(cls)
             cls._durable = durable_fields(cls, durable, GenServer, local)
-            for method in DURABLE_METHODS if durable is not None else ():
-                setattr(cls, method.name, method)
+            if cls._durable is not None:
+                add_durable_methods(cls)
+                keep_s_of(cls._durable)  # raises ConfigError
             declare_methods(cls, local)
             check_methods(cls, GenServer)
             register_server_class(cls)
@@ -145,6 +149,8 @@ class GenServer(Starter):
                 advice = f'class {cls.__name__}(zc.GenServer, durable="...")'
                 raise ConfigError(f"{cls.__qualname__} has a job, which is saved with its state: {advice}")
             cls._behaviour = behaviour_of(cls)
+            if cls._has_jobs:
+                warn_of_unusable_handler(cls, GenServer)
             if cls._durable is not None:
                 warn_of_annotations_in_init(cls, cls._durable.names_set)
         return cls._behaviour

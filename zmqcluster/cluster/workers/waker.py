@@ -78,7 +78,6 @@ class Waker:
 
     Attributes:
         starter: None unless the ``Workers`` run on this node. They set ``starts_max``, for concurrent starts.
-        has_workers: whether they run here, or ever did.
         sent_count, parked_count: letters to this kind whose sending, or parking, this node has committed.
     """
 
@@ -86,7 +85,7 @@ class Waker:
         self.kind = kind
         self.starter: WorkerStarter | None = None
         self.starts_max = self._due_count = 0
-        self.has_workers = False
+        self._servers = awake_servers(kind)
         self.sent_count = self.parked_count = 0
         self.inboxes = InboxScan(kind, self._on_inboxes)
         self._scheduler = current_scheduler()
@@ -99,6 +98,14 @@ class Waker:
         self._is_overloaded = False  # one of them has failed for that reason
         self._passed: set[str] = set()  # left to another member since the last periodic scan
         self._passed_before: set[str] = set()
+
+    @property
+    def has_workers(self) -> bool:
+        return self._servers.has_workers
+
+    @has_workers.setter
+    def has_workers(self, has_workers: bool) -> None:
+        self._servers.has_workers = has_workers
 
     @property
     def _has_ended(self) -> bool:

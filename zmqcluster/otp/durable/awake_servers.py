@@ -36,6 +36,7 @@ class AwakeServers(UseOrder):
     def __init__(self) -> None:
         self.check_after_s = math.inf  # see ``count_shards``
         self._shards_count = 0
+        self.has_workers = False  # whether ``Workers`` of the kind run on this node, or ever did
         self.classes: dict[Any, None] = {}  # their DurableFields: several after ``sys.change_code``
         self.on_added: Callable[[], None] | None = None
         self.falling_asleep: dict[Pid, None] = {}

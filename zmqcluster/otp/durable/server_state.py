@@ -39,8 +39,9 @@ from zmqcluster.otp.durable.indexes.server_entries import (
     update_entries,
 )
 from zmqcluster.otp.durable.jobs.attempt import Attempt
+from zmqcluster.otp.durable.jobs.end_letters import hint_own_inbox
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store
-from zmqcluster.otp.durable.jobs.stored_format import FAILED, JOBS
+from zmqcluster.otp.durable.jobs.stored_format import ENDED, FAILED, JOBS
 from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.retention.retention import Retention
@@ -204,6 +205,8 @@ class ServerState(SavedState):
                 self.feature(feature)
         for each in () if self._agenda is None else self._agenda.features.values():
             each.begin()
+        if ENDED in self.extra_fields:
+            hint_own_inbox(self)
 
     def check_init(self, server: Any) -> None:
         """Raise UsageError if ``init`` has erased a saved field. It does nothing once the server has begun."""

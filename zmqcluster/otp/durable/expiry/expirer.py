@@ -24,6 +24,7 @@ from zmqcluster.otp.durable.expiry.start_gate import HOLD_S_MAX, start_gate
 from zmqcluster.otp.durable.expiry.stored_state import StoredState
 from zmqcluster.otp.durable.expiry.subject import Subject
 from zmqcluster.otp.durable.expiry.sweep_time import SweepTime
+from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.reply_rows import window_s_of
 from zmqcluster.otp.durable.rows.reader import RowReader
@@ -31,6 +32,7 @@ from zmqcluster.otp.durable.state_entries import IMPORTING
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import send
+from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Key, Saved
 
@@ -45,6 +47,11 @@ UNREADABLE = "%s %r keeps its expired rows, because they or its state cannot be 
 def window_s_of_kind(kind: str) -> float:
     """Return the longest ``once_window_s`` of the classes of a kind on this node."""
     return max(map(window_s_of, awake_servers(kind).classes), default=math.inf)
+
+
+def _periods_s(kind: str) -> tuple[float, float]:
+    """Return that window, and the longest ``keep_failed_jobs_s``."""
+    return window_s_of_kind(kind), max(map(keep_s_of, awake_servers(kind).classes), default=math.inf)
 
 
 class Expirer:
@@ -85,8 +92,8 @@ class Expirer:
         if not isinstance(life := state.entries.get(LIFE), int) or IMPORTING in state.entries:
             return None
         reader = RowReader(writer.row_store, key, life, writer.queries.ask)
-        edit = await next_edit(Subject(state.entries, reader, time, window_s_of_kind(key.kind)))
-        return None if edit is None else state.change(edit, step_id, life)
+        edit = await next_edit(Subject(state.entries, reader, time, *_periods_s(key.kind)))
+        return None if edit is None else state.change(edit, step_id, life, isinstance(writer.store, IndexStore))
 
     async def _commit(self, changes: list[RowChange], time: SweepTime, step_id: str) -> list[Key]:
         writer, peers = self._writer, node().nodes_without_clients()
@@ -94,7 +101,7 @@ class Expirer:
         try:
             here = self._host.hold(step_id, kind, names, time)
             age_s = began_s - time.read_s + HOLD_S_MAX  # of the reading, when the request arrives
-            request = ("hold", step_id, kind, names, time[:3], age_s, window_s_of_kind(kind))
+            request = ("hold", step_id, kind, names, time[:3], age_s, *_periods_s(kind))
             held = set(here).intersection(*await asyncio.gather(*[_ask(peer, request, names) for peer in peers]))
             if not is_in_touch(writer) or writer.now_s() - began_s > HOLD_S_MAX / 2:
                 raise TimeoutError("a node is missing or slow, or has just joined")

@@ -19,6 +19,9 @@ from zmqcluster.otp.durable.expiry.rules import next_edit
 from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.expiry.subject import Edit, Subject
 from zmqcluster.otp.durable.expiry.sweep_time import SweepTime
+from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
+from zmqcluster.otp.durable.jobs.stored_format import FAILED
 from zmqcluster.otp.durable.reply_rows import window_s_of
 from zmqcluster.otp.durable.rows.server_rows import reader_of, rows_of
 from zmqcluster.otp.durable.saved_state import SavedState
@@ -40,6 +43,11 @@ def is_in_touch(writer: Committer) -> bool:
     return node().links is None or writer.trusted_from_s <= writer.now_s() <= writer.awake_until_s
 
 
+def _is_writing(state: SavedState, collection: str) -> bool:
+    writes = state.pending_rows().unsettled
+    return writes is not None and collection in writes.collections()
+
+
 class ExpiryHost:
     """``instance_of`` returns the server with a key, if it is awake on this node."""
 
@@ -54,10 +62,11 @@ class ExpiryHost:
         register(HOST)
         while True:
             match await receive():
-                case Call(("hold", hold_id, kind, names, times, age_s, window_s, *_)) as call:
+                case Call(("hold", hold_id, kind, names, times, age_s, window_s, keep_s, *_)) as call:
                     time = SweepTime._make([*times, self._writer.now_s() - age_s])
                     held = self.hold(hold_id, kind, names, time)
-                    keeps_longer = any(window_s_of(each) > window_s for each in awake_servers(kind).classes)
+                    classes = awake_servers(kind).classes
+                    keeps_longer = any(window_s_of(each) > window_s or keep_s_of(each) > keep_s for each in classes)
                     call.reply([] if keeps_longer else held)  # as in a deploy that extends the window
                 case ("release", hold_id):
                     start_gate(self._writer).release(hold_id)
@@ -79,7 +88,8 @@ class ExpiryHost:
 
     async def _expire(self, state: SavedState, time: SweepTime) -> None:
         try:
-            subject = Subject(state.extra_fields, reader_of(state), time, window_s_of(state.fields))
+            periods_s = window_s_of(state.fields), keep_s_of(state.fields)
+            subject = Subject(state.extra_fields, reader_of(state), time, *periods_s, partial(_is_writing, state))
             while await self._step(state, subject):
                 await asyncio.sleep(STEP_PAUSE_S)
         except (OSError, ClusterError) as problem:
@@ -106,6 +116,8 @@ class ExpiryHost:
             done.set_result(False)
             return
         edit(state.pending_rows().writes())
+        if _is_writing(state, FAILED):
+            state.feature(ServerJobs).on_change()
         try:
             state.take_state(server)
         except ClusterError as error:  # it cannot be saved: the server's own settle raises this error too

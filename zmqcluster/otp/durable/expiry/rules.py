@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from zmqcluster.otp.durable.expiry.failed_jobs import expire_failed_jobs
 from zmqcluster.otp.durable.expiry.subject import EXPIRY, Edit, Subject
 from zmqcluster.otp.durable.jobs.outcomes import KEPT_MS, outcome_key
 from zmqcluster.otp.durable.jobs.stored_format import ENDED
@@ -122,4 +123,4 @@ async def _trim_replies(subject: Subject, generations: Generations) -> Edit | No
     return edit
 
 
-RULES = (_delete_garbage, _expire_outcomes, _expire_replies)
+RULES = (_delete_garbage, _expire_outcomes, _expire_replies, expire_failed_jobs)

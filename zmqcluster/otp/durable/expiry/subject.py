@@ -3,6 +3,7 @@
     "zc.expiry"   {collection: [generation, the mark of a moment at which it had begun, what else its rule needs]}
 
 Release 0.2 writes that entry back unchanged, and may begin generations. A mark therefore holds only for its own.
+failed_jobs.py has another value.
 """
 
 from __future__ import annotations
@@ -27,12 +28,14 @@ Edit = Callable[[WriteSet], None]
 
 @dataclass
 class Subject:
-    """``entries`` are the internal entries of the state. ``window_s`` is ``once_window_s`` of its class."""
+    """``entries`` are the internal entries of the state. The periods are the settings of its class."""
 
     entries: dict[str, Any]
     reader: RowReader
     time: SweepTime
     window_s: float
+    keep_failed_s: float
+    is_writing: Callable[[str], bool] = lambda _: False  # whether a running handler has written to a collection
 
     def mark_of(self, collection: str, generation: int) -> Mark | None:
         """Return a moment after which no earlier generation has got a row, if one is stored."""

@@ -17,6 +17,7 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     JOBS,
     WAIT,
     FailedJob,
+    JobRecord,
     Outcome,
     StepRecord,
     encode_bounded,
@@ -65,33 +66,38 @@ def signal(state: SavedState, method: str | None, name: str, value: object = Non
     """Give a signal to one unfinished job, or to all; return whether one has taken it."""
     name, jobs, now_ms = checked_signal(name), state.feature(ServerJobs), state.writer.clock.unix_ms()
     record = StepRecord("signal", 0, WAIT, now_ms, encode_bounded(f"the value of the signal {name!r}", value))
-    found, is_taken = _unfinished(state, method, job_id), False
-    if found:
-        writes = state.pending_rows().reserve(len(found) * len(record.value), "the signal", name)
-        for each, entry in found.items():
-            signals = Signals(details_of(entry))
-            is_awaited = name in signals.awaited()
-            if signals.is_full_for(name):
-                if state.writer.may_log((state.store_key.kind, entry[NAME], TOO_EARLY)):
-                    log.warning(TOO_EARLY, *state.store_key, entry[NAME], each, EARLY_MAX, name)
-            elif (step := signals.take(name, now_ms)) is not None:
-                is_taken = True
-                jobs.put_row(each, entry, encode_name(row_name("signal", step)), encode(record[:5]))
-                writes.callbacks.append(partial(jobs.on_signal, each, step, record))
-                if is_awaited and entry[STATUS] == "suspended":
-                    jobs.resume_soon(each, entry)
-        jobs.on_change()
-    return is_taken
+    found = _unfinished(state, method, job_id).items()
+    takers = {each: entry for each, entry in found if _takes(state, each, entry, name, now_ms)}
+    if not takers:  # nothing has changed, so a letter can be refused without a restart
+        return False
+    writes = state.pending_rows().reserve(len(takers) * len(record.value), "the signal", name)
+    for each, entry in takers.items():
+        signals = Signals(details_of(entry))
+        is_awaited, step = name in signals.awaited(), signals.take(name)
+        jobs.put_row(each, entry, encode_name(row_name("signal", step)), encode(record[:5]))
+        writes.callbacks.append(partial(jobs.on_signal, each, step, record))
+        if is_awaited and entry[STATUS] == "suspended":
+            jobs.resume_soon(each, entry)
+    jobs.on_change()
+    return True
+
+
+def _takes(state: SavedState, job_id: str, entry: list[Any], name: str, now_ms: int) -> bool:
+    signals = Signals(JobRecord.of(entry).details or {})
+    if (is_full := signals.is_full_for(name)) and state.writer.may_log((state.store_key.kind, entry[NAME], TOO_EARLY)):
+        log.warning(TOO_EARLY, *state.store_key, entry[NAME], job_id, EARLY_MAX, name)
+    return not is_full and signals.takes(name, now_ms)
 
 
 def accept(state: SavedState, method: str | None, job_id: str | None = None) -> bool:
     """Resume a held job, or all, with the saved results whatever their arguments were; return whether there was one."""
     jobs = state.feature(ServerJobs)
     found = _unfinished(state, method, job_id).items()
-    held = {each: entry for each, entry in found if HELD_AT in details_of(entry)}  # it may be making another try
+    held = {each: entry for each, entry in found if HELD_AT in (JobRecord.of(entry).details or ())}
     for each, entry in held.items():
-        details_of(entry)[ACCEPTED] = details_of(entry)[HELD_AT]
-        if entry[STATUS] == "waiting":
+        details = details_of(entry)
+        details[ACCEPTED] = max(details[HELD_AT], details.get(ACCEPTED, 0))
+        if entry[STATUS] == "waiting":  # else it is making another try
             jobs.resume_soon(each, entry)
     jobs.on_change()
     return bool(held)
@@ -101,13 +107,17 @@ async def retry(
     state: SavedState, method: str | None, job_id: str, from_step: str | None = None, force: bool = False
 ) -> bool:
     """Continue a failed job; return whether there was one. Raises ConfigError, UsageError and TooManyJobs."""
+    if not isinstance(from_step, str | None) or not isinstance(force, bool):
+        raise ConfigError(f"from_step is the name of a step, and force a bool, not {from_step!r:.80} and {force!r:.80}")
     if old := members_of_0_2(node()):
         raise ConfigError(f"retry needs zmqcluster 0.3 on all nodes; the job stays failed: upgrade {', '.join(old)}")
     if (job := await _failed(state, method, job_id)) is None:
         return False
     jobs = state.feature(ServerJobs)
     jobs.check_room()
-    entry = list(await reopen_failed(state, job_id, job, from_step, force))
+    if (record := await reopen_failed(state, job_id, job, from_step, force)) is None:
+        return False
+    entry = list(record)
     state.put(JOBS, job_id, entry)
     jobs.resume_soon(job_id, entry)
     jobs.on_change()

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from zmqcluster.core import encode
+from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.expiry.subject import EXPIRY
 from zmqcluster.otp.durable.jobs.listing import job_rows
 from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
 from zmqcluster.otp.durable.jobs.signals import Signals
 from zmqcluster.otp.durable.jobs.stored_format import (
+    ACCEPTED,
     ERRORS,
     FAILED,
+    FAILURES,
+    HELD_AT,
     JOBS,
     REPEATS,
     RETRYING,
@@ -25,14 +31,27 @@ from zmqcluster.otp.durable.reply_rows import window_s_of
 from zmqcluster.otp.durable.rows.reader import key_after
 from zmqcluster.otp.durable.rows.server_rows import reader_of
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.runtime.process import is_duration
 
-__all__ = ["discard_failed", "find_failed", "keep_failed", "reopen_failed"]
+__all__ = ["KEEP_S", "discard_failed", "find_failed", "keep_failed", "keep_s_of", "reopen_failed"]
 
 ERRORS_MAX = 5  # earlier ones that a job keeps: the first, and the latest
+KEEP_S = 30 * 86_400.0
+
+
+def keep_s_of(fields: Any) -> float:
+    """Return ``keep_failed_jobs_s`` of a class, also if it is annotated like an attribute. Raises ConfigError."""
+    keep_s = fields.defaults.get("keep_failed_jobs_s", getattr(fields.cls, "keep_failed_jobs_s", KEEP_S))
+    if keep_s is not None and not is_duration(keep_s):
+        name = fields.cls.__qualname__
+        raise ConfigError(f"{name}.keep_failed_jobs_s is a number of seconds, or None for ever, not {keep_s!r:.80}")
+    return math.inf if keep_s is None else float(keep_s)
 
 
 def keep_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
     """Add a job to the running handler's change."""
+    number = state.extra_fields[FAILURES] = state.extra_fields.get(FAILURES, 0) + 1
+    job = job._replace(number=number)
     state.pending_rows().writes().put(FAILED, job_id.encode(), encode((list(job.record), *job[1:])))
     _count(state, job, 1)
 
@@ -43,8 +62,13 @@ async def find_failed(state: SavedState, job_id: str) -> FailedJob | None:
         return None
     key = job_id.encode()
     rows, _ = await reader_of(state).page(FAILED, key, key_after(key), 1)
+    return FailedJob.of(rows[0][1]) if rows and not _is_removed(state, job_id) else None
+
+
+def _is_removed(state: SavedState, job_id: str) -> bool:
     unsettled = state.pending_rows().unsettled
-    return FailedJob.of(rows[0][1]) if rows and (unsettled is None or (FAILED, key) not in unsettled.written) else None
+    is_retried = job_id in state.extra_fields.get(JOBS, ())
+    return is_retried or (unsettled is not None and (FAILED, job_id.encode()) in unsettled.written)
 
 
 def discard_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
@@ -55,9 +79,11 @@ def discard_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
 
 async def reopen_failed(
     state: SavedState, job_id: str, job: FailedJob, from_step: str | None, force: bool
-) -> JobRecord:
+) -> JobRecord | None:
     """Return the record with which a job continues. If it raises UsageError, nothing has changed."""
     rows = {name: row async for name, row in job_rows(reader_of(state), job_id, job.record)}
+    if _is_removed(state, job_id):  # by another task of the handler
+        return None
     now_ms = state.writer.clock.unix_ms()
     plan = plan_retry(job, rows, from_step, now_ms, None if force else window_s_of(state.fields))
     inline, details = job.record.inline or {}, job.record.details or {}
@@ -70,6 +96,9 @@ async def reopen_failed(
         repeats[name] = repeats.get(name, 0) + 1
     for step in plan.waits:
         Signals(details).reset(step)
+    if ACCEPTED in details:  # the numbers of the removed steps are used again
+        details[ACCEPTED] = min(details[ACCEPTED], plan.last_number)
+    details.pop(HELD_AT, None)
     _keep_error(details, job)
     _remove(state, job_id, job)
     return job.record._replace(status="interrupted", wake_ms=now_ms, losses=0, holds=0, inline=inline, details=details)
@@ -85,6 +114,8 @@ def _keep_error(details: dict[str, Any], job: FailedJob) -> None:
 def _remove(state: SavedState, job_id: str, job: FailedJob) -> None:
     state.pending_rows().writes().put(FAILED, job_id.encode(), None)
     _count(state, job, -1)
+    if FAILED not in state.extra_fields:
+        state.put(EXPIRY, FAILED, None)
 
 
 def _count(state: SavedState, job: FailedJob, change: int) -> None:

@@ -8,20 +8,24 @@ from functools import wraps
 from typing import Any
 
 from zmqcluster.core import CallMethod, CastMethod
-from zmqcluster.errors import ConfigError, EncodeError, Refusal, TooManyJobs, UsageError
+from zmqcluster.errors import ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError
 from zmqcluster.otp.durable.jobs import commands
 from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, SAVE_ALL
+from zmqcluster.otp.durable.jobs.end_letters import TELL_END
+from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
-from zmqcluster.otp.durable.jobs.server_jobs import TELL_END, ServerJobs
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
+from zmqcluster.otp.durable.jobs.signals import Signals, checked_signal
+from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord
 from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.once import call_once, refuse_misfit
+from zmqcluster.otp.durable.saved_state import SavedState
 
-__all__ = ["CANCEL", "DURABLE_METHODS", "LIST", "OWN_METHODS", "REPAIR", "WAIT", "methods_of"]
+__all__ = ["CANCEL", "LIST", "OWN_METHODS", "REPAIR", "WAIT", "add_durable_methods", "methods_of"]
 
 CANCEL, LIST, REPAIR, WAIT = "@job cancel", "@job list", "@job repair", "@job wait"
 REPAIRS = ("accept", "cancel", "discard", "retry", "signal")
-REFUSED = (ConfigError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
+REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
 NOT_TAKEN = "no job {0} has taken the signal {1!r}: it has ended, or that wait has had its signal or its timeout"
 
 
@@ -55,15 +59,35 @@ def _save_all(server: Any, job_id: str, number: int, rows: dict[bytes, bytes], r
 
 
 def _ended(server: Any, job: JobInfo) -> Any:
-    return server.handle_job_ended(job) if server._handles_job_ends() else None
+    return server.handle_job_ended(job)
 
 
-async def _repair(server: Any, command: str, job_id: str, /, **keywords: Any) -> Any:
-    """Run a function of commands.py for an operator, on a job of any method. The job may have moved on since."""
+async def _repair(
+    server: Any, command: str, job_id: str, /, *, attempt: int | None = None, wait: int | None = None, **keywords: Any
+) -> Any:
+    """Run a function of commands.py for an operator, on a job of any method.
+
+    The job may have moved on since it was listed. ``attempt`` names the failure that is meant, and ``wait`` the wait.
+    """
     if command not in REPAIRS:
-        raise Refusal(UsageError(f"this release has no repair {command!r:.80} of a job"))
-    done = getattr(commands, command)(server._saved, None, job_id=job_id, **keywords)
+        raise UsageError(f"this release has no repair {command!r:.80} of a job")
+    state, function = server._saved, getattr(commands, command)
+    commands.check_id(job_id)
+    try:
+        inspect.signature(function).bind(state, None, job_id=job_id, **keywords)
+    except TypeError as error:
+        raise UsageError(f"the repair {command!r} of a job did not run: {error}") from None
+    if attempt is not None and ((job := await find_failed(state, job_id)) is None or job.record.attempt != attempt):
+        return False
+    if wait is not None and _last_wait(state, job_id, checked_signal(keywords.get("name"))) != wait:
+        return False
+    done = function(state, None, job_id=job_id, **keywords)
     return await done if inspect.iscoroutine(done) else done
+
+
+def _last_wait(state: SavedState, job_id: str, signal: str) -> int | None:
+    entry = state.extra_fields.get(JOBS, {}).get(job_id)
+    return None if entry is None else Signals(JobRecord.of(entry).details or {}).last_number(signal)
 
 
 def _cancel(server: Any, name: str, job_id: str | None) -> None:
@@ -93,11 +117,17 @@ OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     CallMethod(_named(LIST, _list), read_only=True),
     CallMethod(_named(WAIT, _wait), read_only=True),
 )
-# Each durable class has these, because a release may have removed its last job.
-DURABLE_METHODS: tuple[CallMethod[..., Any], ...] = (
-    CallMethod(_named(REPAIR, _repair), raises=REFUSED),
-    CallMethod(_named(TELL_END, _ended)),
-)
+REPAIR_METHOD, END_METHOD = CallMethod(_named(REPAIR, _repair), raises=REFUSED), CallMethod(_named(TELL_END, _ended))
+
+
+def add_durable_methods(cls: type[Any]) -> None:
+    """Any durable class needs them, because a release may have removed its last job.
+
+    A release without ``handle_job_ended`` lacks the method of its letters, and so holds them.
+    """
+    setattr(cls, REPAIR, REPAIR_METHOD)
+    if cls._handles_job_ends():
+        setattr(cls, TELL_END, END_METHOD)
 
 
 def methods_of(job: Any, name: str) -> list[CallMethod[..., Any]]:

@@ -1,13 +1,15 @@
 """RetryPlan: which saved steps a retry of a failed job removes, so that they run again. It does no I/O.
 
-The failed steps go, with all that has failed or was cancelled after them. A step that began after the job had seen the
-failure may have undone earlier ones, so a person must say from where to repeat. One that ran beside them stays.
+The failed steps go, with what has failed or was cancelled after them. A step that began after the job had seen the
+failure may have undone earlier ones, so a person must say from where to run. Only a ``from_step`` that has succeeded
+repeats finished steps. Otherwise they stay, with the failures, timeouts and signals that may have led to them.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
+from zmqcluster.core import decode
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.jobs.stored_format import WAIT, FailedJob, StepRecord, Tries, step_name, wait_name
 
@@ -16,7 +18,8 @@ __all__ = ["RetryPlan", "plan_retry"]
 NAMED_MAX = 5
 COMPENSATED = (
     "after the step {0!r} had failed, the job has finished {1}, which may have undone earlier steps. It was not "
-    "retried: name the first step to run again with from_step"
+    "retried. With from_step={0!r} all finished steps stay. If from_step names a finished step, that one and all later "
+    "ones run again, with new keys"
 )
 TOO_LATE = (
     "the step {0!r} first ran more than {1:g} s ago, so a worker or a service may have forgotten its key, and repeat "
@@ -30,63 +33,102 @@ class RetryPlan(NamedTuple):
     rows: list[str]
     repeated: list[str]
     waits: list[str]
+    last_number: int  # of the rows that stay
+
+
+class SavedSteps:
+    """``ends`` has the last record of each step, in order. A step that was cancelled too late is also in ``done``."""
+
+    def __init__(self, rows: dict[str, bytes]) -> None:
+        self.records = {name: StepRecord.of(row) for name, row in rows.items() if name}
+        named = sorted(((step_name(*each), each[1]) for each in self.records.items()), key=lambda each: each[1].number)
+        self.ends = {name: each for name, each in named if each.status not in ("signal", "tries")}
+        self.done = {name: each for name, each in named if each.status == "done"}
+        self.signalled = {name for name, each in named if each.status == "signal"}
+
+    def known(self, name: str) -> str:
+        for each in (name, wait_name(name, 1)):
+            if each in self.ends:
+                return each
+        names = list(self.ends)
+        raise UsageError(f"the job has no saved step {name!r:.220}, and was not retried. It has {names!r:.500}")
+
+    def has_failed(self, name: str) -> bool:
+        end = self.ends[name]
+        has_timed_out = end.status == "wait" and end.has_ended and name not in self.signalled
+        return has_timed_out or end.status in ("failed", "cancelled")
+
+    def causes_of(self, job: FailedJob) -> set[str]:
+        """The error of an asyncio timeout does not name the steps that it has cancelled. They are the last ones."""
+        if job.steps or job.error_type != "TimeoutError":
+            return self.ends.keys() & job.step_names
+        last = max((each.number for each in self.done.values()), default=0)
+        return {name for name, each in self.ends.items() if each.status == "cancelled" and each.number > last}
+
+    def after(self, names: set[str]) -> set[str]:
+        """Return the steps that the job has asked for after the end of the first of these."""
+        first = min((self.ends[name].number for name in names), default=None)
+        return {name for name, each in self.ends.items() if first is not None and each.follows(first)}
+
+    def failed_with(self, again: set[str]) -> set[str]:
+        """Return what has failed after these steps, unless a step that stays may have been the job's reaction."""
+        numbers = {self.ends[name].number for name in again}
+        first = min(numbers, default=None)
+        kept = [each for name, each in self.done.items() if name not in again]
+        last = max((each.number for each in kept), default=0)
+        seen = max((each.number - 1 if each.seen < 0 else each.seen for each in kept), default=0)
+
+        def is_free(end: StepRecord) -> bool:
+            if end.status == "cancelled":
+                return end.number > last or decode(end.value) in numbers
+            return end.number > seen
+
+        later = {name: each for name, each in self.ends.items() if first is not None and each.number > first}
+        pauses = {name for name in self.after(again) if self.ends[name].status == "sleep"}
+        return {name for name, each in later.items() if (self.has_failed(name) or name in pauses) and is_free(each)}
+
+    def rows_of(self, repeated: set[str], failed: set[str]) -> dict[str, StepRecord]:
+        """Of a step that was cancelled too late, the result, the signal or the deadline of a sleep stays."""
+
+        def is_removed(step: str, record: StepRecord) -> bool:
+            if step in repeated or step not in self.ends:  # one that was being retried gets all its retries again
+                return step in repeated or record.status == "tries"
+            return step in failed and (record is self.ends[step] or record.status not in ("done", "signal", "sleep"))
+
+        return {name: each for name, each in self.records.items() if is_removed(step_name(name, each), each)}
 
 
 def plan_retry(
     job: FailedJob, rows: dict[str, bytes], from_step: str | None, now_ms: int, window_s: float | None
 ) -> RetryPlan:
     """``rows`` are those of ``job_rows``. ``window_s`` is None for ``force``. Raises UsageError, DecodeError."""
-    records = {name: StepRecord.of(row) for name, row in rows.items() if name}
-    in_order = sorted(records.items(), key=lambda each: each[1].number)
-    steps = {step_name(name, each): each for name, each in in_order if each.status not in ("signal", "tries")}
-    failed = [name for name in steps if name in job.step_names]
-    again = _with_later(steps, failed)
-    finished = [name for name in again if steps[name].status == "done"]
-    if from_step is not None:
-        again = _with_later(steps, [_known(from_step, steps)])
-        if not set(finished) <= set(again):  # the job takes the branch of the failure again
-            failed = []
-        again = list(dict.fromkeys(again + _with_later(steps, failed)))
-    elif finished:
-        raise UsageError(COMPENSATED.format(failed[0], ", ".join(map(repr, finished[:NAMED_MAX]))))
-    first = min((steps[name].number for name in again), default=None)
-    unfinished = {name for name, each in steps.items() if _is_unfinished(each) and first and each.number > first}
-    removed = _rows_of(records, set(again), unfinished)
+    steps = SavedSteps(rows)
+    repeated, failed = _chosen(steps, steps.causes_of(job), from_step)
+    failed |= steps.failed_with(repeated | failed)
+    removed = steps.rows_of(repeated, failed)
     if window_s is not None:
-        _check_age({name: records[name] for name in removed}, now_ms, window_s)
-    signalled = {step_name(name, each) for name, each in records.items() if each.status == "signal"} - set(again)
-    waits = [name for name in sorted({*again, *unfinished} - signalled) if steps[name].fingerprint == WAIT]
-    return RetryPlan(removed, [name for name in again if steps[name].status == "done"], waits)
+        with_old_keys = {name: each for name, each in removed.items() if step_name(name, each) not in steps.done}
+        _check_age(with_old_keys, now_ms, window_s)
+    waits = [name for name in sorted(repeated | (failed - steps.signalled)) if steps.ends[name].fingerprint == WAIT]
+    last_number = max((each.number for name, each in steps.records.items() if name not in removed), default=0)
+    return RetryPlan(list(removed), sorted(repeated & steps.done.keys()), waits, last_number)
 
 
-def _known(name: str, steps: dict[str, StepRecord]) -> str:
-    for each in (name, wait_name(name, 1)):
-        if each in steps:
-            return each
-    raise UsageError(f"the job has no saved step {name!r:.220}, and was not retried. It has {list(steps)!r:.500}")
-
-
-def _with_later(steps: dict[str, StepRecord], names: list[str]) -> list[str]:
-    """Return these steps, and those that the job has asked for after the end of the first."""
-    first = min((steps[name].number for name in names), default=None)
-    return [name for name, each in steps.items() if name in names or (first is not None and each.follows(first))]
-
-
-def _is_unfinished(record: StepRecord) -> bool:
-    return record.status in ("failed", "cancelled")
-
-
-def _rows_of(records: dict[str, StepRecord], again: set[str], unfinished: set[str]) -> list[str]:
-    """A step that was cancelled too late keeps its result, and a wait its signal."""
-
-    def is_removed(step: str, record: StepRecord) -> bool:
-        return step in again or (step in unfinished and record.status not in ("done", "signal", "sleep"))
-
-    return [name for name, each in records.items() if is_removed(step_name(name, each), each)]
+def _chosen(steps: SavedSteps, causes: set[str], from_step: str | None) -> tuple[set[str], set[str]]:
+    """Return the steps that run again whatever their end was, and the failed ones that do."""
+    later = steps.after(causes)
+    if from_step is None:
+        if finished := [name for name in steps.done if name in later]:
+            first = next(name for name in steps.ends if name in causes)
+            raise UsageError(COMPENSATED.format(first, ", ".join(map(repr, finished[:NAMED_MAX]))))
+        return set(), causes
+    first = steps.known(from_step)
+    causes = causes - {name for name in causes if steps.ends[first].follows(steps.ends[name].number)}  # its branch
+    return (set(), causes | {first}) if steps.has_failed(first) else ({first} | steps.after({first}), causes)
 
 
 def _check_age(removed: dict[str, StepRecord], now_ms: int, window_s: float) -> None:
     for name, record in removed.items():
         ran_ms = Tries.of(record).first_ms if record.status == "tries" else record.at_ms
-        if record.fingerprint >= 0 and record.status != "done" and now_ms - ran_ms > window_s * 1000:
+        if record.fingerprint >= 0 and now_ms - ran_ms > window_s * 1000:
             raise UsageError(TOO_LATE.format(step_name(name, record), window_s))

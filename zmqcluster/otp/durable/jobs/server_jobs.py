@@ -18,8 +18,9 @@ from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.due_times import TIMEOUTS
 from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.jobs.attempt import Attempt, Failure, JobFunction, Pause, held
+from zmqcluster.otp.durable.jobs.end_letters import tell_end
 from zmqcluster.otp.durable.jobs.failed_jobs import keep_failed
-from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed
+from zmqcluster.otp.durable.jobs.listing import info_of, info_of_failed
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes
 from zmqcluster.otp.durable.jobs.signals import Signals
@@ -42,19 +43,17 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     row_range,
     step_name,
 )
-from zmqcluster.otp.durable.letters.posting import new_body, post_body
 from zmqcluster.otp.durable.retry_rules import backoff_ms, spread_backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Stage
 
-__all__ = ["NAME", "STATUS", "TELL_END", "ServerJobs", "check_store", "details_of"]
+__all__ = ["NAME", "STATUS", "ServerJobs", "check_store", "details_of"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 JOBS_MAX = 1_000  # unfinished ones of a server
 JOB_BYTES = 896  # memory of a record and an attempt; with ROW_BYTES, a start counts as 1 KiB
-TELL_END = "@job ended"  # the method of a letter to the server itself
 WAITS = "%s %r: the job %s (%s) waits for a release that can run it: %s"
 LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
 # Positions in the saved list of a JobRecord, which is changed in place.
@@ -142,7 +141,8 @@ class ServerJobs(Feature):
 
     def on_signal(self, job_id: str, step: str, record: StepRecord) -> None:
         """A signal is committed. An attempt that begins later finds it among its rows."""
-        if (attempt := self._attempts.get(job_id)) is not None:
+        orphans = (each for each in self._node_jobs.orphans.get(self._state.store_key, ()) if each.id == job_id)
+        if (attempt := self._attempts.get(job_id) or next(orphans, None)) is not None:  # ``init`` precedes the adoption
             attempt.signals[step] = record
             if attempt.order is not None:
                 attempt.order.poke()
@@ -243,7 +243,8 @@ class ServerJobs(Feature):
             entry[:] = JobRecord.of(entry)
         entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = "running", now_ms, ""
         entry[ATTEMPT] += 1
-        self._begin_attempt(function, job_id, entry[ATTEMPT], JobRecord.of(entry))
+        inline = dict(entry[INLINE] or {})  # a later handler may add a signal, and then raise
+        self._begin_attempt(function, job_id, entry[ATTEMPT], JobRecord.of(entry)._replace(inline=inline))
 
     # --- changes of a job
 
@@ -297,20 +298,15 @@ class ServerJobs(Feature):
             outcome = Outcome(entry[NAME], "failed", ending[:2])
             failed = FailedJob(JobRecord.of(entry), state.writer.clock.unix_ms(), *ending)
             keep_failed(state, job_id, failed)
-            self._tell_end(info_of_failed(job_id, failed))
+            tell_end(state, info_of_failed(job_id, failed))
         else:
             outcome = ending
             if len(entry) <= ROOM_BYTES or entry[ROOM_BYTES] < 0:
                 writes.delete_range(JOBS, *row_range(job_id))
             if outcome.status == "cancelled":
-                self._tell_end(replace(info_of(job_id, JobRecord.of(entry)), status="cancelled", wake_ms=None))
+                tell_end(state, replace(info_of(job_id, JobRecord.of(entry)), status="cancelled", wake_ms=None))
         self.outcomes.write(writes, job_id, outcome)
         writes.callbacks.append(partial(self._on_ended, job_id, outcome))
-
-    def _tell_end(self, job: JobInfo) -> None:
-        state = self._state
-        if state.fields.cls._handles_job_ends():
-            post_body(state, state.store_key, new_body(TELL_END, (job,), {}, life=state.pending_rows().life))
 
     def _on_ended(self, job_id: str, outcome: Outcome) -> None:
         if outcome.status == "cancelled" and (attempt := self._attempts.pop(job_id, None)) is not None:

@@ -37,15 +37,17 @@ class Signals:
     def is_full_for(self, name: str) -> bool:
         return name not in self._last and sum(each[1] == EARLY for each in self._last.values()) >= EARLY_MAX
 
-    def take(self, name: str, now_ms: int) -> str | None:
-        """Return the name of the step that gets this signal, if any."""
-        if name not in self._last:
-            self._set(name, 1, EARLY)
-        elif now_ms < self._last[name][1]:
-            self._set(name, self._last[name][0], ENDED)
-        else:
-            return None
-        return wait_name(name, self._last[name][0])
+    def last_number(self, name: str) -> int:
+        return self._last.get(name, [0])[0]
+
+    def takes(self, name: str, now_ms: int) -> bool:
+        return name not in self._last or now_ms < self._last[name][1]
+
+    def take(self, name: str) -> str:
+        """Return the name of the step that gets a signal which the job ``takes``."""
+        number = self.last_number(name)
+        self._set(name, number or 1, ENDED if number else EARLY)
+        return wait_name(name, number or 1)
 
     def on_saved(self, step: str, record: StepRecord) -> None:
         """The attempt has saved the beginning or the end of a wait. It may repeat that."""
@@ -62,7 +64,7 @@ class Signals:
         name, number = signal_of(step)
         if number == 1:
             self._last.pop(name, None)
-        elif self._last.get(name, [0])[0] >= number:
+        elif self.last_number(name) >= number:
             self._set(name, number - 1, ENDED)
 
     def _set(self, name: str, number: int, deadline_ms: int) -> None:

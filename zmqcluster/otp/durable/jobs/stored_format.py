@@ -4,6 +4,7 @@
                       "zc.jobs.count": 12                              how many were started
                       "zc.jobs.ended": [generation, when it began]     see outcomes.py
                       "zc.jobs.failed": {method: how many are kept}
+                      "zc.jobs.failures": 3                            how often a job has failed
                       "zc.timeouts": {"zc.jobs": (Unix time in ms, None)}
     "zc.jobs"         id "/"                 -> the arguments
                       id "/" name of a step  -> StepRecord
@@ -30,14 +31,43 @@ from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
 
 __all__ = [
-    "ACCEPTED", "COUNT", "ENDED", "ERRORS", "FAILED", "HELD_AT", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS",
-    "NAME_LENGTH_MAX", "NEVER_MS", "REPEATS", "RETRYING", "SIGNALS", "SLEEP", "VALUE_BYTES_MAX", "WAIT",
-    "FailedJob", "JobRecord", "Outcome", "Status", "StepRecord", "Tries",
-    "encode_bounded", "encode_name", "is_job_id", "row_key", "row_name", "row_range", "signal_of", "step_name",
+    "ACCEPTED",
+    "COUNT",
+    "ENDED",
+    "ERRORS",
+    "FAILED",
+    "FAILURES",
+    "HELD_AT",
+    "INLINE_BYTES_MAX",
+    "INLINE_JOBS_MAX",
+    "JOBS",
+    "NAME_LENGTH_MAX",
+    "NEVER_MS",
+    "REPEATS",
+    "RETRYING",
+    "SIGNALS",
+    "SLEEP",
+    "VALUE_BYTES_MAX",
+    "WAIT",
+    "FailedJob",
+    "JobRecord",
+    "Outcome",
+    "Status",
+    "StepRecord",
+    "Tries",
+    "encode_bounded",
+    "encode_name",
+    "is_job_id",
+    "row_key",
+    "row_name",
+    "row_range",
+    "signal_of",
+    "step_name",
     "wait_name",
 ]
 
 JOBS, COUNT, ENDED, FAILED = "zc.jobs", "zc.jobs.count", "zc.jobs.ended", "zc.jobs.failed"
+FAILURES = "zc.jobs.failures"
 NAME_LENGTH_MAX, ID_LENGTH_MAX = 200, 64
 SLEEP, WAIT = -1, -2  # in place of a fingerprint
 NEVER_MS = 1 << 49  # the deadline of a wait without a timeout
@@ -135,6 +165,7 @@ class FailedJob(NamedTuple):
     text: str
     steps: list[bytes]
     tries_count: int  # of the first of them
+    number: int = 0  # among the failures of its server
 
     @classmethod
     def of(cls, row: bytes) -> FailedJob:
