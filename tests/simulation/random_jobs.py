@@ -51,7 +51,7 @@ def draw(seed: int, is_clear: bool) -> Part:
             return Part(kind, name, chance.choice(TAKES_S + (LONG_S,) * 2 * (kind in ("sleep", "wait"))))
         kind = chance.choice(RACES + TIMEOUTS * 2 + JOINS + (() if is_clear else ("ranking", "first_kept")))
         children = [part(f"{name}{index}", depth - 1) for index in range(chance.choice((1, 2, 2, 3)))]
-        seconds = chance.choice((0.5, 1.5, 2.5, 3.5, 5.5, 9.5)) + chance.random() / 4
+        seconds = chance.randrange(2 * depth - 2, 4 * depth) + chance.uniform(0.1, 0.9)
         if is_clear and kind in RACES:
             children = chance.sample([children[0], Part("loser", f"{name}x")], 2)
         elif is_clear and kind in TIMEOUTS:

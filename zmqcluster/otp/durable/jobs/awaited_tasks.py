@@ -1,37 +1,52 @@
-"""Finds out whether a job can continue only through some of its tasks, by following what it awaits.
+"""Finds out what a job waits for, and which asyncio timeouts it has, by following what its tasks await.
 
-It reads private attributes of asyncio. If they change, the answer is False, and a waiting job stays in memory.
+It reads private attributes of asyncio. If they change, it finds less: a waiting job stays in memory, and a resumed one
+waits for its timers.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Container, Iterable
-from types import MethodType
-from typing import Any
+from collections.abc import Callable, Container, Iterable, Iterator
+from functools import partial
+from types import CellType, MethodType
+from typing import Any, NamedTuple
 
-__all__ = ["awaits_only", "gathering_of"]
+__all__ = ["Timer", "awaits_only", "gathering_of", "is_handling", "timers_around"]
 
-DEPTH_MAX = 16
 GATHERING = ("gather.<locals>._done_callback", "TaskGroup._on_task_done")
+TIMEOUTS = ("Timeout", "CancelScope")  # also of async_timeout and anyio
+WRAPPERS = ("_AsyncGeneratorContextManager", "_GeneratorContextManager")
 
 
-def awaits_only(future: Any, tasks: Container[object], depth: int = DEPTH_MAX) -> bool:
-    """Whether a task or a future is one of ``tasks``, or waits for nothing else, and has no timeout of asyncio."""
-    if not depth:
-        return False
-    if hasattr(future, "get_coro"):
-        chain = _chain_of(future.get_coro())
-        if not chain or any(map(_has_timeout, chain)):
-            return False
-        if future in tasks:
-            return True
-        awaited = _awaited_in(chain[-1].cr_frame) or [getattr(future, "_fut_waiter", None)]
-    else:
+class Timer(NamedTuple):
+    """The timeout of ``asyncio.timeout``, ``wait_for`` or ``wait``. ``when_s`` is a time of the loop."""
+
+    owner: object
+    when_s: float
+    expire: Callable[[], object]
+
+
+def awaits_only(process: Any, tasks: Container[object]) -> bool:
+    """Whether a task can continue only through ``tasks``, without a timeout. So must the tasks in its variables."""
+    todo, seen = [process], {process}
+    while todo:
+        future, held = todo.pop(), []
         awaited = getattr(future, "_children", ())  # of ``gather``
-    pending = [each for each in awaited if not (asyncio.isfuture(each) and each.done())]
-    return bool(pending) and all(awaits_only(each, tasks, depth - 1) for each in pending)
+        if hasattr(future, "get_coro"):
+            chain = _chain_of(future)
+            held = [each for coroutine in chain for each in _held_by(coroutine)]
+            if not chain or any(type(each).__name__ in TIMEOUTS and not _is_spent(each) for each in held):
+                return False
+            awaited = _awaited_in(chain[-1].cr_frame) or [getattr(future, "_fut_waiter", None)]
+        pending = [future] if future in tasks else [each for each in awaited if not _is_done(each)]
+        if not pending:
+            return False
+        found = {*pending, *_tasks_in(held, seen)} - seen
+        todo += found
+        seen |= found
+    return True
 
 
 def gathering_of(task: Any) -> object:
@@ -42,18 +57,72 @@ def gathering_of(task: Any) -> object:
     return callbacks[0][0] if getattr(callbacks[0][0], "__qualname__", "") in GATHERING else None
 
 
-def _chain_of(coroutine: Any) -> list[Any]:
-    chain = []
+def is_handling(task: Any, error_type: type[BaseException]) -> bool:
+    """Whether a task waits in an ``except``, a ``finally`` or an ``__aexit__`` with such an exception."""
+    return any(type(each) is error_type for each in gc.get_referents(*_chain_of(task)))
+
+
+def timers_around(process: Any, *tasks: Any) -> Iterator[Timer]:
+    """Iterate over the running timers of these tasks, and of those that wait for them, up to ``process``."""
+    todo = list(seen := dict.fromkeys((process, *tasks)))
+    for future in todo:
+        if hasattr(future, "get_coro"):
+            yield from _timers_in(_chain_of(future))
+        if future is not process:
+            found = dict.fromkeys(each for each in _waiters_of(future) if each not in seen)
+            todo += found
+            seen |= found
+
+
+def _chain_of(task: Any) -> list[Any]:
+    chain, coroutine = [], task.get_coro()
     while getattr(coroutine, "cr_frame", None) is not None:
         chain.append(coroutine)
         coroutine = coroutine.cr_await
     return chain
 
 
-def _has_timeout(coroutine: Any) -> bool:
-    """The stack of a coroutine has the ``__aexit__`` of each block that it is in. Any of these may be a timeout."""
-    owners = [each.__self__ if type(each) is MethodType else each for each in gc.get_referents(coroutine)]
-    return any(type(each).__name__ in ("Timeout", "CancelScope") for each in owners)
+def _held_by(coroutine: Any) -> Iterator[Any]:
+    """Iterate over its variables and its context managers: its stack has the ``__aexit__`` of each block."""
+    todo, seen = gc.get_referents(coroutine), set()
+    while todo:
+        if id(each := todo.pop()) in seen:
+            continue
+        seen.add(id(each))
+        if type(each) in (MethodType, CellType):
+            todo += gc.get_referents(each)
+        elif type(each).__name__ in WRAPPERS:
+            todo += gc.get_referents(getattr(each, "gen", None))
+        elif type(each).__name__ == "AsyncExitStack":
+            todo += gc.get_referents(*getattr(each, "_exit_callbacks", ()))
+        else:
+            yield each
+
+
+def _tasks_in(values: list[Any], seen: set[Any]) -> Iterator[Any]:
+    """``seen`` gets the ids of the collections, which many tasks may share."""
+    for value in values:
+        items = getattr(value, "_tasks", ()) if type(value) is asyncio.TaskGroup else value
+        if type(items) not in (list, tuple, set, dict):
+            items = [items]
+        elif id(items) in seen:
+            continue
+        else:
+            seen.add(id(items))
+            items = gc.get_referents(items)
+        yield from (each for each in items if _is_task(each) and not each.done())
+
+
+def _is_done(awaited: object) -> bool:
+    return asyncio.isfuture(awaited) and awaited.done()
+
+
+def _is_task(value: object) -> bool:
+    return hasattr(type(value), "get_coro") or type(value).__name__ == "_GatheringFuture"
+
+
+def _is_spent(timeout: object) -> bool:
+    return isinstance(timeout, asyncio.Timeout) and getattr(timeout, "_timeout_handler", True) is None
 
 
 def _awaited_in(frame: Any) -> Iterable[Any]:
@@ -61,3 +130,27 @@ def _awaited_in(frame: Any) -> Iterable[Any]:
     if name == ("asyncio.tasks", "_wait") and frame.f_locals.get("timeout", 0) is None:
         return list(frame.f_locals.get("fs", ()))
     return list(getattr(frame.f_locals.get("self"), "_tasks", ())) if name[0] == "asyncio.taskgroups" else ()
+
+
+def _timers_in(chain: list[Any]) -> Iterator[Timer]:
+    for coroutine in chain:
+        for each in _held_by(coroutine):
+            if type(each) is asyncio.Timeout and not _is_spent(each) and (when_s := each.when()) is not None:
+                yield Timer(each, when_s, partial(each.reschedule, float("-inf")))
+    if chain and (frame := chain[-1].cr_frame).f_globals.get("__name__") == "asyncio.tasks":
+        handle, waiter = frame.f_locals.get("timeout_handle"), frame.f_locals.get("waiter")
+        if hasattr(handle, "when") and waiter is not None and not waiter.done():
+            yield Timer(waiter, handle.when(), partial(waiter.set_result, None))
+
+
+def _waiters_of(future: Any) -> Iterator[Any]:
+    """Iterate over the tasks and futures that its callbacks refer to, also through the queue of ``as_completed``."""
+    for callback, _ in getattr(future, "_callbacks", None) or ():
+        owner = getattr(callback, "__self__", None)
+        found = [owner, getattr(owner, "_parent_task", None), getattr(owner, "_done", None)]
+        found += [*getattr(callback, "args", ()), *gc.get_referents(*getattr(callback, "__closure__", None) or ())]
+        for each in found:
+            if type(each) is asyncio.Queue:
+                yield from getattr(each, "_getters", ())
+            elif asyncio.isfuture(each):
+                yield each

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+from bisect import bisect_left
 from collections.abc import Awaitable
+from itertools import accumulate
 from typing import Any
 
 from zmqcluster.core import decode, encode
@@ -24,10 +27,11 @@ class History:
         number: the highest one so far.
     """
 
-    __slots__ = ("_attempt", "number", "size_bytes", "steps", "tries", "tries_counts", "unsaved")
+    __slots__ = ("_attempt", "_saving", "number", "size_bytes", "steps", "tries", "tries_counts", "unsaved")
 
     def __init__(self, attempt: Attempt, rows: dict[str, bytes]) -> None:
         self._attempt = attempt
+        self._saving: asyncio.Lock | None = None
         self.steps: dict[str, StepRecord] = {}
         self.tries: dict[str, StepRecord] = {}
         self.tries_counts: dict[str, int] = {}
@@ -44,6 +48,7 @@ class History:
             if record.status == "signal":
                 self._attempt.signals[name] = record
             else:  # a step may be cancelled while its result is saved: the later record counts
+                self.steps.pop(name, None)
                 (self.tries if record.status == "tries" else self.steps)[name] = record
         self.tries_counts = {name: Tries.of(record).failed_count for name, record in self.tries.items()}
         self.tries = {name: record for name, record in self.tries.items() if name not in self.steps}
@@ -51,17 +56,17 @@ class History:
     def turns(self) -> dict[str, Turn]:
         """Return when each step has ended. Call it before the job runs."""
         found: dict[str, Turn] = {}
-        later: list[StepRecord] = []  # the next is the last
-        for name, record in sorted(self.steps.items(), key=lambda each: -each[1].number):
+        records = list(self.steps.values())  # by number
+        times_ms = list(accumulate((each.at_ms for each in records), max))
+        for index, (name, record) in enumerate(self.steps.items()):
             if record.status == "cancelled":
                 found[name] = _int_in(record) + 0.5, record.number
             elif record.has_ended:
                 found[name] = record.number, 0
             elif not record.phase:  # release 0.2 has not saved the end of a sleep
                 wake_ms = _int_in(record)
-                if (first := next((each for each in reversed(later) if each.at_ms >= wake_ms), None)) is not None:
-                    found[name] = first.number - 0.25, wake_ms
-            later.append(record)
+                if (later := bisect_left(times_ms, wake_ms, index + 1)) < len(records):
+                    found[name] = records[later].number - 0.25, wake_ms
         return found
 
     def new_row(self, status: str, fingerprint: int, value: bytes, *others: object) -> bytes:
@@ -86,11 +91,18 @@ class History:
 
     async def save(self, rows: dict[str, bytes]) -> None:
         """Commit rows, with the unsaved ones. Those stay unsaved until then, because this task may be cancelled."""
-        taken = dict(self.unsaved)
-        encoded = {encode_name(name): row for name, row in (taken | rows).items()}
-        await self._attempt.call(SAVE_ALL, (encoded, self.retrying()))
-        for name in taken:
-            self.unsaved.pop(name, None)
+        if self.unsaved:
+            self._saving = self._saving or asyncio.Lock()
+            async with self._saving:  # else each step of a ``gather`` would write them all
+                if taken := dict(self.unsaved):
+                    await self._commit(taken | rows)
+                    self.unsaved = {name: row for name, row in self.unsaved.items() if taken.get(name) is not row}
+                    return
+        if rows:
+            await self._commit(rows)
+
+    def _commit(self, rows: dict[str, bytes]) -> Awaitable[None]:
+        return self._attempt.call(SAVE_ALL, ({encode_name(name): row for name, row in rows.items()}, self.retrying()))
 
     def retrying(self) -> list[Any] | None:
         """Return the detail RETRYING: the step that has failed last, unless all that have failed have ended."""

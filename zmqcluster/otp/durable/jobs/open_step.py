@@ -18,8 +18,10 @@ class OpenStep:
     seen = -1
     number = 0  # of its end, once it has ended in this attempt
     cancels_count = 0  # of its task, when it asked
-    is_cancelled = is_delivered = has_result = False
+    is_delivered = has_result = has_timed_out = False
     is_replayed = False  # it has ended in an earlier attempt
+    is_reopened = False  # it was cancelled then, and an operator has accepted that the job waits for it now
+    function: Any = None
     status = "sleeping"  # of a job that only waits for it
 
     def __init__(self, name: str, fingerprint: int, saved: StepRecord | None, task: Any, asked_s: float) -> None:
@@ -28,3 +30,9 @@ class OpenStep:
         self.saved = saved
         self.task: asyncio.Task[Any] = task
         self.asked_s = asked_s
+
+    def cancel_again(self) -> None:
+        """Repeat a cancellation that its task has not seen, unless the task has left the block of that timeout."""
+        if self.task.cancelling():
+            self.task.uncancel()
+            self.task.cancel()

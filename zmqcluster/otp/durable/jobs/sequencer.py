@@ -4,30 +4,31 @@
 
 A resumed job therefore takes the branches that it took. asyncio cannot say when tasks have finished reacting, so that
 is taken to be after REACTION_TURNS of the event loop without a new request. A step that is alone needs none of this.
-
-The next turn may be that of a step which the job has not asked for. It may be about to, or a release has removed the
-step: the others wait for as long as the first attempt took to ask, and a margin. The turn of a cancelled step ends when
-the job cancels it again.
 """
 
 from __future__ import annotations
 
 import asyncio
-from heapq import heappop, heappush
+from collections.abc import Iterable
+from functools import cached_property
 from typing import Any, NoReturn
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.otp.durable.jobs.attempt import Attempt, Pause
-from zmqcluster.otp.durable.jobs.awaited_tasks import awaits_only, gathering_of
+from zmqcluster.errors import ProcessExit
+from zmqcluster.otp.durable.jobs.attempt import Attempt, Pause, held
+from zmqcluster.otp.durable.jobs.awaited_tasks import awaits_only, gathering_of, is_handling
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
-from zmqcluster.otp.durable.jobs.stored_format import SLEEP, WAIT, StepRecord, signal_of
+from zmqcluster.otp.durable.jobs.replayed_timeouts import ReplayedTimeouts
+from zmqcluster.otp.durable.jobs.rests import Rests
+from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.stored_format import StepRecord
+from zmqcluster.otp.durable.jobs.turns import MARGIN_S_MIN, Turns
 
 __all__ = ["AWAKE_S_MAX", "Sequencer"]
 
 REACTION_TURNS = 12  # an end passes through a task that awaits another in two or three
 REACTION_S = 0.1  # a later request was caused by something else, such as a timer
-MARGIN_S_MIN, MARGIN_S_MAX = 2.0, 60.0  # the longer one if the job awaits something that is no step
 AWAKE_S_MAX = 60.0  # a longer sleep ends the attempt
 CLOCK_CHECK_S = 5.0  # a short sleep notices a jump of the wall clock as soon as an alarm does
 
@@ -40,35 +41,40 @@ class Sequencer:
     Attributes:
         open: by name. ``names`` are all that were asked for.
         working: the open steps that run their function, or are being saved.
-        replayed: the records of earlier attempts whose turn has not come yet.
+        details: those of the job's record.
+        answered_s: when the store last answered. ``replayed_ms`` is the Unix time that the replay has reached.
+        overdue: the tasks that a timer has cancelled too early in the replay. It counts after their saved results.
         ending: with which the attempt ends when no step works any more. No step begins meanwhile.
     """
 
     # Most jobs never change these.
     ending: Pause | None = None
     is_reacting = False
-    delivered_number = 0
+    delivered_number = replayed_ms = 0
+    overdue: frozenset[object] = frozenset()
+    timeouts: ReplayedTimeouts | None = None  # until the last saved cancellation
     last_asked: OpenStep | None = None
     _ending_by_s = float("inf")
     _turns_left = 0
-    _removed: frozenset[str] = frozenset()  # steps that the job was expected to ask for, in vain
-    _stalled_since_s: float | None = None
     _timer: asyncio.TimerHandle | None = None
 
-    def __init__(self, attempt: Attempt, history: History) -> None:
+    def __init__(self, attempt: Attempt, history: History, details: dict[str, Any]) -> None:
         self.loop = current_scheduler().loop  # asyncio asks the kernel for the process id to find it
-        self.process = asyncio.current_task(self.loop)
-        self.began_s = self.delivered_s = self.loop.time()
+        self.process: Any = asyncio.current_task(self.loop)
+        self.began_s = self.answered_s = self.delivered_s = self.loop.time()
         self.open: dict[str, OpenStep] = {}
         self.names: set[str] = set()
         self.working: set[OpenStep] = set()
-        self._attempt, self._history = attempt, history
-        self._turns = history.turns() if history.steps else {}
-        self.replayed = {name: history.steps[name] for name in self._turns} if self._turns else {}
-        self._queue = sorted((turn, name) for name, turn in self._turns.items()) if self._turns else []  # a heap
+        self.attempt, self.history, self.details = attempt, history, details
+        self.turns = Turns(history, self.open, self.names)
         self._ended: dict[str, Waiter] = {}  # the steps that wait for their turn
-        self._resting: dict[OpenStep, tuple[int, Waiter]] = {}  # for a time
         self._unbegun: list[Waiter] = []
+        if history.steps and (names := [name for name, each in history.steps.items() if each.status == "cancelled"]):
+            self.timeouts = ReplayedTimeouts(names)
+
+    @cached_property
+    def _rests(self) -> Rests:
+        return Rests(self.attempt.signals)
 
     def close(self) -> None:
         """Cancel the steps that other tasks still run, as ``gather`` leaves them after an error."""
@@ -78,8 +84,10 @@ class Sequencer:
         for waiter in self._unbegun:
             waiter.cancel()
         if self._timer is not None:
-            self._timer.cancel()
-        self.process = self.last_asked = self._attempt.order = None  # its context refers to this object
+            self._poke_after(None)
+        if self.timeouts or self.overdue:
+            self.timeouts, self.overdue = None, frozenset()
+        self.process = self.last_asked = self.attempt.order = None  # its context refers to this object
 
     # --- called by steps
 
@@ -88,7 +96,7 @@ class Sequencer:
         if self.open or step.task is not self.process:
             oldest = next(iter(self.open.values()), step)
             if oldest.is_alone and oldest.number:
-                self.reserve_turn(oldest)
+                self.turns.reserve(oldest)
             step.is_alone = oldest.is_alone = False
             step.cancels_count = step.task.cancelling()
             if step.asked_s - self.delivered_s > REACTION_S:
@@ -98,29 +106,31 @@ class Sequencer:
         self.names.add(name)
         self.open[name] = step
         if saved is not None:
-            step.is_replayed = name in self._turns
+            step.is_replayed = name in self.turns.pending
+            if self.timeouts is not None:
+                self.timeouts.on_asked(step)
+        if step.task in self.overdue and (saved is None or saved.status == "cancelled" or not step.is_replayed):
+            self.overdue -= {step.task}
+            step.cancel_again()
         return step
 
     def remove(self, step: OpenStep) -> None:
         del self.open[step.name]
         self.working.discard(step)
-        if self._turns:
-            self.drop_turn(step.name)
+        if self.turns.pending:
+            self.turns.drop(step.name)
         if self.open or self.ending is not None:
             self.poke()
 
-    def drop_turn(self, name: str) -> None:
-        self._turns.pop(name, None)
-        self.replayed.pop(name, None)
+    def running_step(self) -> OpenStep | None:
+        return None if (running := STEP.get()) is None else self.open.get(running.name)
 
-    def reserve_turn(self, step: OpenStep) -> None:
-        """Later steps wait until this one is saved."""
-        self._turns[step.name] = step.number, 0
-        heappush(self._queue, ((step.number, 0), step.name))
+    def is_exiting(self) -> bool:
+        """After an exit signal the attempt's process cancels its tasks, as the job's own code might."""
+        return self.attempt.is_over or is_handling(self.process, ProcessExit)
 
     async def take_turn(self, step: OpenStep) -> None:
-        if step.is_replayed and step.name not in self.replayed:  # it was passed over
-            heappush(self._queue, (self._turns[step.name], step.name))
+        self.turns.rejoin(step)
         self._ended[step.name] = self.loop.create_future()
         self.working.discard(step)
         self.poke()
@@ -140,13 +150,20 @@ class Sequencer:
 
     async def rest(self, step: OpenStep, due_ms: int) -> None:
         """Wait until a Unix time, or for the step's signal. The attempt may end meanwhile."""
-        _, waiter = self._resting[step] = due_ms, self.loop.create_future()
         self.working.discard(step)
         self.poke()
-        try:
-            await waiter
-        finally:
-            self._resting.pop(step, None)
+        await self._rests.wait(step, due_ms, self.loop.create_future())
+
+    def idle_until_ms(self, tasks: Iterable[object]) -> int | None:
+        """Return when the first rest is due, if the job awaits only rests and these tasks."""
+        idle = {*tasks, *(each.task for each in self._rests)}
+        is_idle = all(each.task in idle for each in self.open.values()) and awaits_only(self.process, idle)
+        return self._rests.first_ms() if is_idle else None
+
+    async def hold(self, problem: str) -> NoReturn:
+        """Hold the job for a release. Its other steps may finish first, or each retry would begin them again."""
+        self.end_after_steps(held(problem), AWAKE_S_MAX)
+        await self.wait_for_end(self.running_step())
 
     def end_after_steps(self, ending: Pause, within_s: float = float("inf")) -> None:
         """Begin no further step, and end the attempt when those that work are saved. Any process may call this."""
@@ -157,14 +174,14 @@ class Sequencer:
     async def wait_for_end(self, step: OpenStep | None) -> NoReturn:
         self.working.discard(step)
         while True:
-            self._attempt.check()
+            self.attempt.check()
             await self.may_begin()
 
     # --- in callbacks of the event loop
 
     def poke(self) -> None:
         """Something has happened. Continue when the job has reacted to it."""
-        if not self._turns_left and not self._attempt.is_over:
+        if not self._turns_left and not self.attempt.is_over:
             self.loop.call_soon(self._count_turn)
         self._turns_left = REACTION_TURNS
 
@@ -172,7 +189,7 @@ class Sequencer:
         self._turns_left -= 1
         if self._turns_left:
             self.loop.call_soon(self._count_turn)
-        elif not self._attempt.is_over:
+        elif not self.attempt.is_over:
             self.is_reacting = False
             self._poke_after(self._advance())
 
@@ -188,103 +205,72 @@ class Sequencer:
                 return min(left_s, AWAKE_S_MAX)
             self.end_attempt(self.ending)
             return None
-        if self._unbegun and self._ended.keys().isdisjoint(self.replayed.keys()):
+        self.turns.pass_over_removed()
+        if self._unbegun and self._ended.keys().isdisjoint(self.turns.replayed.keys()):
             unbegun, self._unbegun = self._unbegun, []
             for waiter in unbegun:
                 _complete(waiter)
-            self._pass_over_removed()
             self.poke()
             return None
         if not self.open:
             return None
         if not self.working:
-            self._attempt.give_up_place()
-        self._pass_over_removed()
-        while (name := self._next_turn()) is not None:
-            if (left_s := self._patience_s(name)) > 0:
+            self.attempt.give_up_place()
+        if self.timeouts is not None and self._repeat_timeout(self.timeouts):
+            self.poke()
+            return None
+        while (name := self.turns.first()) is not None:
+            if (left_s := self.turns.patience_s(name, self.process, self.delivered_s)) > 0:
                 return min(left_s, MARGIN_S_MIN)
             if name in self.open:
                 self._deliver(self.open[name])
-                return None
-            self.replayed.pop(heappop(self._queue)[1], None)
-        return self._wake_next() if self._resting else None
+                break
+            self.turns.pass_over()
+        return None if self.turns.replayed or not self._rests else self._wake_due()
 
-    def _next_turn(self) -> str | None:
-        while self._queue and self._turns.get(self._queue[0][1]) != self._queue[0][0]:
-            heappop(self._queue)
-        return self._queue[0][1] if self._queue else None
-
-    def _pass_over_removed(self) -> None:
-        """The job's process asks for a step that was alone, so it will not while it waits for another."""
-        if len(self.open) == 1 and next(iter(self.open.values())).is_alone:
-            while (name := self._next_turn()) in self.replayed and name not in self.open:
-                if self.replayed[name].after:
-                    return
-                del self.replayed[heappop(self._queue)[1]]
-
-    def _patience_s(self, name: str) -> float:
-        """Return how long the job still has to do what it did before this turn."""
-        step = self.open.get(name)
-        record = self.replayed.get(name) if step is None else step.saved if step.is_replayed else None
-        if record is None or (step is not None and record.status != "cancelled" and not self._lacks(record.after)):
-            return 0.0
-        if self._stalled_since_s is None or self._stalled_since_s < self.delivered_s:
-            self._stalled_since_s = self.loop.time()
-        is_stuck = awaits_only(self.process, {each.task for each in self.open.values()})
-        margin_s = MARGIN_S_MIN if is_stuck else MARGIN_S_MAX
-        since_s = max(self._stalled_since_s, 0.0 if step is None else step.asked_s)
-        left_s = since_s + record.lag_ms / 1000 + margin_s - self.loop.time()
-        if left_s <= 0:
-            self._removed = self._removed | {record.after}
-        return left_s
-
-    def _lacks(self, name: str) -> bool:
-        return bool(name) and name not in self.names and name not in self._removed
+    def _repeat_timeout(self, timeouts: ReplayedTimeouts) -> bool:
+        if not timeouts.are_ahead(self.turns.replayed):
+            self.timeouts = None
+            return False
+        timeouts.observe(self.process, self.replayed_ms, self.delivered_s)
+        step = self.open.get(self.turns.first() or "")
+        return step is not None and timeouts.expire_for(step, self.process)
 
     def _deliver(self, step: OpenStep) -> None:
         gathering = _quiet_gathering_of(step)
         while step.name in self._ended:  # else it is being saved
-            self.on_delivered(int(self._turns[step.name][0]))
-            self._stalled_since_s, self.is_reacting, step.is_delivered = None, True, True
-            self.drop_turn(step.name)
+            self.on_delivered(int(self.turns.pending[step.name][0]))
+            self.is_reacting = step.is_delivered = True
+            if step.saved is not None:
+                self.replayed_ms = max(self.replayed_ms, step.saved.at_ms)
+            self.turns.drop(step.name)
             _complete(self._ended.pop(step.name))
             self.poke()
-            following = self.open.get(self._next_turn() or "")
+            following = self.open.get(self.turns.first() or "")
             if gathering is None or following is None or _quiet_gathering_of(following) != gathering:
                 return
-            if self._patience_s(following.name) > 0:
+            if self.turns.patience_s(following.name, self.process, self.delivered_s) > 0:
                 return
             step = following
 
-    def _wake_next(self) -> float | None:
-        """End the rest that is due first. If the job only waits, and for long, end the attempt."""
-        now_ms, signals = self._attempt.writer.clock.unix_ms(), self._attempt.signals
-
-        def due_ms_of(step: OpenStep) -> int:
-            return min(now_ms, signals[step.name].at_ms) if step.name in signals else self._resting[step][0]
-
-        first = min(self._resting, key=due_ms_of)
-        left_s = (due_ms_of(first) - now_ms) / 1000
-        if left_s <= 0:
-            _complete(self._resting.pop(first)[1])
+    def _wake_due(self) -> float | None:
+        """End the rests that are due. If the job only waits, and for long, end the attempt."""
+        rests, now_ms = self._rests, self.attempt.writer.clock.unix_ms()
+        if self.is_reacting and not self.working:  # the job may cancel them
+            return None
+        if rests.wake_due(now_ms):
             self.poke()
             return None
-        if left_s <= AWAKE_S_MAX:
+        if (left_s := (rests.first_ms() - now_ms) / 1000) <= AWAKE_S_MAX:
             return min(left_s, CLOCK_CHECK_S)
-        if len(self._resting) == len(self.open) and self._only_rests(first):
-            status: Any = "suspended" if any(each.status == "suspended" for each in self._resting) else "sleeping"
-            self.end_attempt(Pause(status, due_ms_of(first)))
+        if len(rests) == len(self.open) and (rests.is_only_a_sleep_of(self.process) or self.idle_until_ms(())):
+            self.end_attempt(Pause(rests.status(), rests.first_ms()))
             return None
         return AWAKE_S_MAX
 
-    def _only_rests(self, first: OpenStep) -> bool:
-        """Other tasks of the job may be at work outside of steps. A timeout around a lone sleep does not count."""
-        is_lone_sleep = len(self.open) == 1 and first.task is self.process and first.fingerprint == SLEEP
-        return is_lone_sleep or awaits_only(self.process, {each.task for each in self._resting})
-
     def end_attempt(self, pause: Pause) -> None:
-        awaited = tuple(signal_of(each.name)[0] for each in self._resting if each.fingerprint == WAIT)
-        self._attempt.interrupt(pause._replace(awaited=awaited, number=self._history.number), self._history.unsaved)
+        pause = pause._replace(awaited=self._rests.awaited(), number=self.history.number)
+        self.attempt.interrupt(pause, self.history.unsaved)
 
 
 def _quiet_gathering_of(step: OpenStep) -> object:

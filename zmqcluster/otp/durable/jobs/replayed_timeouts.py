@@ -1,0 +1,56 @@
+"""ReplayedTimeouts: lets the asyncio timeout that had cancelled a step expire again, in the turn of that step.
+
+Saved steps take no time, so the timers of a resumed job would fire in another order: the limit of one call before the
+deadline around all calls. Here each timer gets the deadline that it had then, from the times of the saved steps. That
+is early by the duration of one commit. If no timer fits, the job is left to cancel the step: see turns.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from zmqcluster.otp.durable.jobs.awaited_tasks import timers_around
+from zmqcluster.otp.durable.jobs.open_step import OpenStep
+
+__all__ = ["ReplayedTimeouts"]
+
+TOLERANCE_MS = 100  # the job may be slower to begin a timer than it was
+
+
+class ReplayedTimeouts:
+    """``cancelled`` are the names of the steps that are saved as cancelled."""
+
+    def __init__(self, cancelled: list[str]) -> None:
+        self._cancelled = cancelled
+        self._asking: list[object] = []  # tasks, which may have begun timers
+        self._timers: dict[object, tuple[int, float]] = {}  # the Unix time at which each began, and its duration, in ms
+
+    def are_ahead(self, replayed: Container[str]) -> bool:
+        while self._cancelled and self._cancelled[-1] not in replayed:
+            self._cancelled.pop()
+        return bool(self._cancelled)
+
+    def on_asked(self, step: OpenStep) -> None:
+        self._asking.append(step.task)
+
+    def observe(self, process: object, replayed_ms: int, delivered_s: float) -> None:
+        """Note the timers that have begun since the last turn, which was at these times: then, and in this loop."""
+        asking, self._asking = self._asking, []
+        for timer in timers_around(process, *asking):
+            self._timers.setdefault(timer.owner, (replayed_ms, (timer.when_s - delivered_s) * 1000))
+
+    def expire_for(self, step: OpenStep, process: object) -> bool:
+        """Return whether a timer had cancelled this step. It then does so again."""
+        if (saved := step.saved) is None or saved.status != "cancelled" or step.has_timed_out:
+            return False
+
+        def deadline_ms(owner: object) -> float:
+            began_ms, duration_ms = self._timers[owner]
+            return max(began_ms, saved.at_ms - saved.lag_ms) + duration_ms  # no timer was older than its attempt
+
+        timers = [each for each in timers_around(process, step.task) if each.owner in self._timers]
+        first = min(timers, key=lambda each: deadline_ms(each.owner), default=None)
+        if first is not None and deadline_ms(first.owner) <= saved.at_ms + TOLERANCE_MS:
+            first.expire()
+            step.has_timed_out = True
+        return step.has_timed_out
