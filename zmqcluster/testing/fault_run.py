@@ -158,7 +158,8 @@ class FaultRun(ScenarioRun):
         self._wait(lambda: ["messages on their way"] if self._loop.time() < quiet_s else [])
 
     def _pending(self) -> dict[object, str]:
-        pending = self._work.jobs() | self._work.letters() | self._work.alarms(self._test.ignore_alarms)
+        ignored = self._test.ignore_alarms
+        pending = self._unfinished_jobs(ignored) | self._work.letters() | self._work.alarms(ignored)
         for name in self.simulation.responsive:
             if any(self.simulation.at(name, current_send_queue).casts_counts.values()):
                 pending[name] = f"a cast from {name}"

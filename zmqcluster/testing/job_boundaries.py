@@ -2,6 +2,7 @@
 
     a step runs ── kill ── the commit of its result ── kill ── ... the job ends ── kill ── the commit of its outcome
 
+A failed try, the beginning and the end of a wait, a signal and the retry of a failed job each have such a pair too.
 A kill anywhere else leaves the same in the store as one of these, and less outside of it. Runs are equal up to their
 kill, so a boundary is identified by the number of its commit.
 """
@@ -14,7 +15,16 @@ from typing import Any, NamedTuple
 from zmqcluster.core import decode
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
-from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome
+from zmqcluster.otp.durable.jobs.stored_format import (
+    ENDED,
+    JOBS,
+    REPEATS,
+    Outcome,
+    StepRecord,
+    Tries,
+    signal_of,
+    step_name,
+)
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing.simulated_store import Commit, Failure
@@ -29,6 +39,14 @@ class Boundary(NamedTuple):
     commit_number: int
     place: str
     is_in_step: bool = False
+
+
+class Event(NamedTuple):
+    """What a commit saves of a job, as the places of the kills before and after it."""
+
+    before: str
+    after: str
+    has_run: bool = False  # the function of a step
 
 
 def name_of(worker: Key, attribute: str) -> str:
@@ -48,37 +66,45 @@ class JobBoundaries:
         self.outcomes: dict[str, Any] = {}
         self.names: dict[str, str] = {}
         self._counts: dict[str, int] = {}  # of the jobs of each method of each worker
-        self._saved_rows: set[tuple[str, bytes]] = set()  # job and step
+        self._rows: dict[tuple[str, bytes], bytes] = {}  # the last one of each job and name
+        self._failed: set[str] = set()
 
     def on_commit(self, commit: Commit) -> None:
-        changes = commit.changes
-        rows = [change for change in changes if isinstance(change, RowChange)]
-        steps = [step for change in changes for step in self._steps(change)]
-        ends = [(change.key, job_id, outcome) for change in rows for job_id, outcome in _ends(change)]
+        changes = [change for change, is_accepted in zip(commit.changes, commit.accepted, strict=True) if is_accepted]
+        events = [event for change in changes for event in self._events(change)]
+        ends = [(change.key, *end) for change in changes if isinstance(change, RowChange) for end in _ends(change)]
         ended = [self.names[job_id] for _, job_id, _ in ends if job_id in self.names]
-        if steps:
-            place = f"after {steps[0]} has run, and before it is saved"
-            self.boundaries.append(Boundary("kill before", commit.number, place, is_in_step=True))
-            self.boundaries.append(Boundary("kill after", commit.number, f"after {steps[0]} is saved"))
+        if events:
+            event = max(events, key=lambda each: each.has_run)
+            self.boundaries.append(Boundary("kill before", commit.number, event.before, event.has_run))
+            self.boundaries.append(Boundary("kill after", commit.number, event.after))
         elif ended:
             place = f"after {ended[0]} has ended, and before its outcome is saved"
             self.boundaries.append(Boundary("kill before", commit.number, place))
-        for change, is_accepted in zip(changes, commit.accepted, strict=True):
-            self._saved_rows.update(_rows_of_jobs(change) if is_accepted else ())
-            for job_id, record in records_in(change.state).items():
-                self._name(change.key, job_id, record.name)
         for worker, job_id, (method, status, value) in ends:
             details = [decode(value)] if status == "done" else value or []
             self.outcomes[self._name(worker, job_id, method)] = (status, *details)
+            if status == "failed":
+                self._failed.add(job_id)
 
-    def _steps(self, change: Change) -> Iterator[str]:
-        """Name the steps that this change saves."""
-        for job_id, encoded in _rows_of_jobs(change):
-            step = encoded.decode(errors="surrogatepass")
-            if step and job_id in self.names and (job_id, encoded) not in self._saved_rows:
-                name = f"the step {step!r} of {self.names[job_id]}"
-                self.names[RunningStep(change.key, job_id, step, 0).key] = name
-                yield name
+    def _events(self, change: Change) -> Iterator[Event]:
+        for job_id, record in records_in(change.state).items():
+            job = self._name(change.key, job_id, record.name)
+            if job_id in self._failed:
+                self._failed.remove(job_id)
+                yield _saving(f"the retry of {job}")
+                for step, count in (record.details or {}).get(REPEATS, {}).items():
+                    self._name_key(change.key, job_id, step.decode(errors="surrogatepass"), count)
+        for job_id, name, row in _rows_of_jobs(change):
+            if name and job_id in self.names and self._rows.get((job_id, name)) != row:
+                self._rows[job_id, name], saved = row, StepRecord.of(row)
+                step = step_name(name.decode(errors="surrogatepass"), saved)
+                self._name_key(change.key, job_id, step, 0)
+                yield _event_of(self.names[job_id], step, saved)
+
+    def _name_key(self, worker: Key, job_id: str, step: str, repeat: int) -> None:
+        name = f"the step {step!r} of {self.names[job_id]}" + (f" (run {repeat + 1})" if repeat else "")
+        self.names[RunningStep(worker, job_id, step, 0, repeat).key] = name
 
     def _name(self, worker: Key, job_id: str, method: str) -> str:
         if job_id not in self.names:
@@ -88,15 +114,34 @@ class JobBoundaries:
         return self.names[job_id]
 
 
-def _rows_of_jobs(change: Change) -> Iterator[tuple[str, bytes]]:
-    """Yield the job and the step of each row that a change writes. Each change repeats the inline ones."""
+def _event_of(job: str, step: str, record: StepRecord) -> Event:
+    name = f"the step {step!r} of {job}"
+    match record.status:
+        case "signal":
+            return _saving(f"the signal {signal_of(step)[0]!r} to {job}")
+        case "cancelled":
+            return _saving(f"the cancellation of {name}")
+        case "sleep" | "wait":
+            name = name if record.status == "sleep" else f"the wait of {job} for {signal_of(step)[0]!r}"
+            return _saving(f"the end of {name}" if record.has_ended else name)
+        case "tries":
+            name = f"try {Tries.of(record).failed_count} of {name}"
+    return Event(f"after {name} has run, and before it is saved", f"after {name} is saved", has_run=True)
+
+
+def _saving(what: str) -> Event:
+    return Event(f"before {what} is saved", f"after {what} is saved")
+
+
+def _rows_of_jobs(change: Change) -> Iterator[tuple[str, bytes, bytes]]:
+    """Yield each row that a change writes, after its job and its name. Each change repeats the inline ones."""
     for job_id, record in records_in(change.state).items():
-        for step in record.inline or ():
-            yield job_id, step
-    for collection, key, _ in change.rows.written if isinstance(change, RowChange) else ():
-        if collection == JOBS:
-            encoded_id, _, step = key.partition(b"/")
-            yield encoded_id.decode(), step
+        for name, inline in (record.inline or {}).items():
+            yield job_id, name, inline
+    for collection, key, row in change.rows.written if isinstance(change, RowChange) else ():
+        if collection == JOBS and row is not None:
+            encoded_id, _, name = key.partition(b"/")
+            yield encoded_id.decode(), name, row
 
 
 def _ends(change: RowChange) -> Iterator[tuple[str, Outcome]]:

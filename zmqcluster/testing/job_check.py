@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import reprlib
-from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection
 from typing import Any, TypeVar, cast
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.testing.comparison import ABSENT, Comparison
 from zmqcluster.testing.job_boundaries import Boundary
 from zmqcluster.testing.job_run import RESULT, JobRun
 from zmqcluster.testing.scenario_run import check_scenario
@@ -16,7 +17,6 @@ __all__ = ["check_jobs"]
 T = TypeVar("T")
 
 SHOWN_MAX = 5  # differences of a run, and further boundaries
-ABSENT = "<absent>"
 OUTSIDE = "Code outside of steps runs again when a job resumes. Move its effects, and what may change, into steps."
 INSIDE = "A step runs again if its result was not saved. Give an outside service zc.step_key() as an idempotency key."
 UNSTABLE = (
@@ -32,7 +32,7 @@ SHORT.maxlist = SHORT.maxtuple = SHORT.maxdict = SHORT.maxset = 12
 def check_jobs(
     scenario: Callable[[], Awaitable[T]], /, *children: Any, ignore: Collection[str] = (), within_s: float = 600.0
 ) -> T:
-    """Run ``scenario`` in a simulated cluster, and again for each step boundary of its jobs with a ``kill -9`` there.
+    """Run ``scenario`` in a simulated cluster, and again with a ``kill -9`` around each step, signal and retry.
 
     Every run must end with the same result of the scenario, outcome of each job, and state and rows of each worker.
     Call it in a plain ``def`` test, without the fixtures ``node`` and ``cluster``.
@@ -41,8 +41,8 @@ def check_jobs(
         scenario: an async function that starts jobs. It gets an empty store, is never killed, and its calls count once.
             To have effects on your fakes compared, let it reset them first, and return what they record.
         children: the ``Workers`` that it uses, and other children that each node runs.
-        ignore: attributes that may differ, such as timestamps.
-        within_s: the virtual time in which the scenario and its jobs must end. Long sleeps of jobs are skipped.
+        ignore: attributes, fields and keys that may differ, at any depth: ``"paid_at"``, or ``"payment.at"``.
+        within_s: the virtual time in which the scenario and its jobs must end. Long waits of jobs are skipped.
     Returns:
         The result of the run without a kill. An exception of that run is raised.
     Raises:
@@ -79,23 +79,10 @@ def _differences(expected: JobRun, found: JobRun, found_in: str, expected_in: st
     if found.problem:
         return f"  {found.problem}"
     names = dict.fromkeys([*expected.outcome, *found.outcome])
+    compare = Comparison(expected.ignore, expected.jobs.names, found.jobs.names).differences
     lines = [
         f"  {where}: {SHORT.repr(other)} {found_in}, {SHORT.repr(one)} {expected_in}"
         for name in names
-        for where, one, other in _compare(name, expected.outcome.get(name, ABSENT), found.outcome.get(name, ABSENT))
-        if expected.without_ids(one) is None or expected.without_ids(one) != found.without_ids(other)
+        for where, one, other in compare(name, expected.outcome.get(name, ABSENT), found.outcome.get(name, ABSENT))
     ]
     return "\n".join(lines[:SHOWN_MAX])
-
-
-def _compare(name: str, one: Any, other: Any) -> Iterator[tuple[str, Any, Any]]:
-    """Iterate over the places at which two values differ, inside of those that are too long to be shown whole."""
-    if one == other:
-        return
-    if type(one) is not type(other) or not isinstance(one, list | dict) or max(len(one), len(other)) <= SHORT.maxlist:
-        yield name, one, other
-        return
-    if isinstance(one, list):
-        one, other = dict(enumerate(one)), dict(enumerate(other))
-    for key in {**one, **other}:
-        yield from _compare(f"{name}[{key!r}]", one.get(key, ABSENT), other.get(key, ABSENT))

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import copy
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 from typing import Any
 
 from zmqcluster.otp.durable.functions import states
@@ -27,7 +27,6 @@ TIMING = Timing(  # without heartbeats, so that time can be skipped; a kill brea
     hung_ms=5 * NEVER_MS,
     goodbye_ms=500,
 )
-SETTLE_S = 0.1  # for messages that are on their way
 
 
 class JobRun(ScenarioRun):
@@ -53,21 +52,17 @@ class JobRun(ScenarioRun):
         self.problem = ""
         self.jobs = JobBoundaries()
         self.store.on_commit.append(self.jobs.on_commit)
-        self._scenario, self._ignore, self._kill_at = scenario, ignore, kill_at
+        self._scenario, self.ignore, self._kill_at = scenario, ignore, kill_at
         if kill_at is not None:
             self.store.fail_commit(kill_at.failure, when=lambda commit: commit.number == kill_at.commit_number)
-
-    def without_ids(self, value: object) -> str | None:
-        """Return the repr with names for job ids and step keys; None if it has neither."""
-        text = plain = repr(value)
-        for each, name in self.jobs.names.items():
-            text = text.replace(each, name)
-        return None if text == plain else text
 
     def run(self) -> JobRun:
         try:
             self._start_nodes(self.simulation.names)
-            _, error = self._call("the scenario", self._observe)
+            result, error = self._call("the scenario", self._scenario)
+            if error is None:
+                self._settle()
+                _, error = self._call("reading the states", partial(self._read_outcome, result))
             if error is not None:
                 self.problem = f"the scenario has raised {type(error).__name__}: {error}"
         except NotDone as not_done:
@@ -78,17 +73,24 @@ class JobRun(ScenarioRun):
             raise error
         return self
 
-    async def _observe(self) -> None:
-        """Run the scenario, wait for the end of its jobs and of their mail, and read the outcome."""
-        result = await self._scenario()
-        await asyncio.sleep(SETTLE_S)
-        while self._work.jobs() or any(letter.due_ms == 0 for letter in self.store.mail_table.letters()):
-            await self.store.next_commit()
-            await asyncio.sleep(SETTLE_S)
-        self.outcome = {**self.jobs.outcomes, RESULT: copy.deepcopy(result)}  # the next run resets the fakes
+    def _settle(self) -> None:
+        """Wait for the end of the jobs and of their mail, and one step more for messages that are on their way."""
+        while True:
+            self._wait(self._pending)
+            self._run_step()
+            if not self._pending():
+                return
+
+    def _pending(self) -> list[str]:
+        has_mail = any(letter.due_ms == 0 for letter in self.store.mail_table.letters())
+        return [*self._unfinished_jobs().values(), *(self._work.letters().values() if has_mail else ())]
+
+    async def _read_outcome(self, result: Any) -> None:
+        waiting = {self.jobs.names[job.id]: (job.status, *job.signals) for job in self._work.endless_jobs()}
+        self.outcome = self.jobs.outcomes | waiting | {RESULT: copy.deepcopy(result)}  # the next run resets the fakes
         for kind in self._kinds:
             async for key, state in states(kind):
-                for attribute in (each for each in state if each not in self._ignore):
+                for attribute in (each for each in state if each not in self.ignore):
                     self.outcome[name_of(Key(kind, key), attribute)] = await _read(state[attribute])
 
 

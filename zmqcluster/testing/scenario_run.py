@@ -6,7 +6,7 @@ The run drives the loop from outside, in steps. Between two steps it skips time 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from inspect import isawaitable
 from typing import Any
@@ -32,11 +32,14 @@ STEP_S = 0.1
 IDLE_S_MIN = 5.0  # without a change in the store, before time is skipped
 SKIPPED_SHARE = 0.25  # of the idle time, at once: a timer that the run does not know is at most that much late
 LONG_SLEEP_S = 60.0  # a scenario that sleeps for less may be polling
+POLLS_MAX = 50  # short sleeps without a change that end on time while a job awaits a signal; more are taken for polling
+SEND_S = 0.3  # after such a sleep, for a signal to arrive
+HELD = "a job is held, and nothing is going to resume it; unfinished: {}"
 NOT_DONE = "not done within {:g} virtual seconds, without long sleeps; unfinished: {}"
 
 
 class NotDone(AssertionError):
-    """A run has used up its virtual time."""
+    """A run has used up its virtual time, or cannot end."""
 
 
 class ScenarioStep(RunningStep):
@@ -67,6 +70,8 @@ class ScenarioRun:
         self._changes_count = self._rings_count = 0  # at the last step
         self._busy_s = 0.0  # when the run was last not idle
         self._sleeps_s: set[float] = set()  # when the long sleeps of the scenario end
+        self._polls_count = 0  # of its short sleeps since the last change
+        self._sending_s = 0.0  # until then it may be sending a signal
 
     def start_node(self, name: str) -> None:
         """Start a node that does not run, with its children."""
@@ -118,27 +123,55 @@ class ScenarioRun:
         while unfinished():
             self._take_step(unfinished)
 
+    def _unfinished_jobs(self, ignored_alarms: Collection[str] = ()) -> dict[object, str]:
+        """Return the jobs to wait for after the scenario: none, if all wait for signals that nobody will send."""
+        jobs = self._work.jobs()
+        if len(jobs) > len(self._work.endless_jobs()) or self._loop.time() < self._busy_s + IDLE_S_MIN:
+            return jobs
+        return jobs if self._may_act(ignored_alarms) else {}
+
+    def _may_act(self, ignored_alarms: Collection[str] = ()) -> bool:
+        """Whether the scenario, a fake, a letter or an alarm may still signal or repair a job."""
+        is_sending = self._loop.time() < self._sending_s
+        return is_sending or bool(self._timers_s() or self._work.letters() or self._work.alarms(ignored_alarms))
+
+    def _timers_s(self) -> set[float]:
+        """Return when the sleeps of the scenario and of steps end, and those of their tasks."""
+        return {each.when() for each in self._loop.timers if STEP in each.get_context()}
+
     def _take_step(self, unfinished: Callable[[], Iterable[str]]) -> None:
         if self._loop.time() >= self._deadline_s:
             raise NotDone(NOT_DONE.format(self._within_s, ", ".join(dict.fromkeys(unfinished()))))
+        self._note_end_of_sleep()
         if self._loop.time() - self._busy_s >= IDLE_S_MIN and self._rings_count == self._work.rings_count:
+            if (held := self._work.held_jobs()) and not self._may_act():
+                raise NotDone(HELD.format(", ".join(held)))
             self._skip_time()
         self._rings_count = self._work.rings_count
         self._run_step()
         if self._changes_count != self._work.changes_count:
             self._changes_count, self._busy_s = self._work.changes_count, self._loop.time()
+            self._polls_count = 0
+
+    def _note_end_of_sleep(self) -> None:
+        end_s = self._loop.time() + STEP_S
+        if end_s + SEND_S >= self._busy_s + IDLE_S_MIN and any(each <= end_s for each in self._timers_s()):
+            self._polls_count += 1
+            self._sending_s = end_s + SEND_S
 
     def _run_step(self) -> None:
         self.simulation.run_ms(STEP_S * 1000)
 
     def _skip_time(self) -> None:
         now_s, clock_ms = self._loop.time(), self._latest_clock_ms()
-        timers_s = {each.when() for each in self._loop.timers if STEP in each.get_context()}
+        timers_s = self._timers_s()
         if any(each <= now_s + STEP_S for each in self._sleeps_s):
             self._busy_s = now_s
         self._sleeps_s = {each for each in timers_s if each > now_s + LONG_SLEEP_S or each in self._sleeps_s}
         waits_s = [(each - clock_ms) / 1000 for each in self._work.due_times_ms()]
         waits_s += [each - now_s for each in self._sleeps_s]
+        if self._polls_count < POLLS_MAX and self._work.awaits_signal():
+            waits_s += [0.0] if now_s < self._sending_s else [each - now_s for each in timers_s]
         skipped_s = max(0.0, min((now_s - self._busy_s) * SKIPPED_SHARE, min(waits_s, default=0.0) - 2 * STEP_S))
         self._loop.advance(skipped_s)
         self._deadline_s += skipped_s

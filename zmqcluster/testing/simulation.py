@@ -448,10 +448,7 @@ class Simulation:
             with contextlib.suppress(UsageError):  # its start failed before it had a scheduler
                 node.scheduler.close()
         for task in tasks:
-            coroutine = task.get_coro()
-            if coroutine is not None:
-                with contextlib.suppress(RuntimeError):  # a finally block that awaits
-                    coroutine.close()
+            self.loop.close_task(task)
         self._nodes.clear()
 
     def __enter__(self) -> Simulation:

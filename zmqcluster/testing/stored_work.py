@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, TIMEOUTS
 from zmqcluster.otp.durable.expiry.sweep_record import SWEEPS
-from zmqcluster.otp.durable.jobs.listing import jobs_in
+from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, records_in
+from zmqcluster.otp.durable.jobs.stored_format import JobRecord
 from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.stores.store import Key
 from zmqcluster.testing.job_boundaries import name_of
@@ -17,6 +18,7 @@ from zmqcluster.testing.simulated_store import Commit, SimulatedStore
 __all__ = ["StoredWork"]
 
 RINGS_MAX = 50  # of one alarm; after that, time is skipped over it, and it misses rings as in a downtime
+HOLDS_MAX = 6  # tries of a held job, which take a minute; a rolling restart of a run is over by then
 
 
 class Timer(NamedTuple):
@@ -53,11 +55,24 @@ class StoredWork:
 
     def jobs(self) -> dict[object, str]:
         """Return a description of each unfinished job, by its id."""
-        return {
-            job.id: f"{name_of(key, job.name)} ({job.problem or job.status})"
-            for key, (_, saved) in self._store.rows.items()
-            for job in jobs_in(saved.state)
-        }
+        return {job.id: _describe(key, job) for key, job, _ in self._jobs()}
+
+    def held_jobs(self) -> list[str]:
+        """Return a description of each job that stays held."""
+        jobs = self._jobs()
+        return [_describe(key, job) for key, job, record in jobs if job.problem and record.holds >= HOLDS_MAX]
+
+    def endless_jobs(self) -> list[JobInfo]:
+        """Return the jobs that only a signal can resume."""
+        return [job for _, job, record in self._jobs() if record.status == "suspended" and job.wake_ms is None]
+
+    def awaits_signal(self) -> bool:
+        return any(job.signals for _, job, _ in self._jobs())
+
+    def _jobs(self) -> Iterator[tuple[Key, JobInfo, JobRecord]]:
+        for key, (_, saved) in self._store.rows.items():
+            for job_id, record in records_in(saved.state).items():
+                yield key, info_of(job_id, record), record
 
     def letters(self) -> dict[object, str]:
         """Return a description of each letter that is not parked."""
@@ -92,6 +107,16 @@ class StoredWork:
             if each.name in due and each not in before and self._rings[key, each.name] < RINGS_MAX:
                 self._rings[key, each.name] += 1
                 self.rings_count += 1
+
+
+def _describe(key: Key, job: JobInfo) -> str:
+    if job.status == "retrying":
+        doing = f"retries its step {job.step!r} after {job.error_type}: {job.error}"
+    elif job.signals:
+        doing = f"waits for the signal {' or '.join(map(repr, job.signals))}"
+    else:
+        doing = job.status
+    return f"{name_of(key, job.name)} ({job.problem or doing})"
 
 
 def _timers_in(state: bytes) -> list[Timer]:

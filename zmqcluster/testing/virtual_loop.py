@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, NoReturn, TypeVar, TypeVarTuple
 
@@ -33,6 +34,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 CELL: ContextVar[str | None] = ContextVar("zmqcluster.testing.cell", default=None)
+TASK_CONTEXT = "_zc_context"  # attribute of a task
 TURNS_MAX = 100_000  # turns of the loop without a move of the clock
 STEP_MS = 5.0  # default interval at which ``run_until`` calls its predicate
 
@@ -107,6 +109,19 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def advance(self, seconds: float) -> None:
         """Move the clock without running anything."""
         self._callbacks.now_s += seconds
+
+    def create_task(self, coro: Any, *, context: Context | None = None, **options: Any) -> asyncio.Task[Any]:
+        """Keep the context for ``close_task``: Python 3.11 has no ``Task.get_context``."""
+        context = copy_context() if context is None else context
+        task: asyncio.Task[Any] = super().create_task(coro, context=context, **options)
+        setattr(task, TASK_CONTEXT, context)
+        return task
+
+    def close_task(self, task: asyncio.Task[Any]) -> None:
+        """Run the ``finally`` blocks of a task that will never continue, in its context."""
+        if (coroutine := task.get_coro()) is not None:
+            with suppress(RuntimeError):  # a finally block that awaits
+                getattr(task, TASK_CONTEXT, copy_context()).run(coroutine.close)
 
     def close(self) -> None:
         """Close the loop, and drop the callbacks that coroutines schedule while they are garbage-collected."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextvars import ContextVar
 
 import pytest
 
@@ -278,3 +279,24 @@ def test_close_logs_nothing_for_an_await_in_a_finally_block(
         simulation.start("a", clean_up_slowly)
         simulation.run_ms(10)
     assert caplog.records == []
+
+
+def test_close_runs_the_finally_of_a_task_in_its_context() -> None:
+    current, seen = ContextVar("current", default="outside"), []
+
+    async def part() -> None:
+        token = current.set("inside")
+        try:
+            await asyncio.sleep(100)
+        finally:
+            seen.append(current.get())
+            current.reset(token)
+
+    async def main() -> None:
+        await asyncio.create_task(part())
+
+    with Simulation(seed=1, nodes=1) as simulation:
+        simulation.start("a", main)
+        simulation.run_ms(1_000)
+        simulation.crash("a")
+    assert seen == ["inside"]
