@@ -1,4 +1,4 @@
-"""Escaping of users' text, such as keys and the messages of errors, for terminals and logs.
+"""Escaping and masking of users' text, such as keys and the messages of errors, for terminals and logs.
 
 Rule: such text is only ever read. It cannot move the cursor, begin a line, reverse the text around it, or fail to be
 encoded. Escaping twice changes nothing more, and JSON that is escaped has the same value.
@@ -7,8 +7,34 @@ encoded. Escaping twice changes nothing more, and JSON that is escaped has the s
 from __future__ import annotations
 
 import json
+import re
 
-__all__ = ["encodable", "printable", "printable_lines"]
+__all__ = ["MASK", "encodable", "is_secret_name", "masked_text", "printable", "printable_lines"]
+
+MASK = "**********"
+WORDS = (
+    r"pass(?:word|wd|phrase)s?|secrets?|token|(?:api|access|private|signing|session)[-_ ]?keys?"
+    r"|(?:api|access|refresh|auth)[-_ ]?tokens|authorization|cookies?|credentials?"
+)
+NAME = re.compile(rf"(?:{WORDS})(?![a-z])", re.IGNORECASE)
+WORD_START = re.compile(r"(?<=[a-z])(?=[A-Z])")  # in camelCase
+IN_TEXT = (
+    re.compile(r"(://[^/\s:@]{0,200}:)[^\s/]{1,500}(?=@)"),
+    re.compile(r"(\bBearer )[\w.~+/=-]{8,}"),
+    re.compile(rf"""((?:{WORDS})["']?(?:=|(?<=["']): ?))(?:"[^"]*"|'[^']*'|[^\s&,;)]+)""", re.IGNORECASE),
+)
+
+
+def is_secret_name(name: object) -> bool:
+    """Whether an attribute, field, parameter or key with this name probably holds a secret."""
+    return isinstance(name, str) and NAME.search(WORD_START.sub("_", name)) is not None
+
+
+def masked_text(text: str) -> str:
+    """Return ``text`` without the passwords of URLs, bearer tokens, and values such as ``password=...``."""
+    for pattern in IN_TEXT:
+        text = pattern.sub(rf"\1{MASK}", text)
+    return text
 
 
 def printable(text: str) -> str:

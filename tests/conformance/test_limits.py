@@ -136,6 +136,11 @@ def figures() -> dict[str, list[float]]:
         ],
         "unfinished [jobs]": [of("otp.durable.jobs.server_jobs.JOBS_MAX")],
         "jobs that run": [of("otp.durable.jobs.node_jobs.RUNNING_MAX"), of("otp.durable.jobs.node_jobs.QUEUED_MAX")],
+        "the saved exception of a step": [
+            of("otp.durable.jobs.saved_errors.writer.ATTRIBUTES_BYTES_MAX") / 1024,
+            of("otp.durable.jobs.saved_errors.writer.ATTRIBUTES_BYTES_MAX") / 2 / 1024,
+            of("otp.durable.jobs.saved_errors.writer.MEMBERS_MAX"),
+        ],
         "steps of one job": [
             of("otp.durable.jobs.steps.STEPS_MAX"),
             of("otp.durable.jobs.steps.STEPS_BYTES_MAX") / MIB,

@@ -6,36 +6,12 @@ by its place in a text, such as the password of a URL. Source: SafeExceptionRepo
 
 from __future__ import annotations
 
-import re
 from dataclasses import fields, is_dataclass
 from typing import Any
 
+from zmqcluster.shown_text import MASK, is_secret_name, masked_text
+
 __all__ = ["MASK", "is_secret_name", "masked", "masked_text"]
-
-MASK = "**********"
-WORDS = (
-    r"pass(?:word|wd|phrase)s?|secrets?|token|(?:api|access|private|signing|session)[-_ ]?keys?"
-    r"|(?:api|access|refresh|auth)[-_ ]?tokens|authorization|cookies?|credentials?"
-)
-NAME = re.compile(rf"(?:{WORDS})(?![a-z])", re.IGNORECASE)
-WORD_START = re.compile(r"(?<=[a-z])(?=[A-Z])")  # in camelCase
-IN_TEXT = (
-    re.compile(r"(://[^/\s:@]{0,200}:)[^\s/]{1,500}(?=@)"),
-    re.compile(r"(\bBearer )[\w.~+/=-]{8,}"),
-    re.compile(rf"""((?:{WORDS})["']?(?:=|(?<=["']): ?))(?:"[^"]*"|'[^']*'|[^\s&,;)]+)""", re.IGNORECASE),
-)
-
-
-def is_secret_name(name: object) -> bool:
-    """Whether an attribute, field, parameter or key with this name probably holds a secret."""
-    return isinstance(name, str) and NAME.search(WORD_START.sub("_", name)) is not None
-
-
-def masked_text(text: str) -> str:
-    """Return ``text`` without the passwords of URLs, bearer tokens, and values such as ``password=...``."""
-    for pattern in IN_TEXT:
-        text = pattern.sub(rf"\1{MASK}", text)
-    return text
 
 
 def masked(value: Any) -> Any:

@@ -110,7 +110,7 @@ class JobRecord(NamedTuple):
 class StepRecord(NamedTuple):
     """A step. Most are saved without the fields that have defaults.
 
-    ``value`` is its result, its error (saved_errors.py), the deadline of a sleep or a wait, the value of a signal, its
+    ``value`` is its result, its error (saved_errors/), the deadline of a sleep or a wait, the value of a signal, its
     Tries, or for a cancelled one the number of the last end that its job had seen.
     """
 

@@ -1,0 +1,14 @@
+"""The stored form of a step's exception, so that each attempt takes the same ``except`` branch as the first.
+
+    (the names of its classes, its text, {attribute: encoded value}, the members of a group)
+
+Release 0.2 unpacks exactly these four fields, so all else is in the attribute DETAILS. writer.py chooses what is
+stored, secrets.py masks it, reader.py reads it, and copies.py builds the exception. Nothing is unpickled, and no
+``__init__`` of an exception runs.
+"""
+
+from zmqcluster.otp.durable.jobs.saved_errors.reader import decode_error
+from zmqcluster.otp.durable.jobs.saved_errors.secrets import text_of
+from zmqcluster.otp.durable.jobs.saved_errors.writer import encode_error
+
+__all__ = ["decode_error", "encode_error", "text_of"]

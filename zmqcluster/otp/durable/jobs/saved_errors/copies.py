@@ -1,0 +1,181 @@
+"""The copy of an exception, which each ``except`` that matches the original matches too.
+
+    all of it was saved                                   its own class
+    an attribute is lost, or its text would differ        a subclass of the same name, which explains the loss
+    this release lacks its class                          all bases that it has
+    several classes have its name, as those of a factory  a subclass of all of them
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from importlib import import_module
+from inspect import getattr_static
+from types import GetSetDescriptorType, MemberDescriptorType
+from typing import Any, NamedTuple
+
+from zmqcluster.native.wire_names import wire_name
+from zmqcluster.otp.durable.jobs.saved_errors.secrets import text_of
+from zmqcluster.otp.durable.jobs.saved_errors.stand_ins import lost_attribute
+from zmqcluster.otp.durable.jobs.saved_errors.writer import LINE_ERRORS
+
+__all__ = ["ErrorState", "build_copy", "build_copy_of_0_2", "import_missing"]
+
+TEXT = "_zc_text"  # attribute of the subclasses, and of their instances
+NAMESAKES_MAX = 32
+
+Class = type[Exception]
+
+
+class ErrorState(NamedTuple):
+    """``lost`` has the reason for each attribute that was not saved."""
+
+    text: str
+    arguments: tuple[Any, ...]
+    attributes: dict[str, Any]
+    lost: dict[str, str]
+
+
+class LostAttribute:
+    """It also hides a default of the class, which would pass for the original's value."""
+
+    def __init__(self, name: str, reason: str) -> None:
+        self._name, self._reason = name, reason
+
+    def __get__(self, error: object, owner: type) -> Any:
+        if error is None:
+            return self
+        raise lost_attribute(owner.__name__, self._name, self._reason)
+
+
+def import_missing(modules: Iterable[str]) -> None:
+    """Import the modules of an exception's classes: the step that imported them does not run again."""
+    for module in modules:
+        if module not in sys.modules and "__main__" not in module.split("."):
+            with suppress(Exception):  # this release lacks it, so the bases stand for its class
+                import_module(module)
+
+
+def build_copy(names: list[str], state: ErrorState) -> Exception:
+    """``names`` are those of the original's class and its bases."""
+    classes = _classes(names)
+    leaves = tuple(cls for cls in classes if not any(cls in other.__mro__[1:] for other in classes))
+    for bases in (leaves, *((cls,) for cls in classes)):
+        with suppress(Exception):  # a class of an extension may need what was not stored: try its base
+            return _build(bases, state)
+    return Exception(state.text)
+
+
+def build_copy_of_0_2(names: list[str], state: ErrorState) -> Exception:
+    """Return what release 0.2 has raised for its record, so that a job stays on the branch that it took there."""
+    for cls in _classes(names):
+        with suppress(Exception):
+            error = cls.__new__(cls, *state.arguments)
+            error.args = state.arguments
+            vars(error).update(state.attributes)
+            str(error)
+            return error
+    return Exception(state.text)
+
+
+def _classes(names: list[str]) -> list[Class]:
+    """Return the classes with these names in their order, and of those with one name the newest first."""
+    found: dict[str, dict[Class, None]] = {name: {} for name in names}
+    queue: list[Class] = [Exception]
+    for cls in queue:
+        if TEXT not in vars(cls) and (name := wire_name(cls)) in found:
+            found[name][cls] = None
+            queue += cls.__subclasses__()
+    classes: list[Class] = []
+    for namesakes in found.values():
+        newest = [*filter(_is_global, namesakes)] or [*reversed(namesakes)][:NAMESAKES_MAX]
+        classes += [cls for cls in newest if all(wire_name(base) in found for base in cls.__mro__)] or newest[:1]
+    return classes
+
+
+def _is_global(cls: Class) -> bool:
+    return getattr(sys.modules.get(cls.__module__), "__dict__", {}).get(cls.__qualname__) is cls
+
+
+def _build(bases: tuple[Class, ...], state: ErrorState) -> Exception:
+    if LINE_ERRORS in state.attributes and hasattr(bases[0], "from_exception_data"):
+        attributes = dict(state.attributes)
+        error = _validation_error(bases[0], *attributes.pop(LINE_ERRORS))
+        _fill(error, attributes)
+        return error
+    error = _new(bases[0], state.arguments)
+    read_only = _fill(error, state.attributes)
+    if len(bases) > 1 or state.lost or read_only or text_of(error) != state.text:
+        with suppress(Exception):  # it allows no subclass
+            make: Any = _shared_subclass if len(bases) == 1 else _subclass  # a cache would keep namesakes alive
+            error = _new(make(bases, tuple(state.lost.items()), read_only), state.arguments)
+            _fill(error, {**state.attributes, TEXT: state.text})
+    return error
+
+
+def _new(cls: Class, arguments: tuple[Any, ...]) -> Exception:
+    base: Any = cls
+    while isinstance(getattr_static(base, "__new__"), staticmethod):  # written in Python, with parameters of its own
+        base = base.__base__
+    error: Exception = base.__new__(cls, *(() if issubclass(cls, OSError) else arguments))
+    vars(BaseException)["args"].__set__(error, arguments)
+    return error
+
+
+def _fill(error: Exception, attributes: dict[str, Any]) -> tuple[str, ...]:
+    """Set attributes, also of a frozen class. Return the names of those that the class computes."""
+    read_only = []
+    for name, value in attributes.items():
+        member = getattr_static(type(error), name, None)
+        if isinstance(member, MemberDescriptorType | GetSetDescriptorType):
+            with suppress(AttributeError, TypeError):
+                member.__set__(error, value)
+                continue
+        vars(error)[name] = value
+        if hasattr(member, "__set__"):
+            read_only.append(name)
+    return tuple(read_only)
+
+
+def _subclass(bases: tuple[Class, ...], lost: tuple[tuple[str, str], ...], read_only: tuple[str, ...]) -> Class:
+    cls: Any = bases[0]
+
+    def text(error: Exception) -> str:
+        with suppress(Exception):  # its own may be longer than the saved one
+            own = str(cls.__str__(error))
+            if TEXT not in vars(error) or isinstance(error, ExceptionGroup) or own.startswith(vars(error)[TEXT]):
+                return own
+        return str(getattr(error, TEXT))
+
+    def delegate(error: Exception, name: str) -> Any:
+        try:
+            return cls.__getattr__(error, name)
+        except Exception:  # it needs a lost attribute, as urllib's HTTPError needs its socket
+            raise lost_attribute(cls.__name__, name) from None
+
+    members: dict[str, Any] = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, TEXT: ""}
+    members |= {"__str__": text, "__repr__": lambda error: f"{cls.__name__}({str(error)!r})"}
+    members |= dict.fromkeys(read_only) | {name: LostAttribute(name, reason) for name, reason in lost}
+    if hasattr(cls, "__getattr__"):
+        members["__getattr__"] = delegate
+    return type(cls.__name__, bases, members)
+
+
+_shared_subclass = lru_cache(maxsize=256)(_subclass)
+
+
+def _validation_error(cls: Any, title: str, lines: list[dict[str, Any]]) -> Exception:
+    """Build pydantic's error, whose state is private to its extension."""
+
+    def as_given(line: dict[str, Any]) -> dict[str, Any]:
+        with suppress(Exception):  # the type is not one of pydantic's own
+            if cls.from_exception_data(title, [line]).errors()[0]["msg"] == line["msg"]:
+                return line
+        custom = sys.modules["pydantic_core"].PydanticCustomError(line["type"], line["msg"], line.get("ctx"))
+        return {**line, "type": custom}
+
+    error: Exception = cls.from_exception_data(title, [*map(as_given, lines)])
+    return error
