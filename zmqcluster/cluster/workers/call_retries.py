@@ -4,8 +4,9 @@
     it may have run: its node is lost, or ended the worker ──┬─> repeated, if it counts once or is read-only
                                                              └─> else the error is raised
 
-No retry starts after the timeout of the call, or after Overloaded, because it would add to the load. Retries go through
-the route of the worker, which keeps their order.
+No retry starts after the timeout of the call, or after Overloaded, because it would add to the load. Only a job's step
+waits out Overloaded, which would be saved as its failure. Retries go through the route of the worker, which keeps their
+order.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.jobs.running_step import STEP
-from zmqcluster.otp.durable.once import TOO_LATE, TRY
+from zmqcluster.otp.durable.once import STEP_RETRY, TOO_LATE, TRY
 from zmqcluster.otp.durable.retry_rules import spread_backoff_ms
 from zmqcluster.runtime.fairness import let_others_run
 
@@ -51,12 +52,13 @@ class CallRetries:
 
     __slots__ = (
         *("_arguments", "_began_s", "_ended", "_is_called", "_keywords", "_method", "_number", "_place", "_stamp"),
-        *("_losses_count", "_refused_behind_count", "_starter", "_tries_count", "_unsure"),
+        *("_losses_count", "_overloads_count", "_step", "_refused_behind_count", "_starter", "_tries_count", "_unsure"),
     )
 
     def __init__(self, request: WorkerRequest) -> None:
         method, keywords, queue, began_s = request.method, request.keywords or {}, current_send_queue(), request.began_s
-        if began_s is None and (step := STEP.get()) is not None:
+        step = self._step = STEP.get()
+        if began_s is None and step is not None:
             method = step.counted(method, request.arguments, keywords)
         self._starter: WorkerStarter = request.starter
         self._method = method
@@ -70,6 +72,7 @@ class CallRetries:
         self._refused_behind_count = request.refused_behind_count
         self._tries_count = 0  # that have failed
         self._losses_count = 0  # of these, the ones that were sent to a node which was then lost
+        self._overloads_count = 0  # the ones that were refused as Overloaded
         self._ended: Place | None = None  # the instance that did not run the last try
         self._unsure: ClusterError | None = None  # the error of the first try that may have run
 
@@ -99,6 +102,8 @@ class CallRetries:
         if isinstance(error, StartFailed) and error.server == self._starter.server.__name__:
             self._is_called = False  # with shards, the call has waited in the mailbox of the failed instance
         is_ours = not self._is_called or _is_about(error, via, self._place)
+        if isinstance(error, Overloaded) and await self._waits_out(error, is_ours):
+            return True
         is_not_done = not self._is_called or isinstance(error, NOT_DONE)
         is_late = timeout_s is not None and scheduler.loop.time() >= self._began_s + timeout_s
         if is_ours and not is_late and self._may_repeat(error):
@@ -124,6 +129,14 @@ class CallRetries:
         if is_ours and isinstance(error, NoProcessError):  # there is no time for the retry
             raise CallTimeout(via, timeout_s) from error
         return False
+
+    async def _waits_out(self, error: Overloaded, is_ours: bool) -> bool:
+        """A handler that has run may pass on the refusal of another server. That of a shard names only its kind."""
+        if self._step is None or not (is_ours or error.server == self._starter.kind):
+            return False
+        self._overloads_count += 1
+        self._tries_count, self._ended = self._tries_count + 1, None
+        return await self._step.waits_out_overload(self._method.timeout_s, self._overloads_count, self._number)
 
     def _admit_start(self) -> None:
         """Raise Overloaded if the call would start a worker too late in a shard of this node."""
@@ -154,7 +167,8 @@ class CallRetries:
         """Send the call, with its stamp if it has an idempotency key: see otp/durable/once.py."""
         keywords = self._keywords
         if self._stamp and place is not None:
-            keywords = {**keywords, TRY: (self._stamp, self._unsure is not None)}
+            first_try = STEP_RETRY if self._step is not None and self._step.retry else False
+            keywords = {**keywords, TRY: (self._stamp, self._unsure is not None or first_try)}
         return self._method(*self._arguments, **keywords)
 
     async def _send_in_turn(self) -> tuple[Place, Any]:

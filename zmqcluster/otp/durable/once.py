@@ -20,7 +20,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 
-from zmqcluster.core import ServerAction, failure_code, failure_error
+from zmqcluster.core import CastMethod, Continue, NoReply, Reply, ServerAction, Stop, failure_code, failure_error
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.native.notes import Undecoded
@@ -40,17 +40,27 @@ from zmqcluster.otp.durable.retry_rules import is_misfit_error
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Stage
 
-__all__ = ["TOO_LATE", "TRY", "call_once", "refuse_misfit"]
+__all__ = ["STEP_RETRY", "TOO_LATE", "TRY", "call_once", "refuse_misfit"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 TRY = "@try"
+STEP_RETRY = None  # in TRY instead of False, as which release 0.2 reads it: the step that calls has failed before
 TOO_LATE = "a server that has dropped the replies of that time"  # ``server`` of the CallTimeout that refuses a retry
 OTHER_ARGUMENTS = "%s %r: %s.once(%.100r) came again with other arguments. It did not run, and got the first reply"
 REORDERED = (
     "a step has run again, and has called {0}() of {1} {2!r} with other arguments than before. Its calls may be in "
     "another order, so this one did not run. Make them in the same order with the same arguments, or name each call: "
     '.once(f"{{zc.step_key()}} {{item_id}}")'
+)
+FROM_STORE = (
+    "%s %r: the retry of a step has called %s() again. It did not run, and got the stored answer, because a step's "
+    "calls count once. To ask anew, make the method read_only=True, or call it in a new step"
+)
+DEFERRED = (
+    "{0}() of {1} {2!r} has run for a job's step, and has deferred its reply, which is therefore not stored. If the "
+    "call is repeated, as after a failover, it raises UsageError instead of running twice. Return the reply, or send "
+    "it as a signal to zc.wait; if the method only waits, make it read_only=True"
 )
 NO_REPLY_ROWS = RowsOfKey()
 NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
@@ -79,9 +89,14 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
     return _answer(state, call, is_retry, run, found, NO_REPLY_ROWS)
 
 
-def _answer(state: SavedState, call: OnceCall, is_retry: bool, run: Run, found: Found, rows: RowsOfKey) -> Any:
+def _answer(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run, found: Found, rows: RowsOfKey) -> Any:
     """Repeat the stored refusal or reply. Else run the method, unless an earlier reply may have been dropped."""
-    _repeat_refusal(state, call, is_retry and found[0] is MISSING, rows)
+    refusal = _stored_refusal(state, call, bool(is_retry) and found[0] is MISSING, rows)
+    is_of_step_retry = is_retry is STEP_RETRY and call.key.startswith(STEP_KEY)
+    if is_of_step_retry and (refusal or found[0] is not MISSING) and _may_log(state, call, FROM_STORE):
+        log.warning(FROM_STORE, *state.store_key, call.method)
+    if refusal is not None:
+        raise refusal
     if found[0] is not MISSING:
         return _repeat_reply(state, call, found)
     if is_retry and KeptReplies(state.extra_fields).may_have_dropped(call.stamp):
@@ -89,7 +104,11 @@ def _answer(state: SavedState, call: OnceCall, is_retry: bool, run: Run, found: 
     return run()
 
 
-async def _answer_after_query(state: SavedState, call: OnceCall, is_retry: bool, run: Run) -> Any:
+def _may_log(state: SavedState, call: OnceCall, text: str) -> bool:
+    return state.writer.may_log((state.store_key.kind, call.method, text))
+
+
+async def _answer_after_query(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run) -> Any:
     rows = await _read_rows(state, call.key)
     reply = _answer(state, call, is_retry, run, rows.find(call.method, call.key), rows)
     return await reply if inspect.iscoroutine(reply) else reply
@@ -128,6 +147,7 @@ def _run(
     name = call.method
     if name not in calls:
         raise Refusal(NoSuchMethod(type(server).__qualname__, "call", name))
+    is_letter = state.is_in_once  # the inbox has set it
     state.is_in_once = True  # only a reply or a refusal resets it, so nothing is saved after a crash
     try:
         reply = calls[name](server, *arguments, **keywords)
@@ -138,20 +158,21 @@ def _run(
         refuse_misfit(server, calls[name], error)
         raise
     if inspect.iscoroutine(reply):
-        return _keep_later(server, call, calls[name], reply)
-    return _keep_reply(state, call, reply)
+        return _keep_later(server, call, calls[name], reply, is_letter)
+    return _keep_reply(state, call, reply, is_letter)
 
 
-def _repeat_refusal(state: SavedState, call: OnceCall, is_retry: bool, rows: RowsOfKey) -> None:
-    """Raise the stored Refusal of an earlier try of this call, or of an earlier run of its step."""
+def _stored_refusal(state: SavedState, call: OnceCall, is_retry: bool, rows: RowsOfKey) -> Refusal | None:
+    """Return the stored Refusal of an earlier try of this call, or of an earlier run of its step."""
     is_of_step = call.key.startswith(STEP_KEY)
     if not (is_retry or is_of_step):
-        return
+        return None
     refused, record = KeptReplies(state.extra_fields).find(call.method, call.key + REFUSED)
     if record is None:
         refused, record = rows.find(call.method, call.key + REFUSED)
     if record is not None and (is_of_step or record.stamp == call.stamp):
-        raise Refusal(failure_error(refused[0], refused[1], current_pid()))
+        return Refusal(failure_error(refused[0], refused[1], current_pid()))
+    return None
 
 
 def _refuse_next_of_step(state: SavedState, call: OnceCall) -> None:
@@ -161,7 +182,9 @@ def _refuse_next_of_step(state: SavedState, call: OnceCall) -> None:
         _keep(state, call._replace(key=f"{step}/{int(number) + 1}{REFUSED}"), refused)
 
 
-async def _keep_later(server: Any, call: OnceCall, function: Any, handler: Coroutine[Any, Any, Any]) -> Any:
+async def _keep_later(
+    server: Any, call: OnceCall, function: Any, handler: Coroutine[Any, Any, Any], is_letter: bool
+) -> Any:
     try:
         reply = await handler
     except Refusal as refusal:
@@ -170,7 +193,7 @@ async def _keep_later(server: Any, call: OnceCall, function: Any, handler: Corou
     except TypeError as error:
         refuse_misfit(server, function, error)
         raise
-    return _keep_reply(server._saved, call, reply)
+    return _keep_reply(server._saved, call, reply, is_letter)
 
 
 def refuse_misfit(server: Any, function: Any, error: TypeError) -> None:
@@ -181,12 +204,42 @@ def refuse_misfit(server: Any, function: Any, error: TypeError) -> None:
         raise Refusal(error.with_traceback(None)) from None
 
 
-def _keep_reply(state: SavedState, call: OnceCall, reply: Any) -> Any:
-    if isinstance(reply, ServerAction):
+def _keep_reply(state: SavedState, call: OnceCall, reply: Any, is_letter: bool) -> Any:
+    if not isinstance(reply, ServerAction):
+        _keep(state, call, reply)
+    elif call.key.startswith(STEP_KEY):
+        reply = _keep_action(state, call, reply, is_letter)
+    else:
         raise UsageError(f"a method that is called with once() must return its reply, not {reply!r}")
-    _keep(state, call, reply)
     state.is_in_once = False
     return reply
+
+
+def _keep_action(state: SavedState, call: OnceCall, action: Any, is_letter: bool) -> Any:
+    """A step adds its key unasked, so the method may return whatever it returns to other callers."""
+    if is_letter:
+        _keep(state, call, None)
+    elif isinstance(getattr(state.fields.cls, call.method), CastMethod):  # its own job waits until it is handled
+        _keep(state, call, None)
+        return _with_reply(action)
+    elif isinstance(action, Reply):
+        _keep(state, call, action.value)
+    elif getattr(action, "has_reply", False):
+        _keep(state, call, action.reply)
+    else:
+        problem = DEFERRED.format(call.method, *state.store_key)
+        if _may_log(state, call, DEFERRED):
+            log.warning("%s", problem)
+        _keep(state, call._replace(key=call.key + REFUSED), failure_code(UsageError(problem), True))
+    return action
+
+
+def _with_reply(action: ServerAction) -> ServerAction:
+    if isinstance(action, Stop):
+        return Stop(action.reason, reply=None)
+    if isinstance(action, Continue):
+        return Continue(action.value, reply=None)
+    return Reply(None, timeout_s=action.timeout_s) if isinstance(action, NoReply) else action
 
 
 def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:

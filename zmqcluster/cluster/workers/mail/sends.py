@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import itertools
 import math
 import sys
 from opcode import opmap
@@ -13,7 +14,7 @@ from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
 from zmqcluster.cluster.workers.waker import waker_of
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
-from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.errors import ConfigError, Overloaded, UsageError
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.letters.posting import new_body, post
 from zmqcluster.otp.durable.own_state import is_dry_run, own_state
@@ -136,7 +137,13 @@ class Enqueue:
             timeout_s = None if timeout_s is DEFAULT_TIMEOUT_S else timeout_s
         body = new_body(name, arguments, keywords, once_key)
         waker_of(to.kind).inboxes.admit(to.name)
-        await enqueuer.commit(to, body, self._delay_s, timeout_s)
+        for refusals_count in itertools.count(1):
+            try:
+                await enqueuer.commit(to, body, self._delay_s, timeout_s)
+                return
+            except Overloaded:
+                if step is None or not await step.waits_out_overload(timeout_s, refusals_count, (to, once_key)):
+                    raise
 
 
 def _checked_key(to: Key) -> Key:

@@ -12,6 +12,7 @@ from zmqcluster.errors import NoProcessError, UsageError
 from zmqcluster.otp.durable.jobs.attempt import CALL, Attempt, JobFunction
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.once import STEP_RETRY, TRY
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.streams.method import StreamMethod
 
@@ -109,6 +110,8 @@ class JobCall:
             if is_often and attempt.writer.may_log((attempt.kind, name, STREAMS)):
                 log.warning(STREAMS, attempt.cls.__qualname__, attempt.function.name, name)
             key = step.key_by_order(attempt.key, name, arguments, keywords)
+            if key is not None and step.retry:
+                keywords[TRY] = (0, STEP_RETRY)
         return await self._attempt.call(CALL, (name, key, *arguments), keywords or None, self._timeout_s)
 
 

@@ -19,6 +19,7 @@ from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.attempt import Attempt, Failure, JobFunction, held
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.handle import JobHandle
+from zmqcluster.otp.durable.jobs.handle_command import UNAWAITED, check_all_awaited
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.otp.durable.jobs.own_methods import OWN_METHODS, methods_of
@@ -97,6 +98,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         steps = Steps(attempt, history, {} if isinstance(origin, bytes) else origin.details or {})
         del origin, encoded, rows  # the job may run for long
         STEPS.set(steps)
+        UNAWAITED.set({})
         if STEP.get() is not None:
             STEP.set(None)
         try:
@@ -112,6 +114,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         attempt = steps.attempt
         try:
             result = await self.function(JobHandle(attempt), *arguments, **keywords)
+            check_all_awaited()
             return Outcome(self.name, "done", encode_bounded(f"the result of the job {self.name}", result))
         except (SystemExit, KeyboardInterrupt, GeneratorExit):
             raise

@@ -11,6 +11,7 @@ from zmqcluster.core import DEFAULT_TIMEOUT_S, BoundCall
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.kept_replies import STEP_KEY
+from zmqcluster.otp.durable.retry_rules import spread_backoff_ms
 from zmqcluster.stores.store import Key
 
 __all__ = ["STEP", "RunningStep"]
@@ -18,6 +19,7 @@ __all__ = ["STEP", "RunningStep"]
 STEP: ContextVar[RunningStep | None] = ContextVar("zmqcluster.step", default=None)
 # A task that is only a message, as in ``gather(worker.add(1), worker.add(2))``, sends it in the order of its creation.
 MESSAGES = ("WorkerCall.__call__", "Enqueue.__call__", "JobCall.__call__", "JobCast.enqueue")
+OVERLOAD_DOUBLINGS_MAX = 6  # from 1/16 s to 4 s
 UNORDERED = (
     "several tasks of the step {0!r} call {1}() of the worker {2!r}. If the step ran again in another order, one call "
     "would be lost and another doubled, so this one was not sent. Make each task a step of its own, or name each call: "
@@ -64,6 +66,13 @@ class RunningStep:
         """Count a message; return how many this try has sent with it."""
         count = self._counts[to, method] = self._counts.get((to, method), 0) + 1
         return count
+
+    async def waits_out_overload(self, timeout_s: float | None, refusals_count: int, message: object) -> bool:
+        """Pause after Overloaded, and return whether to send the message again. One with a timeout is not."""
+        if self.is_running and timeout_s is None:
+            count = 1 + min(refusals_count, OVERLOAD_DOUBLINGS_MAX + 1)
+            await asyncio.sleep(spread_backoff_ms(count, (self.key, message, refusals_count)) / 32_000)
+        return self.is_running and timeout_s is None
 
     def counted(
         self, call: BoundCall[..., Any], arguments: tuple[Any, ...], keywords: dict[str, Any]
