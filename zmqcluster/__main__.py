@@ -26,6 +26,7 @@ from zmqcluster.commands.doctor import DOCTOR
 from zmqcluster.commands.find import FIND
 from zmqcluster.commands.forget import FORGET
 from zmqcluster.commands.indexes import INDEXES
+from zmqcluster.commands.jobs import JOBS
 from zmqcluster.commands.lab import LAB
 from zmqcluster.commands.ls import LS
 from zmqcluster.commands.mail import MAIL
@@ -55,6 +56,7 @@ COMMANDS: Mapping[str, Command] = {
     "find": FIND,
     "indexes": INDEXES,
     "forget": FORGET,
+    "jobs": JOBS,
     "mail": MAIL,
     "backup": BACKUP,
     "restore": RESTORE,

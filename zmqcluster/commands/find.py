@@ -21,6 +21,7 @@ from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition
 from zmqcluster.otp.durable.indexes.query import Query
 from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 from zmqcluster.stores.store import Store
 
@@ -53,6 +54,8 @@ def _perform(options: Options) -> int:
 
 
 async def _find(any_store: Store, options: Options) -> int:
+    if options.index == JOBS:
+        raise ConfigError(f"{JOBS} is internal to zmqcluster: use the command jobs")
     store = await require_indexes(any_store)
     catalog = Catalog.of(await read_catalog(store, options.kind))
     query = _query_of(options, listed_in(catalog, options.kind, options.index).definition)

@@ -14,6 +14,7 @@ from functools import partial
 from zmqcluster.commands.command import print_remark
 from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import RowStore
 
@@ -36,7 +37,7 @@ class ImportWithdrawal:
             return
         for kind in sorted(kinds):
             catalog = await change_catalog(self._store, kind, partial(self._withdrawn, kind))
-            if catalog.indexes and kind not in self._announced:
+            if catalog.indexes.keys() - {JOBS} and kind not in self._announced:
                 self._announced.add(kind)
                 print_remark(NOTICE.format(kind))
 

@@ -26,6 +26,7 @@ from zmqcluster.commands.command import (
 from zmqcluster.errors import ConfigError, IndexNotReady
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Listed
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.store import Store
@@ -101,6 +102,7 @@ async def _wait(store: IndexStore, options: Options) -> int:
         print_text(*[line for line in lines if line not in shown])
         shown = lines
         indexes = [index for catalog in catalogs.values() for index in catalog.indexes.items()]
+        indexes = [each for each in indexes if each[0] != JOBS or options.wait == JOBS]  # no query fails without it
         statuses = {listed.status for name, listed in indexes if options.wait in (ALL, name)} - {"dropping"}
         if statuses == {"complete"}:
             return DONE

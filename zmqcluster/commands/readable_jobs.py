@@ -1,32 +1,63 @@
-"""The unfinished jobs of a saved state for people to read, without the classes of the program."""
+"""Jobs for people to read, without the classes of the program."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from datetime import UTC, datetime
 from typing import Any
 
-from zmqcluster.otp.durable.jobs.listing import JobInfo, inline_rows, jobs_in, records_in, with_steps
-from zmqcluster.otp.durable.jobs.stored_format import JOBS, row_range
+from zmqcluster.otp.durable.job_search.job_filter import JobFilter, shown_status
+from zmqcluster.otp.durable.job_search.saved_job import jobs_of_worker
+from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed, inline_rows, records_in, with_steps
+from zmqcluster.otp.durable.jobs.stored_format import FAILED, JOBS, FailedJob, row_range
+from zmqcluster.stores.store import Key, Store
 
-__all__ = ["jobs_with_rows", "readable_jobs"]
+__all__ = ["job_lines", "jobs_with_rows", "jobs_with_steps", "readable_jobs"]
+
+LAST_MS = 253_402_300_799_000  # that a datetime can have
 
 
-def readable_jobs(jobs: Iterable[JobInfo]) -> dict[str, Any]:
-    """Return the field ``jobs`` of a line; nothing if there are none."""
-    described = [
-        {"id": job.id, "name": job.name, "status": job.status, "steps": [step.name for step in job.steps]}
-        for job in jobs
-    ]
-    return {"jobs": described} if described else {}
+def readable_jobs(jobs: Sequence[JobInfo]) -> dict[str, Any]:
+    """Return the field ``jobs`` of a line of ``states``; nothing if there are none."""
+    return {"jobs": [_fields(job) for job in jobs]} if jobs else {}
+
+
+def _fields(job: JobInfo) -> dict[str, Any]:
+    fields = {"id": job.id, "name": job.name, "status": job.status, "steps": [step.name for step in job.steps]}
+    details = {name: getattr(job, name) for name in ("signals", "step", "tries", "error_type", "error", "problem")}
+    return fields | {name: value for name, value in details.items() if value}
+
+
+async def jobs_with_steps(store: Store, key: Key, state: bytes | None) -> list[JobInfo]:
+    """Return the unfinished and failed jobs of a state. Raises DecodeError, OSError."""
+    return [await job.with_steps() async for job in jobs_of_worker(store, key, state, JobFilter())]
 
 
 def jobs_with_rows(state: bytes, rows: Sequence[tuple[str, bytes, bytes]]) -> list[JobInfo]:
-    """As ``saved_jobs``, for a state whose ``rows`` are all at hand. Raises DecodeError."""
-    jobs, records = [], records_in(state)
-    for job in jobs_in(state):
-        prefix, steps = row_range(job.id)[0], inline_rows(records[job.id])
-        for collection, key, row in rows:
-            if collection == JOBS and key.startswith(prefix):
-                steps[key.removeprefix(prefix).decode(errors="surrogatepass")] = row
-        jobs.append(with_steps(job, steps.items()))
-    return jobs
+    """As ``jobs_with_steps``, for a state whose ``rows`` are all at hand. Raises DecodeError."""
+    found = [(info_of(job_id, record), inline_rows(record)) for job_id, record in records_in(state).items()]
+    failed = {key.decode(): FailedJob.of(row) for collection, key, row in rows if collection == FAILED}
+    found += [(info_of_failed(job_id, job), inline_rows(job.record)) for job_id, job in failed.items()]
+    by_prefix = {row_range(job.id)[0]: steps for job, steps in found}
+    for collection, key, row in rows:
+        job_id, slash, name = key.partition(b"/")
+        if collection == JOBS and job_id + slash in by_prefix:
+            by_prefix[job_id + slash][name.decode(errors="surrogatepass")] = row
+    return [with_steps(job, steps.items()) for job, steps in found]
+
+
+def job_lines(key: str, job: JobInfo) -> list[str]:
+    """Return what the command ``jobs`` prints."""
+    facts = [f"step {job.step!r}, tries: {job.tries}"] if job.step else []
+    facts += [f"waits for {name!r}" for name in job.signals]
+    times = {"failed": job.failed_ms} if job.failed_ms else {"started": job.started_ms, "due": job.wake_ms}
+    facts += [f"{name} {_time(at_ms)}" for name, at_ms in times.items() if at_ms is not None]
+    details = [job.problem, job.error_type and f"{job.error_type}: {job.error}"]
+    details += [f"before a retry, {_time(at_ms)}: {name}: {text}" for at_ms, name, text in job.earlier_errors]
+    details += [f"{_time(step.at_ms)}  {step.status:9}  {step.name!r}" for step in job.steps]
+    head = f"{key!r}  {job.id}  {job.name}  {shown_status(job.status)}  {', '.join(facts)}"
+    return [head, *(f"    {each}" for each in details if each)]
+
+
+def _time(unix_ms: int) -> str:
+    return f"{datetime.fromtimestamp(min(unix_ms, LAST_MS) // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -15,13 +15,12 @@ from contextlib import suppress
 from typing import Any
 
 from zmqcluster.commands.command import DONE, FAILED, print_remark, to_json
-from zmqcluster.commands.readable_jobs import jobs_with_rows, readable_jobs
+from zmqcluster.commands.readable_jobs import jobs_with_rows, jobs_with_steps, readable_jobs
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import is_internal, readable_state, shown
-from zmqcluster.otp.durable.jobs.listing import saved_jobs
 from zmqcluster.otp.durable.jobs.stored_format import COUNT as JOBS_COUNT
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.otp.durable.pending_rows import LIFE
@@ -154,7 +153,7 @@ class StateExport:
             line |= {"messages": letters_count} if letters_count else {}
             line["omitted"] = " and ".join(omitted)
         if JOBS_COUNT in entries and self._rows is not None:
-            line |= readable_jobs(await saved_jobs(self._rows, Key(self._kind, name), saved.state))
+            line |= readable_jobs(await jobs_with_steps(self._rows, Key(self._kind, name), saved.state))
         return line
 
     async def _with_rows(self, name: str) -> Line | None:

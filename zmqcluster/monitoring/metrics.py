@@ -31,6 +31,7 @@ from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.retention.retained_kind import RETAINED
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.supervision.restart_intensity import RESTARTS
@@ -242,7 +243,8 @@ def _catalogs(node: Node) -> list[tuple[str, Catalog]]:
 def _complete_indexes(node: Node) -> Iterable[Sample]:
     for kind, catalog in _catalogs(node):
         for name in catalog.names_with("waiting", "building", "complete"):
-            yield Sample((kind, name), int(catalog.indexes[name].status == "complete"))
+            if name != JOBS:  # no query fails without it
+                yield Sample((kind, name), int(catalog.indexes[name].status == "complete"))
 
 
 def _backfill_shares(node: Node) -> Iterable[Sample]:

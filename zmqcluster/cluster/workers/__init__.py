@@ -11,7 +11,7 @@ Source: the virtual actors of Orleans.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 from inspect import signature
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
@@ -30,6 +30,10 @@ from zmqcluster.cluster.workers.waker_server import WakerServer
 from zmqcluster.core import HandleSource
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
+from zmqcluster.otp.durable.job_search.job_filter import JobFilter
+from zmqcluster.otp.durable.job_search.pages import find_jobs
+from zmqcluster.otp.durable.jobs.attempt import JobFunction
+from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.gen_server import GenServer
 
 __all__ = ["SHARDS_MAX", "Workers"]
@@ -39,7 +43,7 @@ S = TypeVar("S", bound=GenServer)
 SHARDS_MAX = 65_536  # every node has a record and a name of each shard
 WOKEN_MAX = 1_000  # workers that the waker starts at the same time
 CLASS_SETTINGS = (
-    *("sleep_after_s", "forget_after_s", "once_window_s", "version"),
+    *("sleep_after_s", "forget_after_s", "once_window_s", "keep_failed_jobs_s", "version"),
     *("mailbox_bound", "mailbox_policy", "hibernate_after_s"),
 )
 
@@ -132,6 +136,27 @@ class Workers(HandleSource, Generic[S]):
     async def start_many(self, keys: Iterable[str]) -> None:
         """Start these workers unless they are running. Raises the same errors as ``ClusterSupervisor.start_many``."""
         await self._starter.start_many(keys)
+
+    def jobs(
+        self, *, status: str | None = None, method: str | None = None, signal: str | None = None
+    ) -> AsyncIterator[tuple[str, JobInfo]]:
+        """Iterate over the unfinished and failed jobs of the whole cluster, each after its key. It wakes no worker.
+
+        A long loop is no snapshot: a job whose status changes meanwhile may be missed, or appear twice.
+
+        Args:
+            status: as in ``JobInfo``. "held" stands for "waiting".
+            method: the name of a job, which the class need not have any more.
+            signal: a name for which the job waits.
+        Raises:
+            UsageError: there is no such status. OSError: the store is unreachable.
+            IndexNotReady: this node has no store, and reaches no host.
+        """
+        wanted = JobFilter.of(status, method, signal)
+        if method is not None and isinstance(job := getattr(self.server, method, None), JobFunction):
+            aliases = [name for name in dir(self.server) if getattr(self.server, name, None) is job]
+            wanted = wanted._replace(methods=tuple(aliases))
+        return find_jobs(self.names.scope, wanted)
 
     def __repr__(self) -> str:
         return f"Workers({self.server.__name__})"

@@ -18,9 +18,10 @@ from dataclasses import replace
 from zmqcluster.core import self as current_pid
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition, Listed, Progress
-from zmqcluster.otp.durable.indexes.hosts import Declared, Hosts, ask_hosts, declared_here
+from zmqcluster.otp.durable.indexes.hosts import Declared, Hosts, ask_hosts, wanted_here
 from zmqcluster.otp.durable.indexes.scan import CatalogChanged, Scan
 from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.old_nodes import members_of_0_2
@@ -78,7 +79,8 @@ class Backfill:
 
     async def _advance(self) -> None:
         text = await read_catalog(self._store, self._kind)
-        stored, declared = Catalog.of(text), declared_here(self._kind) or {}
+        stored = Catalog.of(text)
+        declared = wanted_here(self._kind, stored)
         if stored.is_settled(declared) or self._is_run_by_another(stored.backfill):
             return
         catalog = await self._plan(stored.for_writer(declared, lacking([str(node().name)])), declared)
@@ -122,7 +124,7 @@ class Backfill:
         if is_migrated and not others:
             return Listed("building", own)
         reason, self._new_until_s = lacking(others) if others else NOT_MIGRATED, -1.0
-        if self._reasons.get(name) != reason:
+        if name != JOBS and self._reasons.get(name) != reason:
             self._reasons[name] = reason
             log.info("the backfill of the index %s of %r waits: %s", name, self._kind, reason)
         if listed is not None and any(hosts.declared[each].get(name) == listed.definition for each in others):

@@ -11,13 +11,15 @@ from zmqcluster.errors import ClusterError, NotExported
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.indexes.catalog import Definition
+from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition
+from zmqcluster.otp.durable.indexes.job_entries import JOBS_DEFINITION, job_entries_in
 from zmqcluster.otp.durable.indexes.server_entries import rewrite_entries
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.remote.exported_functions import remote
 
-__all__ = ["Declared", "Hosts", "ask_hosts", "declared_here", "hosted_classes", "leave_to_instances"]
+__all__ = ["Declared", "Hosts", "ask_hosts", "declared_here", "hosted_classes", "leave_to_instances", "wanted_here"]
 
 Declared = dict[str, Definition]  # by the name of the index
 HOSTED: NodeKey[dict[str, list[Any]]] = NodeKey("durable.hosted")
@@ -45,7 +47,14 @@ def declared_here(kind: str) -> Declared | None:
     classes = [{index.name: index.stored for index in each.indexes} for each in hosted_classes().get(kind, ())]
     if not classes:
         return None
-    return {name: stored for name, stored in classes[-1].items() if all(each.get(name) == stored for each in classes)}
+    own = {name: stored for name, stored in classes[-1].items() if all(each.get(name) == stored for each in classes)}
+    return {**own, JOBS: JOBS_DEFINITION}
+
+
+def wanted_here(kind: str, catalog: Catalog) -> Declared:
+    """Return the indexes that the catalog should list. That of jobs is built once a class has had a job, and stays."""
+    has_jobs = JOBS in catalog.indexes or any(each.has_jobs for each in hosted_classes().get(kind, ()))
+    return {name: stored for name, stored in (declared_here(kind) or {}).items() if has_jobs or name != JOBS}
 
 
 @remote(name="zmqcluster.indexes:rewrite")
@@ -56,6 +65,7 @@ def rewrite_here(kind: str, names: list[str], dropped: list[str]) -> None:
             rewrite_entries(state)
             own = {index.name for index in state.fields.indexes}  # the request may be older than a deploy
             state.entries = {**{name: {} for name in dropped if name not in own}, **(state.entries or {})}
+            state.entries[JOBS] = job_entries_in(state.encoded)
 
 
 async def leave_to_instances(kind: str, names: list[str], dropped: list[str]) -> None:

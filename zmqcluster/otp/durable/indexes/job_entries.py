@@ -33,7 +33,7 @@ JOBS_DEFINITION: Definition = {
 }
 HASH_BYTES, SURPLUS_BYTES = 8, 4
 NO_COLUMNS = b"{}"
-NAME, STATUS, DETAILS = map(JobRecord._fields.index, ("name", "status", "details"))
+NAME, STATUS, WAKE_MS, DETAILS = map(JobRecord._fields.index, ("name", "status", "wake_ms", "details"))
 
 
 @lru_cache(1024)
@@ -62,7 +62,7 @@ def job_entries(internal: Mapping[str, Any]) -> dict[bytes, bytes]:
     failed = internal.get(FAILED) or {}
     triples, surplus = {("failed", method, "") for method in failed}, {"failed": sum(failed.values())}
     for entry in (internal.get(JOBS) or {}).values():
-        status, signals = status_of(entry[STATUS], entry[DETAILS] if len(entry) > DETAILS else None)
+        status, signals = status_of(entry[STATUS], entry[WAKE_MS], entry[DETAILS] if len(entry) > DETAILS else None)
         if status != "running":
             surplus[status] = surplus.get(status, 0) + 1
             for signal in signals or ("",):

@@ -16,8 +16,9 @@ from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.indexes.backfill import LEASE_S, Backfill, lacking
 from zmqcluster.otp.durable.indexes.catalog import Catalog
-from zmqcluster.otp.durable.indexes.hosts import declared_here, hosted_classes
+from zmqcluster.otp.durable.indexes.hosts import declared_here, hosted_classes, wanted_here
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.stores.index_store import IndexStore
@@ -57,7 +58,7 @@ class NodeIndexes:
         self.classes.add(fields)
         self._hosted.setdefault(fields.kind, []).append(fields)
         self.expire()
-        if fields.indexes:
+        if fields.indexes or fields.has_jobs:
             self.refresh()
 
     def store_for(self, place: str, *, is_open: bool = False) -> IndexStore:
@@ -107,12 +108,12 @@ class NodeIndexes:
     async def _on_catalog(self, store: IndexStore, kind: str, catalog: Catalog) -> None:
         if catalog.indexes and self._withdrawn(kind, catalog) != catalog:
             before, catalog = catalog, await change_catalog(store, kind, lambda stored: self._withdrawn(kind, stored))
-            for name in sorted({*before.names_with("complete")} & {*catalog.names_with("waiting")}):
+            for name in sorted({*before.names_with("complete")} & {*catalog.names_with("waiting")} - {JOBS}):
                 log.warning(WITHDRAWN, name, kind, catalog.indexes[name].reason)
         self._writer.catalogs.pop(kind, None)
         if catalog.indexes:
             self._writer.catalogs[kind] = catalog
-        if not catalog.is_settled(declared_here(kind) or {}):
+        if not catalog.is_settled(wanted_here(kind, catalog)):
             if kind not in self._backfills:
                 was_empty = not catalog.indexes and not (await store.scan_states(kind, "", 1)).items
                 self._backfills[kind] = Backfill(self._writer, store, kind, was_empty=was_empty)

@@ -28,7 +28,7 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange
 from zmqcluster.stores.store import Key
 
-__all__ = ["Found", "IndexReader"]
+__all__ = ["Found", "IndexReader", "ask_any_host"]
 
 T = TypeVar("T")
 
@@ -127,26 +127,28 @@ class IndexReader:
         return self._kind in hosted_classes() or not (await ask_hosts(self._kind)).declared
 
     async def _ask_host(self, function: Callable[..., Any], wanted: IndexRange) -> Any:
-        peers, problem = node().nodes_without_clients(), None
-        first = hash64(str(node().name).encode()) % len(peers) if peers else 0  # clients prefer different hosts
-        for peer in peers[first:] + peers[:first]:
-            try:
-                if (answer := await erpc.call(peer, function, tuple(wanted), timeout_s=HOST_S)) is not None:
-                    if not isinstance(answer, str):
-                        return answer
-                    problem = OSError(f"{peer} cannot reach its store: {answer}")
-            except (NotExported, NoConnectionError, NoProcessError, RemoteExit):
-                continue
-        raise problem or IndexNotReady(self._kind, self._index.name, NO_HOST)
+        return await ask_any_host(self._kind, self._index.name, function, tuple(wanted))
+
+
+async def ask_any_host(kind: str, index: str, function: Callable[..., Any], *arguments: object) -> Any:
+    """``function`` returns None on a node that does not host the kind, and a text if its store is unreachable."""
+    peers, problem = node().nodes_without_clients(), None
+    first = hash64(str(node().name).encode()) % len(peers) if peers else 0  # clients prefer different hosts
+    for peer in peers[first:] + peers[:first]:
+        try:
+            if (answer := await erpc.call(peer, function, *arguments, timeout_s=HOST_S)) is not None:
+                if not isinstance(answer, str):
+                    return answer
+                problem = OSError(f"{peer} cannot reach its store: {answer}")
+        except (NotExported, NoConnectionError, NoProcessError, RemoteExit):
+            continue
+    raise problem or IndexNotReady(kind, index, NO_HOST)
 
 
 async def _with_attributes(fields: Any, hits: list[Hit]) -> list[Found]:
     stored = [(name, saved) for _, name, saved in hits if saved.state is not None]
     states = iter(await read_attributes(fields, current_writer(), stored))
     return [(key, name, None if saved.state is None else next(states)) for key, name, saved in hits]
-
-
-# These return None if the node does not host the kind, and a text if its store is unreachable.
 
 
 @remote(name="zmqcluster.indexes:read")

@@ -19,7 +19,9 @@ from zmqcluster.errors import StateNotEncodable
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Listed
 from zmqcluster.otp.durable.indexes.hosts import hosted_classes, leave_to_instances
+from zmqcluster.otp.durable.indexes.job_entries import JOBS_DEFINITION, job_entries_in
 from zmqcluster.otp.durable.indexes.saved_attributes import read_attributes
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.state_entries import is_placeholder
 from zmqcluster.stores.index_store import IndexedState, IndexStore, Repair
 
@@ -52,7 +54,10 @@ class Scan:
         self._fields = hosted_classes()[kind][-1]
         self._built = [each for each in self._fields.indexes if each.name in catalog.names_with("building")]
         self._dropped = catalog.names_with("dropping")
-        if {each.name: each.stored for each in self._built} != catalog.definitions_with("building"):
+        self._definitions = {each.name: each.stored for each in self._built}
+        if JOBS in catalog.names_with("building"):
+            self._definitions[JOBS] = JOBS_DEFINITION
+        if self._definitions != catalog.definitions_with("building"):
             raise CatalogChanged
 
     async def run(self) -> None:
@@ -127,6 +132,8 @@ class Scan:
         """Return the entries in the indexes that are built, of each server that has a state."""
         stored = [each[:2] for each in states if each.saved.state is not None and not is_placeholder(each.saved.state)]
         entries: dict[str, dict[str, Any]] = {name: {} for name, _ in stored}
+        for name, saved in stored if JOBS in self._definitions else ():
+            entries[name][JOBS] = job_entries_in(saved.state)
         if self._built:
             found = await read_attributes(self._fields, self._writer, stored)
             for name, attributes in zip(entries, found, strict=True):
@@ -149,7 +156,7 @@ class Scan:
 
     async def _finish(self) -> None:
         kept = {name: each for name, each in self._catalog.indexes.items() if name not in self._dropped}
-        catalog = Catalog(kept | {each.name: Listed("complete", each.stored) for each in self._built})
+        catalog = Catalog(kept | {name: Listed("complete", each) for name, each in self._definitions.items()})
         is_waiting = bool(catalog.names_with("waiting"))
         await self._write(replace(catalog, has_outside_writer=is_waiting and self._catalog.has_outside_writer))
         for each in self._built if self._progress.done_count else ():
@@ -167,5 +174,5 @@ class Scan:
 
     def _log_progress(self) -> None:
         catalog = replace(self._catalog, backfill=self._progress)
-        for name in catalog.names_with("building", "dropping"):
+        for name in (*(each.name for each in self._built), *self._dropped):
             log.info("the index %s of %r: %s", name, self._kind, catalog.describe(name))

@@ -89,7 +89,7 @@ class JobInfo:
     earlier_errors: tuple[tuple[int, str, str], ...] = ()
 
 
-def status_of(saved: Status, details: dict[str, Any] | None) -> tuple[Any, Sequence[str]]:
+def status_of(saved: Status, wake_ms: int, details: dict[str, Any] | None) -> tuple[Any, Sequence[str]]:
     """Return the status of an unfinished job, and the signals that it awaits.
 
     Its saved status only says whether it has an attempt, which may be waiting.
@@ -98,8 +98,13 @@ def status_of(saved: Status, details: dict[str, Any] | None) -> tuple[Any, Seque
         return saved, ()
     signals = Signals(details).awaited()
     if RETRYING in details and saved != "waiting":
-        return "retrying", signals
+        is_left_over = saved == "sleeping" and wake_ms > _tries_of(details).retry_ms  # the step has succeeded on 0.2
+        return saved if is_left_over else "retrying", signals
     return "suspended" if signals and saved == "running" else saved, signals
+
+
+def _tries_of(details: dict[str, Any]) -> Tries:
+    return Tries(*details[RETRYING][1 : 1 + len(Tries._fields)])
 
 
 def info_of(job_id: str, record: JobRecord) -> JobInfo:
@@ -109,10 +114,10 @@ def info_of(job_id: str, record: JobRecord) -> JobInfo:
     if not (details := record.details):
         return job
     errors = tuple(map(tuple, details.get(ERRORS, ())))
-    status, signals = status_of(record.status, details)
+    status, signals = status_of(record.status, record.wake_ms, details)
     job = replace(job, status=status, signals=tuple(signals), earlier_errors=errors)
-    if RETRYING in details:
-        step, tries = details[RETRYING][0], Tries(*details[RETRYING][1 : 1 + len(Tries._fields)])
+    if RETRYING in details and status != "sleeping":
+        step, tries = details[RETRYING][0], _tries_of(details)
         job = replace(job, step=step, tries=tries.failed_count, error_type=tries.error_type, error=tries.text)
         return job if job.status == "waiting" else replace(job, wake_ms=tries.retry_ms)
     return job

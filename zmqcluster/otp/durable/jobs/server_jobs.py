@@ -17,6 +17,7 @@ from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.due_times import TIMEOUTS
 from zmqcluster.otp.durable.idle_round import ASLEEP
+from zmqcluster.otp.durable.indexes.job_entries import JobEntries
 from zmqcluster.otp.durable.jobs.attempt import Attempt, Failure, JobFunction, Pause, held
 from zmqcluster.otp.durable.jobs.end_letters import tell_end
 from zmqcluster.otp.durable.jobs.failed_jobs import keep_failed
@@ -81,13 +82,14 @@ def check_store(state: SavedState) -> None:
 class ServerJobs(Feature):
     """The feature of a server that has or had a job."""
 
-    __slots__ = ("_attempts", "_is_new", "_node_jobs", "_state", "outcomes")
+    __slots__ = ("_attempts", "_entries", "_is_new", "_node_jobs", "_state", "outcomes")
 
     def __init__(self, state: SavedState) -> None:
         self._state = state
         self._node_jobs = node_jobs()
         self._attempts: dict[str, Attempt] = {}
         self._is_new = False  # it has loaded jobs, and has not looked at them yet
+        self._entries = JobEntries(state)
         self.outcomes = Outcomes(state)
 
     @property
@@ -324,6 +326,7 @@ class ServerJobs(Feature):
             due_ms = entry[STARTED_MS if is_awake and entry[STATUS] == "waiting" else WAKE_MS]
             first_ms = min(first_ms, due_ms)
         self._state.put(TIMEOUTS, JOBS, None if first_ms == NEVER_MS else (first_ms, None))
+        self._entries.on_change(self._state)
 
     # --- the end of the server
 

@@ -1,0 +1,124 @@
+"""The command ``jobs``, with the workers that see its repairs."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.checkouts import ERROR, KIND, PLANS, Checkout, listed, run_checkouts, start, world
+from tests.support.running import run
+from zmqcluster.commands import chosen_store, job_repairs, jobs
+from zmqcluster.otp.durable.jobs import server_jobs
+from zmqcluster.runtime.wall_clock import wall_clock
+
+
+@pytest.fixture
+def shop(terminal, monkeypatch):
+    """``shop.jobs`` runs the command in virtual time; beside the workers, unless it has ``--timeout``."""
+    store = terminal.stores["shop"]
+
+    def command(*arguments):
+        def run_action(action):
+            if "--timeout" in arguments:
+                return run(lambda: action, store=store)
+            return run_checkouts(store, lambda: action, 32)  # each node begins at the same time of day
+
+        monkeypatch.setattr(chosen_store, "asyncio", SimpleNamespace(run=run_action))
+        return terminal.run("jobs", KIND, *arguments, store="shop")
+
+    world.reset()
+    for module in (jobs, job_repairs):
+        monkeypatch.setattr(module, "now_ms", lambda: wall_clock().unix_ms())
+    return SimpleNamespace(
+        jobs=command,
+        start=lambda *plans, **key: run_checkouts(store, lambda: start(*plans, **key)),
+        serve=lambda *work, **options: run_checkouts(store, *work, **options),
+    )
+
+
+def test_jobs_and_states_show_step_tries_and_error(shop, terminal):
+    shop.start(*PLANS)
+    for name in ("failed", "retrying"):
+        [job] = terminal.lines("states", KIND, name, store="shop")[0]["jobs"]
+        assert (job["status"], job["step"], job["error"]) == (name, "charge", ERROR)
+    assert shop.jobs() == 0 and "1 failed, 1 retrying, 1 running, 1 sleeping, 1 suspended" in terminal.err
+    assert "step 'charge', tries: 1" in terminal.out and f"ConnectionError: {ERROR}" in terminal.out
+    assert shop.jobs("--id", job["id"]) == 0 and "done       'mail'" in terminal.out
+    assert shop.jobs("failed", "--id", job["id"]) == 1
+    assert terminal.run("jobs", "misspelt") == 1 and "no state of the kind" in terminal.err
+
+
+def test_a_repeated_command_repairs_once_and_says_that_it_is_queued(shop, terminal):
+    shop.start("failed", "suspended")
+    for timeout, code in (("0", 0), ("1", 1)):
+        assert shop.jobs("--retry", "--timeout", timeout) == code and "1 queued" in terminal.err
+        assert shop.jobs("--send", "approval", "--value", "false", "--timeout", timeout) == code
+
+    async def delay_the_repetitions():
+        store, seen = terminal.stores["shop"], set()
+        for letter in [each async for each in store.letters(KIND)]:
+            if letter.to in seen:
+                await store.replace_letter(letter, letter._replace(due_ms=wall_clock().unix_ms() + 10_000))
+            seen.add(letter.to)
+
+    run(delay_the_repetitions)
+    assert shop.serve() == [("failed", "failed"), ("suspended", "suspended")]
+    assert (len(world.charges), world.answers) == (2, [False])
+    assert terminal.lines("mail", "--json", store="shop") == []
+
+
+def test_a_retry_after_a_compensation_is_refused_without_a_step(shop, terminal):
+    shop.start("failed", "compensated")
+    world.is_down = False
+    assert shop.jobs("--retry") == 1 and "--from-step" in terminal.out
+    assert "1 refused" in terminal.err and "1 delivered" in terminal.err
+    assert shop.jobs("--retry", "--from-step", "mail") == 0 and shop.serve() == []
+
+
+def test_the_refusal_of_a_worker_is_printed_and_not_left_parked(shop, terminal, monkeypatch):
+    shop.start("failed")
+    monkeypatch.setattr(Checkout, "once_window_s", 1, raising=False)
+    assert shop.jobs("--retry") == 1 and "retry refused" in terminal.out and "--force" in terminal.out
+    assert terminal.lines("mail", "--json", store="shop") == []
+    assert shop.jobs("--retry", "--force") == 0
+
+
+def test_one_command_retries_more_jobs_than_a_worker_may_have(shop, terminal, monkeypatch):
+    shop.start(*["failed"] * 7, "sleeping", key="busy")
+    world.is_down = False
+    for limit, outcome in ((1, "7 skipped"), (3, "7 delivered")):
+        for module in (server_jobs, job_repairs):
+            monkeypatch.setattr(module, "JOBS_MAX", limit)
+        assert shop.jobs("--retry") == (limit == 1) and outcome in terminal.err
+    assert shop.serve() == [("busy", "sleeping")] and len(world.charges) == 14
+
+
+def test_held_jobs_are_accepted(shop):
+    async def deploy():
+        await start("napping")
+        world.subject = "reworded"
+        await asyncio.sleep(110)
+        return await listed(status="held")
+
+    assert shop.serve(deploy) == [("napping", "waiting")]
+    assert shop.jobs("--accept", "--timeout", "0") == 0 and shop.serve(wait_s=300) == []
+
+
+def test_jobs_whose_method_is_gone_are_cancelled_and_failed_ones_only_by_name(shop, terminal, monkeypatch):
+    shop.start("failed", "running", "suspended")
+    for name in ("pay", "former_pay"):
+        monkeypatch.delattr(Checkout, name)
+    monkeypatch.setattr(Checkout._durable, "has_jobs", False)
+    assert shop.jobs("--status", "held") == 0 and "has no job 'pay'" in terminal.out
+    assert shop.jobs("--method", "pay", "--cancel") == 0 and shop.serve() == [("failed", "failed")]
+    assert shop.jobs("--status", "failed", "--cancel") == 0 and "discard delivered" in terminal.out
+    assert shop.serve() == []
+    assert terminal.run("indexes", store="shop") == 0 and terminal.out.endswith(": complete\n")
+
+
+@pytest.mark.parametrize(
+    "wrong", ["--cancel", "--force", "--value 1", "--retry --status held", "--send a --value False", "--method="]
+)
+def test_wrong_arguments_change_nothing(shop, wrong):
+    shop.start("failed")
+    assert shop.jobs(*wrong.split()) == 2 and len(world.charges) == 1

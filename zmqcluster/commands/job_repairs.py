@@ -1,0 +1,175 @@
+"""JobRepairs: one repair of the command ``jobs``, for all jobs that match.
+
+    check ──> a letter to the worker ──> "delivered" when that has consumed it, else "queued"
+      ├── "refused"   <── the worker has parked it
+      └── a retry waits until its worker has room for another unfinished job, else "skipped"
+
+A letter names the failure or the wait that the command has seen, and does nothing to a later one. So a command may be
+repeated while its letters are queued.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import AsyncIterator
+from typing import Any, NamedTuple
+
+from zmqcluster.commands.command import DONE, FAILED, Options, print_remark, print_text, to_json
+from zmqcluster.commands.repair_letters import RepairLetters
+from zmqcluster.errors import ConfigError, DecodeError, UsageError
+from zmqcluster.otp.durable.job_search.saved_job import SavedJob
+from zmqcluster.otp.durable.jobs.listing import records_in
+from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
+from zmqcluster.otp.durable.jobs.server_jobs import JOBS_MAX
+from zmqcluster.otp.durable.jobs.stored_format import SIGNALS
+from zmqcluster.otp.durable.letters.descriptions import describe
+from zmqcluster.otp.durable.reply_rows import WINDOW_S
+from zmqcluster.stores.row_store import Letter, RowStore
+from zmqcluster.stores.sql_rows import now_ms
+from zmqcluster.stores.store import Key
+
+__all__ = ["JobRepairs"]
+
+BATCH_MAX = 500
+POLL_S = 0.5
+OUTCOMES = {
+    "delivered": "the workers have applied it to each job that had not moved on. List the jobs to see how they fare",
+    "queued": "not applied yet. It is stored, and applied when a node runs the worker: see the command mail",
+    "refused": "these jobs are unchanged",
+    "skipped": "their workers have no room for more unfinished jobs. Run the command again later",
+}
+UNSURE = "zmqcluster: the command has ended early, and further repairs may be queued: see the command mail"
+
+
+class Repair(NamedTuple):
+    key: Key
+    command: str
+    job_id: str
+    keywords: dict[str, Any]
+
+
+class JobRepairs:
+    """It prints a line for each job. Raises ConfigError for a wrong ``--value``."""
+
+    def __init__(self, store: RowStore, options: Options) -> None:
+        self._store, self._options = store, options
+        self._value = _parsed(options.value)
+        self._letters = RepairLetters(store, options.kind)
+        self._unsent: dict[Key, list[Repair]] = {}
+        self._sent: dict[bytes, Repair] = {}  # by the id of the letter
+        self._stored: dict[bytes, Letter] = {}  # at the last look
+        self._counts = Counter[str]()
+
+    async def run(self, jobs: AsyncIterator[SavedJob]) -> int:
+        """Return the exit code. All jobs are read first, or one that fails again could match again."""
+        seen: set[tuple[Key, str]] = set()
+        async for job in jobs:
+            if (job.key, job.info.id) not in seen:
+                seen.add((job.key, job.info.id))
+                await self._add(job)
+        try:
+            await self._deliver()
+            await self._letters.close()
+        except BaseException:
+            print_remark(UNSURE)
+            raise
+        return self._summarize()
+
+    async def _add(self, job: SavedJob) -> None:
+        options, repair = self._options, self._repair_of(job)
+        try:
+            if job.failure is not None and repair.command == "retry":
+                window_s = None if options.force else WINDOW_S  # the worker checks that of its class too
+                plan_retry(job.failure, await job.rows(), options.from_step, now_ms(), window_s)
+        except (UsageError, DecodeError) as error:
+            self._report(repair, "refused", str(error))
+        else:
+            self._unsent.setdefault(job.key, []).append(repair)
+
+    def _repair_of(self, job: SavedJob) -> Repair:
+        options, command = self._options, self._options.repair
+        keywords: dict[str, Any] = {} if job.failure is None else {"attempt": job.record.attempt}
+        if command == "retry":
+            keywords.update(from_step=options.from_step, force=options.force)
+        elif command == "signal":
+            wait = (job.record.details or {})[SIGNALS][options.send][0]
+            keywords.update(name=options.send, value=self._value, wait=wait)
+        return Repair(job.key, "discard" if command == "cancel" and job.failure else command, job.info.id, keywords)
+
+    async def _deliver(self) -> None:
+        now_s = asyncio.get_running_loop().time
+        await self._send()
+        deadline_s = now_s() + self._options.timeout
+        while (self._sent or self._unsent) and now_s() < deadline_s:
+            await asyncio.sleep(POLL_S)
+            if await self._collect() + await self._send():
+                deadline_s = now_s() + self._options.timeout
+
+    async def _send(self) -> int:
+        """Return how many letters were sent."""
+        busy = {repair.key for repair in self._sent.values()}
+        keys, ready = [key for key in self._unsent if key not in busy], list[Repair]()
+        for first in range(0, len(keys), BATCH_MAX):
+            ready += await self._take(keys[first : first + BATCH_MAX])
+        for first in range(0, len(ready), BATCH_MAX):
+            batch = {self._letters.make(*repair): repair for repair in ready[first : first + BATCH_MAX]}
+            await self._letters.commit(list(batch))
+            self._sent.update((letter.id, repair) for letter, repair in batch.items())
+        return len(ready)
+
+    async def _take(self, keys: list[Key]) -> list[Repair]:
+        """Return the repairs for which these workers have room."""
+        if self._options.repair != "retry":
+            return [repair for key in keys for repair in self._unsent.pop(key)]
+        ready = []
+        for key, saved in zip(keys, await self._store.load(keys), strict=True):
+            repairs, room = self._unsent.pop(key), max(0, JOBS_MAX - len(records_in(saved.state)))
+            ready += repairs[:room]
+            if repairs[room:]:
+                self._unsent[key] = repairs[room:]
+        return ready
+
+    async def _collect(self) -> int:
+        """Report the letters that the workers have consumed or parked; return how many."""
+        stored, count = await self._letters.stored(), len(self._sent)
+        for letter_id in list(self._sent):
+            if (letter := stored.get(letter_id)) is None:
+                self._report(self._sent.pop(letter_id), "delivered")
+            elif letter.due_ms is None and await self._store.replace_letter(letter, None):
+                self._report(self._sent.pop(letter_id), "refused", describe(letter).problem)
+        self._stored = stored
+        return count - len(self._sent)
+
+    def _summarize(self) -> int:
+        for letter_id, repair in self._sent.items():
+            letter = self._stored.get(letter_id)
+            self._report(repair, "queued", "" if letter is None else describe(letter).problem)
+        for repairs in self._unsent.values():
+            for repair in repairs:
+                self._report(repair, "skipped")
+        for outcome, count in self._counts.items():
+            print_remark(f"{count:,} {outcome}: {OUTCOMES[outcome]}")
+        if not self._counts:
+            print_remark("no job matches")
+            return DONE if self._options.id is None else FAILED
+        return DONE if self._counts.keys() == {"delivered" if self._options.timeout else "queued"} else FAILED
+
+    def _report(self, repair: Repair, outcome: str, problem: str = "") -> None:
+        self._counts[outcome] += 1
+        problem = problem.replace("with from_step", "with --from-step").replace("with force", "with --force")
+        (kind, key), command, job_id, _ = repair
+        if self._options.json:
+            about = {"kind": kind, "key": key, "id": job_id}
+            print(to_json({**about, "repair": command, "outcome": outcome, "problem": problem}))
+        else:
+            print_text(f"{key!r}  {job_id}  {command} {outcome}{problem and ': '}{problem}")
+
+
+def _parsed(value: str | None) -> Any:
+    """Only JSON is taken: as a text, ``False`` would be true."""
+    try:
+        return None if value is None else json.loads(value)
+    except ValueError:
+        raise ConfigError(f"""--value takes JSON, such as false, 5 or '"text"', not {value!r:.80}""") from None
