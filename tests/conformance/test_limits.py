@@ -156,6 +156,7 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.jobs.failed_jobs.KEEP_S") / 86_400,
             of("otp.durable.jobs.failed_jobs.ERRORS_MAX"),
         ],
+        "suspended jobs that wait": [of("otp.durable.jobs.waiters.WAITERS_MAX")],
         "outcomes of ended jobs": [of("otp.durable.jobs.outcomes.KEPT_MS") / 1000],
         "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],
         "replies that a server keeps": [

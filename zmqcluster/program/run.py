@@ -19,14 +19,14 @@ from typing import Any, TypeVar, Unpack, overload
 from zmqcluster.core import current_scheduler, set_label
 from zmqcluster.discovery.local import AnnounceOnly, Local
 from zmqcluster.errors import ConfigError
-from zmqcluster.exits import Kill, Shutdown
+from zmqcluster.exits import Shutdown
 from zmqcluster.lazy_imports import import_all
 from zmqcluster.monitoring import inspect
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.lifecycle.first_process import Main, run_tree, start_first_process, stop_remaining
 from zmqcluster.runtime.lifecycle.phase import set_phase
 from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop, stop_node
-from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
@@ -130,9 +130,7 @@ async def running_node(
             if has_started.done():
                 yield node
         finally:
-            begin_to_stop(scheduler, time)
-            scheduler.exit(first, first, Shutdown("the program ends"))
-            scheduler.loop.call_later(shutdown_s, scheduler.exit, first, first, Kill())
+            stop_program(scheduler, time, first, first, Shutdown("the program ends"))
             try:
                 await ended
             finally:

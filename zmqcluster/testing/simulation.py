@@ -45,7 +45,7 @@ from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.lifecycle.first_process import run_tree, stop_remaining, wait_for_children
 from zmqcluster.runtime.lifecycle.run_node import stop_node
-from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, begin_to_stop
+from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, drain
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive, scheduler
 from zmqcluster.runtime.process import self as this_process
@@ -535,7 +535,7 @@ class Simulation:
 async def _stop(node: Node, programs: Sequence[Pid]) -> None:
     """End the programs and all that they have started, as ``zc.run`` does after SIGTERM, then leave the cluster."""
     time = ShutdownTime(SHUTDOWN_S)
-    begin_to_stop(node.scheduler, time)
+    await drain(node.scheduler, time)
     for pid in reversed(programs):
         _tell_to_end(node, pid)
         while node.scheduler.is_alive(pid) and time.left_s:

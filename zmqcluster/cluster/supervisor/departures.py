@@ -6,14 +6,17 @@
     an open stream, a deferred reply, a message that was queued at ``add``  FINISH_S
     a commit that waits out an outage of the store                          FINISH_S
     the running handler, and casts that no sender would retry               HANDLER_S more
+    the running steps of its jobs                                           FINISH_S from when they are first drained
 
-It has to keep serving, because a later message may be what ends its stream, or what a deferred reply waits for.
+It has to keep serving, because a later message may be what ends its stream, or what a deferred reply waits for. So may
+a later step: its jobs are drained only while it has neither. The callers of a job's ``result`` ask the next node.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -27,6 +30,7 @@ from zmqcluster.core import (
     work_at,
 )
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.streams.open_streams import has_open_streams
 
 __all__ = ["FINISH_S", "HANDLER_S", "Departures", "is_busy", "stop_before_next_message"]
@@ -43,7 +47,7 @@ INTERRUPTED = (
 
 def is_busy(pid: Pid) -> bool:
     """Whether an exit signal would interrupt a server of this node."""
-    return any(work_at(pid)) or has_open_streams(pid) or _waits_for_store(pid)
+    return any(_work_at(pid)) or has_open_streams(pid) or _waits_for_store(pid) or _runs_jobs(pid)
 
 
 def stop_before_next_message(parent: Pid, pid: Pid, reason: object) -> None:
@@ -57,6 +61,7 @@ class Departure:
     name: str
     began_s: float
     queued_count: int  # messages that it handles first
+    drained_since_s: float = math.inf
 
 
 class Departures:
@@ -105,28 +110,62 @@ class Departures:
 
     def _may_depart(self, pid: Pid, departure: Departure) -> bool:
         waited_s = self._scheduler.loop.time() - departure.began_s
-        is_handling, owes_reply, messages_count = work_at(pid)
+        is_handling, owes_reply, messages_count = _work_at(pid)
         if waited_s >= FINISH_S + HANDLER_S:
             return True
         if is_handling:
             return False
         if waited_s < FINISH_S and (owes_reply or has_open_streams(pid) or _waits_for_store(pid)):
+            _set_moving(pid, False)
+            return False
+        if not self._has_drained(pid, departure):
             return False
         if departure.queued_count <= 0 or not messages_count or waited_s >= FINISH_S:
             departure.queued_count = count_unretried(pid)
         return not departure.queued_count
+
+    def _has_drained(self, pid: Pid, departure: Departure) -> bool:
+        now_s = self._scheduler.loop.time()
+        departure.drained_since_s = min(departure.drained_since_s, now_s)
+        _set_moving(pid, True)
+        return not _runs_jobs(pid) or now_s - departure.drained_since_s >= FINISH_S
 
     def _stop(self, pids: list[Pid]) -> None:
         interrupted: list[tuple[Departure, str]] = []
         for pid in pids:
             departure, unfinished = self._waiting[pid], _unfinished(pid)
             self.discard(pid)
-            if self._depart(pid) and unfinished:
+            if not self._depart(pid):
+                _set_moving(pid, False)
+            elif unfinished:
                 interrupted.append((departure, unfinished))
         if interrupted:
             departure, unfinished = interrupted[0]
             waited_s = self._scheduler.loop.time() - departure.began_s
             log.warning(INTERRUPTED, self._owner, departure.name, waited_s, unfinished, len(interrupted))
+
+
+def _jobs_at(pid: Pid) -> ServerJobs | None:
+    saved = getattr(current_scheduler().server_of(pid), "_saved", None)
+    return None if saved is None else saved.find(ServerJobs)
+
+
+def _work_at(pid: Pid) -> tuple[bool, bool, int]:
+    """Return whether it runs a handler, whether it owes a reply other than a job's result, and its mailbox's length."""
+    is_handling, deferred_count, messages_count = work_at(pid)
+    if deferred_count and (jobs := _jobs_at(pid)) is not None:
+        deferred_count -= jobs.outcomes.count_waiting()
+    return is_handling, deferred_count > 0, messages_count
+
+
+def _runs_jobs(pid: Pid) -> bool:
+    jobs = _jobs_at(pid)
+    return jobs is not None and any(each.is_launched and not each.has_exited for each in jobs.attempts.values())
+
+
+def _set_moving(pid: Pid, is_moving: bool) -> None:
+    if (jobs := _jobs_at(pid)) is not None:
+        jobs.set_moving(is_moving)
 
 
 def _waits_for_store(pid: Pid) -> bool:
@@ -136,6 +175,7 @@ def _waits_for_store(pid: Pid) -> bool:
 
 
 def _unfinished(pid: Pid) -> str:
-    is_handling, owes_reply, _ = work_at(pid)
+    is_handling, owes_reply, _ = _work_at(pid)
     work = {"running handler": is_handling, "deferred replies": owes_reply, "streams": has_open_streams(pid)}
+    work["running steps"] = _runs_jobs(pid)
     return " and its ".join(name for name, exists in work.items() if exists)

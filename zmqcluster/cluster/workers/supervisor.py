@@ -1,5 +1,7 @@
 """Supervisor of the parts of one ``Workers`` on one node, and their graceful shutdown.
 
+The running steps of their jobs finish first: see otp/durable/jobs/drain.py. Then:
+
 1. If no node that keeps running can take the workers, they stay until all nodes that stop have finished their work.
 2. The workers drain their mailboxes and move to other nodes. This node can still call and start workers elsewhere.
 3. New casts are refused, and the others are confirmed.
@@ -24,6 +26,7 @@ from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.call_starts import start_for_call
 from zmqcluster.cluster.workers.directory import Directory, directory_of
+from zmqcluster.cluster.workers.job_wakeups import wake_job
 from zmqcluster.cluster.workers.remote_start import START_FOR_CALL, START_FOR_CLIENT
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
@@ -35,6 +38,8 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.awake_limit import AwakeLimit
+from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.otp.durable.jobs.waiters import WAKE_JOB
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
@@ -68,6 +73,8 @@ class WorkersSupervisor(Supervisor):
             at_end(current_pid(), AwakeLimit, AwakeLimit(kind, starter.max_awake).close)
         self._has_given_up = False  # whether a wait for its casts has failed already
         waker_of(kind).has_workers = True  # before the first worker starts
+        node_jobs().drain.open(kind, starter.shutdown_s)
+        current_scheduler().node_local[WAKE_JOB] = wake_job
         stop = await super().init(children)
         if stop is None:
             queue.closed.discard(kind)
@@ -76,6 +83,7 @@ class WorkersSupervisor(Supervisor):
 
     async def terminate(self, reason: Any) -> None:
         queue, running = current_send_queue(), _running()
+        await node_jobs().drain.begin(kind=None if is_stopping() else self._kind)
         if self._kind in running:
             await _hand_over([running.pop(kind) for kind in (list(running) if is_stopping() else [self._kind])])
         queue.closed.add(self._kind)
@@ -84,6 +92,7 @@ class WorkersSupervisor(Supervisor):
         peers = () if (replica := self._replica()) is None else (*replica.peers, *clients)
         await super().terminate(reason)
         await _stop_leaving([self._directory])
+        node_jobs().drain.open(self._kind, self._limit_s)  # for servers of the class that are started without Workers
         queue.abandon(self._kind)
         await self._wait_for_peers(peers)
 
@@ -179,9 +188,10 @@ async def _wait_for_casts(stopping: list[WorkersSupervisor]) -> None:
 
 
 def _work_here(kinds: Collection[str]) -> int:
-    """Return the number of casts that are not confirmed, and of messages that the workers have to handle."""
+    """Return the number of unconfirmed casts, of messages that the workers have to handle, and of draining jobs."""
     counts, writer = current_send_queue().casts_counts, current_scheduler().node_local.get(STATE_WRITER)
-    return sum(counts[kind] for kind in kinds) + (0 if writer is None else int(writer.count_work(kinds)))
+    messages_count = 0 if writer is None else int(writer.count_work(kinds))
+    return sum(counts[kind] for kind in kinds) + messages_count + node_jobs().drain.attempts_count
 
 
 @remote(name=START_FOR_CLIENT)

@@ -189,11 +189,16 @@ def before_each_message(Pid pid not None, function):
 
 
 def work_at(Pid pid not None):
-    """Whether a local server is in a callback, whether it has deferred a reply, and the length of its mailbox."""
+    """Whether a local server is in a callback, how many replies it has deferred, and the length of its mailbox."""
     cdef Process process = require_scheduler("work_at()").find_pid(pid)
     if process is None:
-        return False, False, 0
-    return process.phase != SERVING, process.open_calls is not None, process.mailbox.used
+        return False, 0, 0
+    cdef Call call = process.open_calls
+    cdef Py_ssize_t deferred_count = 0
+    while call is not None:
+        deferred_count += 1
+        call = call.next_open
+    return process.phase != SERVING, deferred_count, process.mailbox.used
 
 
 def count_unretried(Pid pid not None):

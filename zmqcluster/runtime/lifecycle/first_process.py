@@ -30,7 +30,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase
-from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
 from zmqcluster.runtime.node import Node
 
 __all__ = [
@@ -60,17 +60,18 @@ FINISH_S_MAX = 5.0  # the same as the shutdown time of a supervised child
 
 
 def start_first_process(
-    node: Node, main: Main, *arguments: Any, phase: Phase = "running"
+    node: Node, main: Main, *arguments: Any, phase: Phase = "running", time: ShutdownTime | None = None
 ) -> tuple[Pid, asyncio.Future[Any]]:
     """Run ``main`` on a started node; the future gets its result, or its exception.
 
     Args:
         phase: the program's phase when ``main`` begins, if that is a function. A tree changes it when it has started.
+        time: of the shutdown that begins when ``main`` ends by itself.
     """
     ended: asyncio.Future[Any] = node.scheduler.loop.create_future()
     if not getattr(main, "is_supervisor", False):
         set_phase(node.scheduler, phase)
-    first: Pid = node.scheduler.spawn(_run_main(main, arguments, ended))
+    first: Pid = node.scheduler.spawn(_run_main(main, arguments, ended, time))
     node.scheduler.node_local[FIRST], node.scheduler.node_local[ENDED] = first, ended
     node.scheduler.spawn(_watch(first, ended))
     return first, ended
@@ -111,7 +112,9 @@ def is_stopping() -> bool:
     return phase_of(scheduler) == "stopping" or (first is not None and not scheduler.is_alive(first))
 
 
-async def _run_main(main: Main, arguments: tuple[Any, ...], ended: asyncio.Future[Any]) -> None:
+async def _run_main(
+    main: Main, arguments: tuple[Any, ...], ended: asyncio.Future[Any], time: ShutdownTime | None
+) -> None:
     set_label(qualified_name(main))
     try:
         if getattr(main, "is_supervisor", False):
@@ -124,9 +127,11 @@ async def _run_main(main: Main, arguments: tuple[Any, ...], ended: asyncio.Futur
         was_killed = is_exiting() and str(error) == IGNORED_CLOSE  # ``_watch`` reports that
         if not ended.done() and not was_killed:
             ended.set_exception(error)
-        return
-    if not ended.done():
-        ended.set_result(result)
+    else:
+        if not ended.done():
+            ended.set_result(result)
+    if time is not None and not is_exiting():
+        await drain(current_scheduler(), time)  # its exit stops the servers that it has started
 
 
 async def run_tree(supervisor: Any, arguments: tuple[Any, ...], on_start: Callable[[], object] = lambda: None) -> None:
@@ -164,7 +169,8 @@ async def _watch(first: Pid, ended: asyncio.Future[Any]) -> None:
 
 async def stop_remaining(node: Node, first: Pid, time: ShutdownTime) -> None:
     """Gracefully stop what the first process has left behind, within ``time``."""
-    begin_to_stop(node.scheduler, time)
+    if not (drained := drain(node.scheduler, time)).done():
+        await asyncio.wait((drained, time.stop_now), return_when=asyncio.FIRST_COMPLETED)
     await wait_for_children(node, first, time)
     for pid in reversed(node.scheduler.node_local.pop(LAST, [])):
         await _wait(node, time, _shut_down, pid)

@@ -123,7 +123,7 @@ async def _run(node: Node, main: Main, arguments: tuple[Any, ...], time: Shutdow
                 raise
             end.push_async_callback(stop_node, node, time)
             node.scheduler.hides_processes = gc.get_freeze_count() > 0
-            first, ended = start_first_process(node, main, *arguments)
+            first, ended = start_first_process(node, main, *arguments, time=time)
             signals.send_to(node.scheduler, first)
             time.stop_now.add_done_callback(lambda _: ended.cancel())
             try:

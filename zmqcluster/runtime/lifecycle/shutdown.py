@@ -2,6 +2,8 @@
 
     processes ──exit signal──> their cleanup ──> asyncio tasks ──cancel──> theirs ──> threads of asyncio.to_thread
 
+Before the first exit signal, the steps of jobs finish (``DRAIN``), while all that they use still runs.
+
 The limit is ``shutdown_s`` of ``run``, counted from the signal or from the end of ``main``. After a signal, the tasks
 and threads that remain when all processes have exited get at most ``REST_S_MAX`` of it. Whatever still runs then is
 abandoned: a thread cannot be stopped, but it does not keep the program alive.
@@ -17,14 +19,19 @@ from typing import Any
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError
+from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import log_fields
 from zmqcluster.runtime.lifecycle.phase import phase_of, set_phase
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.runtime.thread_pool import ThreadPool
 from zmqcluster.runtime.thread_stack import calls_of
 
-__all__ = ["REPORT_S", "SHUTDOWN_S", "ShutdownTime", "begin_to_stop", "end_processes", "end_tasks_and_threads"]
+__all__ = [
+    "DRAIN", "REPORT_S", "SHUTDOWN_S", "ShutdownTime",
+    "begin_to_stop", "drain", "end_processes", "end_tasks_and_threads", "stop_program",
+]
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -33,6 +40,10 @@ REST_S_MAX = 10.0  # after a signal, for tasks and threads. Kubernetes kills aft
 REPORT_S = 2.0  # interval between log lines about what the shutdown waits for
 NAMES_SHOWN = 5
 PAUSE_S_MAX = 0.05
+DRAIN_SHARE = 0.8  # of the limit; the rest is for the processes and their last commits
+
+# It gets a time limit, and returns a future of the end of the work that precedes the exit signals.
+DRAIN: NodeKey[Callable[[float], asyncio.Future[None]]] = NodeKey("runtime.drain")
 
 
 class ShutdownTime:
@@ -97,6 +108,25 @@ def begin_to_stop(scheduler: Scheduler, time: ShutdownTime) -> None:
     if phase_of(scheduler) != "stopping":
         set_phase(scheduler, "stopping")
         _report_later(scheduler, time)
+
+
+def drain(scheduler: Scheduler, time: ShutdownTime) -> asyncio.Future[None]:
+    """Begin the graceful shutdown. The future is done when the program may get its exit signal."""
+    begin_to_stop(scheduler, time)
+    if (begin := scheduler.node_local.get(DRAIN)) is not None:
+        return scheduler.context.copy().run(begin, DRAIN_SHARE * time.left_s)
+    drained: asyncio.Future[None] = scheduler.loop.create_future()
+    drained.set_result(None)
+    return drained
+
+
+def stop_program(scheduler: Scheduler, time: ShutdownTime, sender: Pid, first: Pid, reason: Shutdown) -> None:
+    """Drain, then send the first process an exit signal. It is killed when the time is over."""
+    if (drained := drain(scheduler, time)).done():
+        scheduler.exit(sender, first, reason)
+    else:
+        drained.add_done_callback(lambda _: scheduler.exit(sender, first, reason))
+    scheduler.loop.call_later(time.limit_s, scheduler.exit, first, first, Kill())
 
 
 def _report_later(scheduler: Scheduler, time: ShutdownTime) -> None:

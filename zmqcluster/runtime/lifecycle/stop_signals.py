@@ -19,9 +19,9 @@ from collections import Counter
 from types import FrameType
 
 from zmqcluster.core import Scheduler
-from zmqcluster.exits import Kill, Shutdown
+from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.loop_watchdog import is_idle
 
 __all__ = ["StopSignals"]
@@ -91,9 +91,7 @@ class StopSignals:
             self._cancel_start()
             return
         scheduler, first = self._first
-        begin_to_stop(scheduler, self._time)
-        scheduler.exit(Pid(scheduler.node, scheduler.incarnation, 0), first, Shutdown(number.name))
-        self._loop.call_later(self._time.limit_s, scheduler.exit, first, first, Kill())
+        stop_program(scheduler, self._time, Pid(scheduler.node, scheduler.incarnation, 0), first, Shutdown(number.name))
 
     def _cancel_start(self) -> None:
         if self._start is not None and not self.has_cancelled_start:

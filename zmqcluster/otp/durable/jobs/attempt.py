@@ -34,6 +34,10 @@ class Places(Protocol):
 
     def give_up_place(self, attempt: Attempt) -> None: ...
 
+    def on_exit(self, attempt: Attempt) -> None: ...
+
+    def wake_queued(self, attempt: Attempt) -> None: ...
+
     def count(self, kind: str, event: str) -> None: ...
 
 
@@ -43,6 +47,8 @@ class Order(Protocol):
     def poke(self) -> None: ...
 
     def end_after_steps(self, ending: Pause) -> None: ...
+
+    def end_attempt(self, pause: Pause) -> None: ...
 
 
 class Pause(NamedTuple):
@@ -93,6 +99,8 @@ class Attempt(UndroppableMessage):
 
     order: Order | None = None  # while its job runs
     last_rows: dict[str, bytes] | None = None
+    is_draining = False
+    result_waits: Any = None  # the ResultWaits of result_waits.py, while it waits for other jobs
 
     def __init__(
         self, state: SavedState, places: Places, job: JobFunction, job_id: str, number: int, origin: bytes | JobRecord
@@ -124,8 +132,28 @@ class Attempt(UndroppableMessage):
         """End the attempt without a word to its server."""
         self.is_over, self.state = True, None
         if self._pid is None:
-            self.places.give_up_place(self)
+            self.places.on_exit(self)
         self._exit()
+
+    def drain(self, *, at_once: bool = False) -> None:
+        """Begin no further step, and end as interrupted when the running ones are saved. Any process may call this."""
+        self.is_draining = True
+        if self.is_over or not self.is_launched:
+            return
+        if self.order is not None:
+            (self.order.end_attempt if at_once else self.order.end_after_steps)(self.interruption())
+            self.places.wake_queued(self)
+            return
+        self.interrupt(self.interruption())
+        if self._pid is None:
+            self._on_exit(None)
+
+    def on_wake_up(self) -> None:
+        """A job whose result it has awaited has ended, perhaps just as this attempt was being suspended."""
+        if isinstance(self.ending, Pause) and self.ending.status == "suspended":
+            self.ending = self.interruption()
+        elif self.result_waits is not None:
+            self.result_waits.has_changed = True
 
     def _exit(self) -> None:
         if self._pid is not None and not self.has_exited:
@@ -142,13 +170,14 @@ class Attempt(UndroppableMessage):
         if self.has_exited:
             send(server, self)
 
-    def _on_exit(self, _: Pid) -> None:
+    def _on_exit(self, _: Pid | None) -> None:
         if self.ending is None and is_stopping():
             self.ending = self.interruption()
         self.is_over = self.has_exited = True
+        self.result_waits = None  # which refers to this object
         if self.state is not None:
             send(self.state.pid, self)
-        self.places.give_up_place(self)
+        self.places.on_exit(self)
 
     # --- called by the job
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Awaitable, Callable, Generator
-from contextlib import nullcontext
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar, cast
 
@@ -32,6 +31,7 @@ from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awai
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
 from zmqcluster.otp.durable.jobs.own_methods import CANCEL, LIST, WAIT
+from zmqcluster.otp.durable.jobs.result_waits import waiting_for_result
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import STEPS
@@ -226,7 +226,9 @@ class BoundJob(Generic[P, R_co]):
         return result  # type: ignore[no-any-return]
 
     async def _wait(self, job_id: str) -> Any:
-        with nullcontext() if (steps := STEPS.get()) is None else steps.waiting():
+        if (steps := STEPS.get()) is None or self._bind is None:
+            return await self._poll(job_id)
+        with steps.waiting(), waiting_for_result(steps, job_id, self._bind, self.result):
             return await self._poll(job_id)
 
     async def _poll(self, job_id: str) -> Any:

@@ -10,7 +10,9 @@ from collections.abc import Sequence
 from zmqcluster.core import current_scheduler
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.jobs.attempt import Attempt
+from zmqcluster.otp.durable.jobs.drain import Drain
 from zmqcluster.otp.durable.orphans import Orphans
+from zmqcluster.runtime.lifecycle.shutdown import DRAIN
 
 __all__ = ["NODE_JOBS", "NodeJobs", "node_jobs"]
 
@@ -28,6 +30,7 @@ def node_jobs() -> NodeJobs:
     found = node_local.get(NODE_JOBS)
     if found is None:
         found = node_local[NODE_JOBS] = NodeJobs()
+        node_local[DRAIN] = found.drain.begin
     return found
 
 
@@ -41,6 +44,8 @@ class NodeJobs:
         self._scheduler = current_scheduler()
         self.orphans = Orphans(self._stop_orphans)
         self._running_count = 0
+        self._attempts: dict[Attempt, None] = {}  # from their commit to their exit
+        self.drain = Drain(self._attempts)
 
     @property
     def is_full(self) -> bool:
@@ -51,7 +56,10 @@ class NodeJobs:
         self.count(attempt.kind, "started" if attempt.number == 1 else "resumed")
         if attempt.state is not None:
             attempt.is_launched = attempt.state.agenda.has_attempted = True
-            if self._running_count >= RUNNING_MAX:
+            self._attempts[attempt] = None
+            if attempt.is_draining or self.drain.is_closed(attempt.kind):
+                attempt.drain()
+            elif self._running_count >= RUNNING_MAX:
                 self._queue(attempt)
             else:
                 self._give_place(attempt, ())
@@ -80,8 +88,12 @@ class NodeJobs:
             if not placed.done():
                 placed.set_result(None)
 
+    def on_exit(self, attempt: Attempt) -> None:
+        """It has exited, or was stopped before it had a process."""
+        self._attempts.pop(attempt, None)
+        self.give_up_place(attempt)
+
     def give_up_place(self, attempt: Attempt) -> None:
-        """It only waits, has exited, or was stopped before it had a process."""
         if not attempt.has_place:
             self.queued.pop(attempt, None)
             return
@@ -95,6 +107,12 @@ class NodeJobs:
     def _stop_orphans(self, _: object, orphans: list[Attempt]) -> None:
         for attempt in orphans if self._scheduler.process_count else ():  # else they have ended with the node
             attempt.stop()
+
+    def wake_queued(self, attempt: Attempt) -> None:
+        """Let the steps of a draining attempt stop waiting for a place: they will not begin."""
+        for placed in self.queued.pop(attempt, ()):
+            if not placed.done():
+                placed.set_result(None)
 
     def count(self, kind: str, event: str) -> None:
         self.events[kind, event] += 1

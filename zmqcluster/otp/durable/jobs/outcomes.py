@@ -40,6 +40,10 @@ class Outcomes:
         self._waiting: dict[str, list[Call]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
+    def count_waiting(self) -> int:
+        """Return how many replies it has deferred."""
+        return sum(not call.done() for calls in self._waiting.values() for call in calls)
+
     def write(self, writes: WriteSet, job_id: str, outcome: Outcome) -> None:
         """Add an outcome to the running handler's change."""
         state, now_ms = self._state, self._state.writer.clock.unix_ms()

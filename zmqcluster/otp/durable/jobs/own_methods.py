@@ -14,9 +14,10 @@ from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, SAVE_ALL
 from zmqcluster.otp.durable.jobs.end_letters import TELL_END
 from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, details_of
 from zmqcluster.otp.durable.jobs.signals import Signals, checked_signal
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord
+from zmqcluster.otp.durable.jobs.waiters import WAKE, WATCH, add_waiter
 from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.once import call_once, refuse_misfit
 from zmqcluster.otp.durable.saved_state import SavedState
@@ -103,6 +104,23 @@ def _wait(server: Any, job_id: str) -> Any:
     return server._saved.feature(ServerJobs).outcomes.wait(job_id)
 
 
+def _watch(server: Any, job_id: str, waiter: list[str]) -> int | None:
+    """Return the age of a job in ms, if it is unfinished and will wake the waiter."""
+    entry = server._saved.extra_fields.get(JOBS, {}).get(job_id)
+    if entry is None or not add_waiter(details_of(entry), waiter):
+        return None
+    return int(server._saved.writer.clock.unix_ms() - JobRecord.of(entry).started_ms)
+
+
+def _wake(server: Any, job_id: str) -> None:
+    jobs = server._saved.feature(ServerJobs)
+    if (attempt := jobs.attempts.get(job_id)) is not None:
+        attempt.on_wake_up()
+    elif job_id in jobs.table and JobRecord.of(jobs.table[job_id]).status == "suspended":
+        jobs.resume_soon(job_id, jobs.table[job_id])
+        jobs.on_change()
+
+
 def _named(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
     function.__name__ = function.__qualname__ = name
     return function
@@ -116,6 +134,8 @@ OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     CallMethod(_named(CANCEL, _cancel)),
     CallMethod(_named(LIST, _list), read_only=True),
     CallMethod(_named(WAIT, _wait), read_only=True),
+    CallMethod(_named(WATCH, _watch)),
+    CallMethod(_named(WAKE, _wake)),
 )
 REPAIR_METHOD, END_METHOD = CallMethod(_named(REPAIR, _repair), raises=REFUSED), CallMethod(_named(TELL_END, _ended))
 

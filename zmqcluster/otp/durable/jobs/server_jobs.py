@@ -44,6 +44,7 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     row_range,
     step_name,
 )
+from zmqcluster.otp.durable.jobs.waiters import wake_waiters
 from zmqcluster.otp.durable.retry_rules import backoff_ms, spread_backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.overload import report_overload
@@ -82,7 +83,7 @@ def check_store(state: SavedState) -> None:
 class ServerJobs(Feature):
     """The feature of a server that has or had a job."""
 
-    __slots__ = ("_attempts", "_entries", "_is_new", "_node_jobs", "_state", "outcomes")
+    __slots__ = ("_attempts", "_entries", "_is_moving", "_is_new", "_node_jobs", "_state", "outcomes")
 
     def __init__(self, state: SavedState) -> None:
         self._state = state
@@ -90,6 +91,7 @@ class ServerJobs(Feature):
         self._attempts: dict[str, Attempt] = {}
         self._is_new = False  # it has loaded jobs, and has not looked at them yet
         self._entries = JobEntries(state)
+        self._is_moving = False
         self.outcomes = Outcomes(state)
 
     @property
@@ -101,6 +103,15 @@ class ServerJobs(Feature):
     @property
     def is_busy(self) -> bool:
         return bool(self._attempts)
+
+    @property
+    def attempts(self) -> dict[str, Attempt]:
+        return self._attempts
+
+    @property
+    def _is_closed(self) -> bool:
+        """Whether its jobs are left to the next instance."""
+        return self._is_moving or self._state.is_leaving or self._node_jobs.drain.is_closed(self._state.store_key.kind)
 
     @property
     def keeps_state(self) -> bool:
@@ -137,7 +148,7 @@ class ServerJobs(Feature):
         """Resume a job that has no attempt: with this commit, unless the server is ending."""
         now_ms = self._state.writer.clock.unix_ms()
         entry[STATUS], entry[WAKE_MS] = "interrupted", now_ms
-        if not self._state.is_leaving:
+        if not self._is_closed:
             self._resume(job_id, entry, now_ms)
         self._state.agenda.plan()
 
@@ -203,11 +214,11 @@ class ServerJobs(Feature):
         if self._is_new:
             return 0
         times = [entry[WAKE_MS] for job_id, entry in self.table.items() if job_id not in self._attempts]
-        return min(times) if times and min(times) < NEVER_MS and not self._state.is_leaving else None
+        return min(times) if times and min(times) < NEVER_MS and not self._is_closed else None
 
     def run_due(self, now_ms: int) -> None:
         is_new, self._is_new, agenda = self._is_new, False, self._state.agenda
-        if self._state.is_leaving:
+        if self._is_closed:
             return
         self._adopt_orphans()
         idle, has_rival = [each for each in self.table.items() if each[0] not in self._attempts], agenda.has_rival
@@ -266,6 +277,7 @@ class ServerJobs(Feature):
         state = self._state
         writes = state.pending_rows().writes()
         attempt = self._attempts[job_id] = Attempt(state, self._node_jobs, function, job_id, number, origin)
+        attempt.is_draining = self._is_moving
         writes.callbacks.append(partial(self._node_jobs.on_committed, attempt))
 
     def _lost(self, job_id: str, entry: Entry, now_ms: int, is_counted: bool) -> Pause:
@@ -296,6 +308,8 @@ class ServerJobs(Feature):
         state = self._state
         entry, writes = state.extra_fields[JOBS][job_id], state.pending_rows().writes()
         state.put(JOBS, job_id, None)
+        if len(entry) > DETAILS:
+            wake_waiters(writes, entry[DETAILS])
         if isinstance(ending, Failure):
             outcome = Outcome(entry[NAME], "failed", ending[:2])
             failed = FailedJob(JobRecord.of(entry), state.writer.clock.unix_ms(), *ending)
@@ -329,6 +343,14 @@ class ServerJobs(Feature):
         self._entries.on_change(self._state)
 
     # --- the end of the server
+
+    def set_moving(self, is_moving: bool) -> None:
+        """Drain the attempts before a voluntary move, or let the jobs continue here. Any process may call this."""
+        if is_moving != self._is_moving:
+            self._is_moving = is_moving
+            for attempt in reversed(self._attempts.values()) if is_moving else ():
+                attempt.drain()
+            self._state.agenda.plan()
 
     def on_shutdown(self, reason: Any) -> None:
         """Stop the attempts before the last commit. The next instance resumes their jobs without a pause."""

@@ -49,6 +49,7 @@ __all__ = [
     "SLEEP",
     "VALUE_BYTES_MAX",
     "WAIT",
+    "WAITERS",
     "FailedJob",
     "JobRecord",
     "Outcome",
@@ -82,6 +83,7 @@ RETRYING = "retrying"  # [the step that has failed last, *its Tries]
 HELD_AT = "held_at"  # its highest number when it was held, until it makes progress
 ACCEPTED = "accepted"  # up to this number, steps need not fit the code
 REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated it on purpose}
+WAITERS = "waiters"  # [[kind, key, id]] of the jobs that wait for its result: see waiters.py
 ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a retry
 
 Status = Literal["running", "sleeping", "suspended", "interrupted", "waiting"]
