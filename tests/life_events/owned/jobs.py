@@ -15,7 +15,7 @@ class Jobs(Row):
     promises = {
         Fate.UNHARMED | Fate.STOPPED | Fate.IMPORTED | Fate.LOST: Outcome(BOTH, 1, BOTH),
         Fate.STOPPED_IN_COMMIT | Fate.LOST_IN_COMMIT: Outcome(BOTH, 1, BOTH),
-        Fate.MOVED_IN_HANDLER | Fate.STOPPED_IN_HANDLER: Outcome(BOTH, 2, BOTH),
+        Fate.MOVED_IN_HANDLER | Fate.STOPPED_IN_HANDLER: Outcome(BOTH, 1, BOTH),
         Fate.LOST_IN_HANDLER | Fate.RESTORED: Outcome(BOTH, 2, BOTH),
         Fate.DOUBLED | Fate.DOUBLED_IN_HANDLER: Outcome(BOTH, Between(1, 3), BOTH),
         Fate.CONTESTED: Outcome(BOTH, Between(1, 12), BOTH),
