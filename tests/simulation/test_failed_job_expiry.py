@@ -157,4 +157,4 @@ def test_none_keeps_them_and_another_type_is_refused(site: Site, monkeypatch: py
     site.run_s(KEEP_S + LATE_S)
     assert kept(site) == (1, 2)
     with pytest.raises(zc.ConfigError, match="keep_failed_jobs_s"):
-        type("Wrong", (zc.GenServer,), {"keep_failed_jobs_s": "30d"}, durable="expiry.wrong payouts")
+        type("Wrong", (Payout,), {"keep_failed_jobs_s": "30d"}, durable="expiry.wrong payouts")

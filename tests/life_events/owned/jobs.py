@@ -27,22 +27,24 @@ class Jobs(Row):
     }
 
     def define(self, release: Release) -> type[zc.GenServer]:
-        life, run_first, run_second = self.life, self.run_first, self.run_second
+        life, row = self.life, self
 
         class Worker(life.Owner, durable=self.kind):
             items: list[str] = []
 
             @zc.call
             def plan(self) -> str:
-                return self.add_both.start(life.left_s)
+                job_id = self.add_both.start(life.left_s)
+                row.on_start(job_id)
+                return job_id
 
             if release is Release.CURRENT:
 
                 @zc.job
                 async def add_both(worker, delay_s: float) -> str:
-                    await zc.step("first", run_first, worker)
-                    await zc.sleep("until due", delay_s)
-                    await zc.step("second", run_second, retries=3)
+                    await zc.step("first", row.run_first, worker)
+                    await row.until_due(delay_s)
+                    await zc.step("second", row.run_second, retries=3)
                     return await zc.step("save", worker.add, "second")
 
             if release is Release.CHANGED:
@@ -60,6 +62,12 @@ class Jobs(Row):
                 return self.items
 
         return Worker
+
+    def on_start(self, job_id: str) -> None:
+        """Called in the handler that starts the job."""
+
+    async def until_due(self, delay_s: float) -> None:
+        await zc.sleep("until due", delay_s)
 
     async def run_first(self, worker) -> None:
         self.seen.append(await worker.add("first"))

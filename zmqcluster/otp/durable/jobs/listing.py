@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Sequence
-from dataclasses import dataclass, replace
-from typing import Any, Literal
+from dataclasses import replace
+from typing import Any
 
-from zmqcluster.core import message
+from zmqcluster.otp.durable.jobs.job_info import JobInfo, StepInfo
 from zmqcluster.otp.durable.jobs.signals import Signals
 from zmqcluster.otp.durable.jobs.stored_format import (
     ERRORS,
@@ -41,52 +41,6 @@ __all__ = [
     "status_of",
     "with_steps",
 ]
-
-
-@message(tag="durable.step")
-@dataclass(frozen=True, slots=True)
-class StepInfo:
-    """A step that is "done", "failed", "cancelled", a "sleep" or a "wait", saved at the Unix time ``at_ms``."""
-
-    name: str
-    status: str
-    at_ms: int
-    size_bytes: int
-
-
-@message(tag="durable.job")
-@dataclass(frozen=True, slots=True)
-class JobInfo:
-    """A job. Times are Unix times in ms.
-
-    Attributes:
-        name: that of its method.
-        status: "running"; "sleeping" in ``zc.sleep``; "suspended" in ``zc.wait``; "retrying" a step; "interrupted" by a
-            loss or a shutdown; "waiting" for a release that can run it, and ``problem`` says why; "failed"; or,
-            for ``handle_job_ended``, "cancelled".
-        wake_ms: when its next attempt or try is due; None while it runs, and without such a time.
-        signals: the names for which it waits.
-        step: the one that is retried or has failed the job, which has failed ``tries`` times.
-        error_type, error: the class and the text of the last exception of that step, or of the job.
-        earlier_errors: the time, the class and the text of its failures before a ``retry``.
-        steps: the finished ones, only in a listing that is read from the store.
-    """
-
-    id: str
-    name: str
-    status: Status | Literal["retrying", "failed", "cancelled"]
-    attempt: int
-    started_ms: int
-    wake_ms: int | None = None
-    problem: str = ""
-    steps: tuple[StepInfo, ...] = ()
-    signals: tuple[str, ...] = ()
-    step: str = ""
-    tries: int = 0
-    error_type: str = ""
-    error: str = ""
-    failed_ms: int | None = None
-    earlier_errors: tuple[tuple[int, str, str], ...] = ()
 
 
 def status_of(saved: Status, wake_ms: int, details: dict[str, Any] | None) -> tuple[Any, Sequence[str]]:

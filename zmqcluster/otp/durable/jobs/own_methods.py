@@ -137,7 +137,8 @@ OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     CallMethod(_named(WATCH, _watch)),
     CallMethod(_named(WAKE, _wake)),
 )
-REPAIR_METHOD, END_METHOD = CallMethod(_named(REPAIR, _repair), raises=REFUSED), CallMethod(_named(TELL_END, _ended))
+REPAIR_METHOD: CallMethod[..., Any] = CallMethod(_named(REPAIR, _repair), raises=REFUSED)
+END_METHOD: CallMethod[..., Any] = CallMethod(_named(TELL_END, _ended))
 
 
 def add_durable_methods(cls: type[Any]) -> None:
