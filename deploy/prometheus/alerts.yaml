@@ -84,6 +84,18 @@ groups:
         annotations:
           summary: "{{ $labels.supervisor }} on {{ $labels.instance }} restarted children {{ $value }} times in 10 minutes"
           runbook_url: docs/reference/metrics.md#zmqclusterchildrenrestart
+      - alert: ZmqclusterJobsNeedRepair
+        expr: max by (job, kind, status) (max_over_time(zmqcluster_jobs{status=~"failed|held"}[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.kind }} has {{ $value }} {{ $labels.status }} jobs"
+          runbook_url: docs/reference/metrics.md#zmqclusterjobsneedrepair
+      - alert: ZmqclusterMailParked
+        expr: max by (job, kind) (max_over_time(zmqcluster_parked_letters[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.kind }} has {{ $value }} parked messages"
+          runbook_url: docs/reference/metrics.md#zmqclustermailparked
       - alert: ZmqclusterRegistryBehind
         expr: zmqcluster_registry_missing_changes > 0
         for: 2m

@@ -158,7 +158,7 @@ class JobRepairs:
 
     def _report(self, repair: Repair, outcome: str, problem: str = "") -> None:
         self._counts[outcome] += 1
-        problem = problem.replace("with from_step", "with --from-step").replace("with force", "with --force")
+        problem = problem.replace(" from_step", " --from-step").replace("with force", "with --force")
         (kind, key), command, job_id, _ = repair
         if self._options.json:
             about = {"kind": kind, "key": key, "id": job_id}

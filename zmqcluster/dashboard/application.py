@@ -4,6 +4,7 @@
     GET node?name=...   the supervision trees and the longest queues of a node
     GET find?text=...   where children of cluster supervisors run, and sleeping workers with this key
     GET worker?kind=...&key=...     one worker
+    GET jobs            the first failed, held, retrying and suspended jobs of each kind, and its parked mail
 
 All endpoints are read-only.
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
 from dataclasses import asdict
@@ -69,7 +71,10 @@ def dashboard_app(targets: Sequence[str] | None = None) -> Starlette:
         kind, key = (request.query_params.get(name, "") for name in ("kind", "key"))
         return await _answer(worker_page(await watch().reachable_members(), kind, key))
 
-    routes = {"/live": live, "/node": show_node, "/find": find, "/worker": show_worker}
+    async def show_jobs(_: Request) -> Response:
+        return await _answer(_jobs(watch()))
+
+    routes = {"/live": live, "/node": show_node, "/find": find, "/worker": show_worker, "/jobs": show_jobs}
     return page_app(PAGE, [Route(path, endpoint) for path, endpoint in routes.items()])
 
 
@@ -90,6 +95,13 @@ async def _answer(asked: Any) -> Response:
         return JSONResponse(await asked)
     except ClusterError as error:
         return JSONResponse({"problem": str(error)}, 503)
+
+
+async def _jobs(watch: Watch) -> dict[str, Any]:
+    kinds = await watch.open_work.ask("work lists", STORE_S_MAX) if await watch.reachable_members() else []
+    if not kinds:
+        return {"problem": "No node that answers runs durable servers."}
+    return {"kinds": kinds, "clock_ms": time.time_ns() // 1_000_000}
 
 
 async def _details(watch: Watch, name: str) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from zmqcluster.dashboard.call_history import CallHistory
 from zmqcluster.dashboard.kind_history import KindHistory
 from zmqcluster.dashboard.merged_events import MergedEvents, join_nodes, out_of_reach
 from zmqcluster.dashboard.sentences import sentences
-from zmqcluster.dashboard.view import EventRow, NodeRow, QueueRow, StoreRow, View
+from zmqcluster.dashboard.view import EventRow, NodeRow, QueueRow, StoreRow, View, WorkRow
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.inspect import NodeReport, ProcessInfo
 from zmqcluster.monitoring.recent_events import OVERLOAD_GAP_MS
@@ -67,6 +67,7 @@ class ClusterHistory:
         self._nodes: dict[str, _Node] = {}
         self._queues: dict[Pid, deque[int]] = {}
         self._calls = CallHistory()
+        self.work: list[WorkRow] = []  # of the last poll
         self._kinds = KindHistory()
         self._events = MergedEvents()
         self._unconnected: set[str] = set()  # nodes that only others see
@@ -122,7 +123,7 @@ class ClusterHistory:
             for each in self._events.overloads_since(self._clock_ms - OVERLOAD_GAP_MS)
         ]
         stores, kinds = self._store_rows(), self._kinds.rows(lambda name: self._short.get(name, name))
-        said = sentences(nodes, edges, queues, calls, crashes, overloads, self._clock_ms, stores, kinds)
+        said = sentences(nodes, edges, queues, calls, crashes, overloads, self._clock_ms, stores, kinds, self.work)
         reported = [out_of_reach(each) if self._has_survived(each) else each for each in newest]
         events = [replace(each, about=self._shorten(each.about), text=self._shorten(each.text)) for each in reported]
         return View(
@@ -136,6 +137,7 @@ class ClusterHistory:
             self._cluster,
             stores,
             kinds,
+            self.work,
         )
 
     # --- reports

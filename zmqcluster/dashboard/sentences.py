@@ -6,7 +6,17 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 
-from zmqcluster.dashboard.view import NAMES_MAX, CallRow, EventRow, KindRow, NodeRow, QueueRow, Sentence, StoreRow
+from zmqcluster.dashboard.view import (
+    NAMES_MAX,
+    CallRow,
+    EventRow,
+    KindRow,
+    NodeRow,
+    QueueRow,
+    Sentence,
+    StoreRow,
+    WorkRow,
+)
 from zmqcluster.monitoring.text_table import listed
 from zmqcluster.monitoring.worker_counts import shards_setting
 from zmqcluster.runtime.overload import REASONS, describe_overload
@@ -27,6 +37,13 @@ STATES = {
     "silent": "frozen, busy, or without an inspector.",
     "unreachable": "the dashboard cannot connect, but other nodes can.",
 }
+TRIES_MIN = 3  # of a step; single retries are normal
+OPEN_WORK = {
+    "failed": ("One job has failed", "jobs have failed"),
+    "held": ("One job is held", "jobs are held"),
+    "parked": ("One message is parked", "messages are parked"),
+    "retrying": ("One job is retrying a step", "jobs are retrying a step"),
+}
 COUNT = re.compile(r"had ([\d,]+) ")  # in the event of an overload
 MOMENTARY = ("stalled", "suspect")  # states that a busy machine often has for a fraction of a second
 
@@ -41,6 +58,7 @@ def sentences(
     clock_ms: int,
     stores: Sequence[StoreRow] = (),
     kinds: Sequence[KindRow] = (),
+    work: Sequence[WorkRow] = (),
 ) -> list[Sentence]:
     """Return the summary at the top of the page.
 
@@ -61,11 +79,13 @@ def sentences(
         *_of_nodes(nodes),
         *_of_cuts(nodes, edges),
         *_of_stores(stores),
+        *_of_work(work),
         *_of_kinds(kinds),
         *_of_overloads(overloads, clock_ms),
         *_of_calls(calls),
         *_of_crashes(crashes),
         *_of_queues(queues),
+        *_of_unknown_work(work),
     ]
     if not found:
         return [Sentence("good", "All is well:", _census(nodes))]
@@ -163,6 +183,21 @@ def _of_stores(stores: Sequence[StoreRow]) -> Iterator[Sentence]:
     elif slow := {each.node: each.median_s for each in stores if each.median_s and each.median_s > SLOW_COMMIT_S}:
         more = f"a commit takes {max(slow.values()):.1f} s on {listed([*slow], NAMES_MAX)}."
         yield Sentence("look", "The store is slow:", more)
+
+
+def _of_work(work: Sequence[WorkRow]) -> Iterator[Sentence]:
+    for status, (one, many) in OPEN_WORK.items():
+        rows = [each for each in work if each.counts.get(status) and (status != "retrying" or each.tries >= TRIES_MIN)]
+        if count := sum(each.counts[status] for each in rows):
+            what = one if count == 1 else f"{count:,} {many}"
+            kinds = listed([_brief(each.kind) for each in rows], NAMES_MAX)
+            yield Sentence("look" if status == "retrying" else "bad", what, f"in {kinds}.", "#jobs")
+
+
+def _of_unknown_work(work: Sequence[WorkRow]) -> Iterator[Sentence]:
+    if rows := [each for each in work if each.problem]:
+        kinds = listed([_brief(each.kind) for each in rows], NAMES_MAX)
+        yield Sentence("look", f"The jobs and mail of {kinds} are unknown:", f"{rows[0].problem}.")
 
 
 def _of_kinds(kinds: Sequence[KindRow]) -> Iterator[Sentence]:

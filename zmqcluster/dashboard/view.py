@@ -7,7 +7,9 @@ from dataclasses import dataclass, field
 from zmqcluster.monitoring.recent_events import Level
 from zmqcluster.web.edge import Edge
 
-__all__ = ["NAMES_MAX", "CallRow", "EventRow", "KindRow", "NodeRow", "QueueRow", "Sentence", "StoreRow", "View"]
+__all__ = [
+    "NAMES_MAX", "CallRow", "EventRow", "KindRow", "NodeRow", "QueueRow", "Sentence", "StoreRow", "View", "WorkRow",
+]
 
 NAMES_MAX = 4  # a longer list of names is abbreviated
 
@@ -19,6 +21,7 @@ class Sentence:
     level: Level
     what: str
     more: str
+    link: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +117,16 @@ class KindRow:
     evicted_per_s: float
 
 
+@dataclass(frozen=True, slots=True)
+class WorkRow:
+    """The jobs of a kind by status, and its "parked" mail. With a ``problem`` the counts are missing or old."""
+
+    kind: str
+    counts: dict[str, int]
+    tries: int  # of a step that is being retried
+    problem: str
+
+
 @dataclass(slots=True)
 class EventRow:
     """An event that the nodes ``by`` reported; ``times`` counts its repetitions."""
@@ -142,3 +155,4 @@ class View:
     cluster: str = ""
     stores: list[StoreRow] = field(default_factory=list)
     kinds: list[KindRow] = field(default_factory=list)
+    work: list[WorkRow] = field(default_factory=list)

@@ -15,6 +15,7 @@ from collections.abc import AsyncGenerator, Sequence
 from typing import Any
 
 from zmqcluster.dashboard.cluster_history import ClusterHistory
+from zmqcluster.dashboard.open_work import OpenWork
 from zmqcluster.dashboard.view import View
 from zmqcluster.errors import ClusterError
 from zmqcluster.monitoring import inspect
@@ -45,6 +46,7 @@ class Watch:
     def __init__(self, node: Node, targets: Sequence[str] | None = None) -> None:
         self.node = node
         self.targets = targets
+        self.open_work = OpenWork()
         self._own = [str(node.name)] if targets is None else []
         self._history = ClusterHistory(self.node.cluster)
         self._view: View | None = None
@@ -121,6 +123,8 @@ class Watch:
         self._history.add_stores(dict(zip(names, stores, strict=True)))
         states = {name: self.node.state(name) for name in names}
         self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states)
+        self.open_work.add(dict(zip(names, stores, strict=True)))
+        self._history.work = await self.open_work.rows(ANSWER_S_MAX)
 
     async def _connect_to_others(self) -> None:
         """Connect to the nodes that the others see and this one does not, as a hidden node has to.

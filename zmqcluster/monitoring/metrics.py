@@ -1,7 +1,8 @@
 """Metrics of a node: the catalogue, and how each is read.
 
 All counters exist anyway, so a metric costs nothing until it is read. Any thread may read, also while the event loop is
-blocked: a reader copies each collection in one step, and calls no process.
+blocked: a reader copies each collection in one step, and calls no process. What is counted in the store is the result
+of the last survey, and reading it asks for the next one: see open_work/surveys.py.
 
 Rule: labels have a low cardinality. Calls are counted for ``CALL_METHODS_MAX`` methods at most. Peers after the
 first ``PEERS_MAX`` are summed as ``other``. Names that users choose are labels only where a program has few:
@@ -27,6 +28,8 @@ from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPER
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.waker import WAKERS, Waker
 from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, STATE_WRITER, THREAD_POOL, PeerConnection
+from zmqcluster.monitoring.open_work.survey import COUNTED
+from zmqcluster.monitoring.open_work.surveys import surveys_of
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.durable.indexes.catalog import Catalog
@@ -263,6 +266,21 @@ def _queued_jobs(node: Node) -> Iterable[Sample]:
     return [] if jobs is None else [Sample((), len(jobs.queued))]
 
 
+def _stored_counts(node: Node) -> Iterator[tuple[str, dict[str, int]]]:
+    for kind, surveys in surveys_of(node.scheduler).items():
+        surveys.refresh_soon()
+        if (survey := surveys.last) is not None:
+            yield kind, survey.counts
+
+
+def _stored_jobs(node: Node) -> Iterable[Sample]:
+    return [Sample((kind, status), counts[status]) for kind, counts in _stored_counts(node) for status in COUNTED]
+
+
+def _parked_letters(node: Node) -> Iterable[Sample]:
+    return [Sample((kind,), counts["parked"]) for kind, counts in _stored_counts(node)]
+
+
 def _job_events(node: Node) -> Iterable[Sample]:
     jobs = node.scheduler.node_local.get(NODE_JOBS)
     return [] if jobs is None else [Sample(labels, count) for labels, count in sorted(dict(jobs.events).items())]
@@ -433,6 +451,20 @@ METRICS: tuple[Metric, ...] = (
         ("kind",),
         "States that this node has deleted because of forget_after_s.",
         _expired_workers,
+    ),
+    Metric(
+        "zmqcluster_parked_letters",
+        "gauge",
+        ("kind",),
+        "Parked messages in the store. All nodes report the same: take the max.",
+        _parked_letters,
+    ),
+    Metric(
+        "zmqcluster_jobs",
+        "gauge",
+        ("kind", "status"),
+        "Jobs in the store that are failed, held, retrying or suspended. All nodes report the same: take the max.",
+        _stored_jobs,
     ),
     Metric("zmqcluster_jobs_running", "gauge", ("kind",), "Jobs that run on this node.", _running_jobs),
     Metric("zmqcluster_jobs_queued", "gauge", (), "Jobs that wait for a place on this node.", _queued_jobs),

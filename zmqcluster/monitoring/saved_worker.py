@@ -15,12 +15,14 @@ from typing import Any, TypeVar
 
 from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError
+from zmqcluster.monitoring.open_work.repair_commands import job_commands, letter_commands
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.native.codec import split_parts
 from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
-from zmqcluster.otp.durable.jobs.listing import JobInfo, job_rows, jobs_in, records_in
-from zmqcluster.otp.durable.jobs.stored_format import JobRecord, StepRecord
+from zmqcluster.otp.durable.job_search.saved_job import ALL_IDS
+from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of_failed, job_rows, jobs_in, records_in
+from zmqcluster.otp.durable.jobs.stored_format import FAILED, FailedJob, JobRecord, StepRecord, step_name
 from zmqcluster.otp.durable.letters.body import body_of
 from zmqcluster.otp.durable.letters.descriptions import describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE
@@ -33,7 +35,7 @@ from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter, RowStore, Stage
 from zmqcluster.stores.store import Key, Saved
 
-__all__ = ["load_saved", "saved_worker"]
+__all__ = ["load_saved", "saved_worker", "shown_job", "shown_letter"]
 
 T = TypeVar("T")
 Fields = dict[str, Any]
@@ -61,7 +63,7 @@ async def saved_worker(key: Key, values: ShownValues) -> Fields:
     entries = {} if saved.state is None else noted_entries(saved.state)
     own: Fields = {
         name: decode_or_keep(entries[name])
-        for name in (LIFE, ROWS, ALARMS, REPEATS, *RETRIES.values())
+        for name in (LIFE, ROWS, FAILED, ALARMS, REPEATS, *RETRIES.values())
         if name in entries
     }
     alarms = _alarms(own, entries.get(TIMEOUTS))
@@ -83,9 +85,10 @@ async def saved_worker(key: Key, values: ShownValues) -> Fields:
         found["collections"] = [await _collection(reader, *each, values) for each in heads_of(own).items()]
         jobs, records = jobs_in(saved.state), records_in(saved.state)
         found["jobs"] = [await _job(reader, job, records[job.id], values) for job in jobs[:JOBS_SHOWN]]
-        found["jobs_count"] = len(jobs)
+        found["failed_jobs"] = await _failed_jobs(reader, values) if FAILED in own else []
+        found["jobs_count"] = len(records) + sum(own.get(FAILED, {}).values())
         letters = await _query(lambda: _first_letters(store, key))
-        found["mail"] = [await _letter(letter, values) for letter in letters[:LISTED_MAX]]
+        found["mail"] = [await shown_letter(letter, values) for letter in letters[:LISTED_MAX]]
         found["has_more_mail"] = len(letters) > LISTED_MAX
     return found
 
@@ -136,6 +139,26 @@ async def _collection(reader: RowReader, name: str, head: Head, values: ShownVal
     return {"name": name, "type": "Log" if is_log else "Table", "count": count, "start": head.start, "rows": rows}
 
 
+async def _failed_jobs(reader: RowReader, values: ShownValues) -> list[Fields]:
+    rows = (await reader.page(FAILED, *ALL_IDS, JOBS_SHOWN)).items
+    failed = {job_id.decode(): FailedJob.of(row) for job_id, row in rows}
+    return [await _job(reader, info_of_failed(job_id, job), job.record, values) for job_id, job in failed.items()]
+
+
+def shown_job(key: Key, job: JobInfo, values: ShownValues) -> Fields:
+    """Return a job without its arguments and steps."""
+    plain = ("id", "name", "status", "attempt", "started_ms", "wake_ms", "failed_ms", "tries")
+    has_text = job.error and not values.hidden_by
+    return {
+        **{name: getattr(job, name) for name in plain},
+        "step": sendable(job.step),
+        "signals": list(job.signals[:LISTED_MAX]),
+        "problem": values.error(job.problem),
+        "error": values.error(f"{job.error_type}: {job.error}") if has_text else sendable(job.error_type),
+        "commands": job_commands(key, job),
+    }
+
+
 async def _job(reader: RowReader, job: JobInfo, record: JobRecord, values: ShownValues) -> Fields:
     """Return a job with its last steps. Their rows are ordered by name, so all are read."""
     arguments, steps_count = None, 0
@@ -144,22 +167,24 @@ async def _job(reader: RowReader, job: JobInfo, record: JobRecord, values: Shown
         if not name:
             arguments = values.arguments(job.name, row)
             continue
-        step, steps_count = StepRecord.of(row), steps_count + 1
+        if (step := StepRecord.of(row)).status == "tries":  # the job itself has the last one
+            continue
+        steps_count += 1
         (heapq.heappush if len(last) < LISTED_MAX else heapq.heappushpop)(last, (step.number, name, step))
     return {
-        **{name: getattr(job, name) for name in ("id", "name", "status", "attempt", "started_ms", "wake_ms")},
+        **shown_job(reader.key, job, values),
         "arguments": arguments,
-        "problem": values.error(job.problem),
-        "steps": [await _step(name, step, values) for _, name, step in sorted(last)],
+        "steps": [await _step(step_name(name, step), step, values) for _, name, step in sorted(last)],
         "steps_count": steps_count,
     }
 
 
 async def _step(name: str, step: StepRecord, values: ShownValues) -> Fields:
     await asyncio.sleep(0)
-    shown = values.value(step.value, name) if step.status == "done" else None
+    names = (name, name.rpartition(" (wait ")[0])  # a signal may have the name of a secret
+    shown = values.value(step.value, *names) if step.status in ("done", "signal") else None
     if step.status == "failed":
-        error: Any = decode(step.value)  # see otp/durable/jobs/saved_errors.py
+        error: Any = decode(step.value)  # see otp/durable/jobs/saved_errors/
         shown = values.error(f"{re.split(r'[.:]', error[0][0])[-1]}: {error[1]}")
     return {
         "name": sendable(name),
@@ -179,7 +204,7 @@ async def _first_letters(store: RowStore, key: Key) -> list[Letter]:
     return found
 
 
-async def _letter(letter: Letter, values: ShownValues) -> Fields:
+async def shown_letter(letter: Letter, values: ShownValues) -> Fields:
     await asyncio.sleep(0)
     found, sender, arguments = describe(letter), letter.sender, None
     with suppress(DecodeError):  # its problem says so
@@ -198,4 +223,5 @@ async def _letter(letter: Letter, values: ShownValues) -> Fields:
         "attempts": found.attempts,
         "retry_ms": found.retry_ms,
         "problem": values.error(found.problem),
+        "commands": letter_commands(letter.to, short_id(letter)) if found.status == "parked" else [],
     }

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from tests.support.accounts import KIND, LATER_S, accounts, balances, run_accounts
 from tests.support.layouts import both_layouts
 from tests.support.postgres_server import new_database
 from tests.unit.commands.stored_business import Terminal
+from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Change, Key
 
@@ -96,3 +99,17 @@ def test_forget_with_mail_returns_or_deletes_each_letter(terminal: Terminal, sor
     assert run_accounts(terminal.stores["copy"], balances) == {"ada": 100}
     assert forget("ada") == "0 message(s) returned to their senders, 3 deleted"  # a return does not return again
     assert terminal.export(store) == []
+
+
+@pytest.mark.parametrize("sort", ["sqlite", "postgresql"])
+def test_sql_stores_count_only_the_parked_letters(terminal: Terminal, sort: str) -> None:
+    async def count() -> list[object]:
+        store = open_store(name)
+        try:
+            return [await store.count_parked(kind, 1) for kind in (KIND, "other")]
+        finally:
+            await store.close()
+
+    name = new_database() if sort == "postgresql" else "new.db"
+    assert terminal.run("mail", KIND, "--park", "all") == terminal.load(terminal.export(), name) == 0
+    assert asyncio.run(count()) == [(2, ["bob"]), (0, [])]

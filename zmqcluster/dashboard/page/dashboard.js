@@ -3,6 +3,7 @@
 import { byId, element } from "./shared/element.js"
 import { Picture } from "./shared/picture.js"
 import { showFound, showNode } from "./details.js"
+import { showJobs } from "./jobs.js"
 import { labelLink, setKinds } from "./links.js"
 import { shardsText, table, trend } from "./table.js"
 import { showWorker } from "./worker.js"
@@ -13,6 +14,7 @@ const NAMED_MAX = 4 // nodes named as reporters of an event
 const TEXT_MAX = 200 // characters of a collapsed event
 const LATE_MS = 5000 // without a View for this long, the server counts as unreachable
 const OF_WORKERS = ["gen_server.terminated", "job.failed"] // events that may be about a worker
+const WORK = { failed: "bad", held: "bad", retrying: "look", suspended: null, parked: "bad" }
 const URGENCY = { down: 0, up: 2 } // other states are between them
 
 const picture = new Picture(byId("picture"), { onNode: name => showNode(nameOf.get(name) ?? name) })
@@ -56,11 +58,12 @@ function show(view) {
   for (const each of document.querySelectorAll(".cluster")) each.textContent = `Cluster ${view.cluster}`
   nameOf.clear()
   for (const node of view.nodes) nameOf.set(node.name, node.full_name)
-  byId("sentences").replaceChildren(...view.sentences.map(({ level, what, more }) =>
-    element("li", { class: level }, element("span", {}, element("b", {}, what), ` ${more}`))))
+  byId("sentences").replaceChildren(...view.sentences.map(({ level, what, more, link }) =>
+    element("li", { class: level }, element("span", {}, element("b", {}, what), ` ${more}`, link && " ", link && element("a", { href: link, "data-key": what }, "Show them")))))
   showPicture(view)
   showNodes(view.nodes, view.kinds)
   showKinds(view.kinds)
+  showWork(view.work)
   showQueues(view.queues)
   showCalls(view.calls)
   showStores(view.stores)
@@ -98,6 +101,13 @@ function showKinds(kinds) {
     kind.kind, shardsCell(kind), sum(Object.values(kind.awake)), range(Object.values(kind.awake)),
     ...(!hasLimit ? [] : kind.max_awake.length ? [range(kind.max_awake), rate(kind.evicted_per_s)] : ["–", "–"]),
   ]), "")
+}
+
+function showWork(work) {
+  byId("work").hidden = !work.length
+  table(byId("work-counts"), ["kind", ...Object.keys(WORK).map(status => `${WORK[status] ? "#" : "-"}${status}`)],
+    work.filter(each => each.problem || Object.values(each.counts).some(Boolean)).map(({ kind, counts }) => [kind, ...Object.entries(WORK).map(([status, level]) =>
+      element("span", { class: counts[status] ? level : null }, counts[status]?.toLocaleString("en") ?? "?"))]), "No job or mail needs a repair.")
 }
 
 // The numbers in force, and those that wait for the end of a deploy.
@@ -162,7 +172,11 @@ document.addEventListener("visibilitychange", () => {
   follow()
 })
 addEventListener("hashchange", showWorker)
+addEventListener("hashchange", showJobs)
+addEventListener("hashchange", () => getSelection().removeAllRanges()) // a copied command would pause the drawing
+byId("reload-work").addEventListener("click", showJobs)
 byId("refresh").addEventListener("click", showWorker)
 showWorker()
+showJobs()
 setInterval(checkLate, LATE_MS)
 follow()

@@ -2,15 +2,8 @@
 
 import { byId, element } from "./shared/element.js"
 import { ask } from "./ask.js"
-import { workerLink } from "./links.js"
+import { HIDDEN, LINE_MAX, count, duration, entries, faint, first, jobEntry, letterEntry, section, size, status, time, value } from "./parts.js"
 import { table } from "./table.js"
-
-const LINE_MAX = 240 // characters of a collapsed value
-const HIDDEN = {
-  setting: "Values and error texts are hidden. To show them, start the nodes with ZMQCLUSTER_INSPECT_VALUES=yes.",
-  format_status: "Values are hidden, because this class overrides format_status.",
-}
-const LEVELS = { parked: "bad", failed: "bad", retrying: "look", waiting: "look", interrupted: "look", running: "good", done: "good" }
 
 let asked = 0 // an answer to an earlier request is dropped
 
@@ -18,7 +11,7 @@ export async function showWorker() {
   const query = new URLSearchParams(location.hash.startsWith("#worker?") ? location.hash.slice(8) : "")
   const kind = query.get("kind"), key = query.get("key"), page = byId("worker"), number = ++asked
   page.hidden = !(kind && key)
-  byId("page").hidden = !page.hidden
+  byId("page").hidden = !page.hidden || location.hash === "#jobs"
   if (page.hidden) return
   byId("details").close()
   if (page.dataset.query !== `${query}`) byId("worker-body").replaceChildren(faint("Loading …"))
@@ -32,7 +25,7 @@ function draw(found) {
   const { saved, clock_ms } = found, when = ms => time(ms, clock_ms)
   const sections = saved.problem ? [[], []] : [
     [attributes(saved), ...(saved.hidden_by ? [] : saved.collections.map(collection))],
-    [jobs(saved, when), mail(saved, when), alarms(saved, when)],
+    [jobs([...saved.failed_jobs ?? [], ...saved.jobs], saved.jobs_count, when), mail(saved, when), alarms(saved, when)],
   ]
   return [
     element("div", { class: "lead" }, ...place(found), saved.problem && element("p", { class: "bad" }, saved.problem),
@@ -69,24 +62,15 @@ function collection(found) {
     rows.length > 0 && listing([isLog ? "position" : "key", "value"], rows.map(row => [value(row.key), value(row.value)]), "", "values"))
 }
 
-const jobs = (saved, when) => section("jobs", "Jobs", first(saved.jobs, saved.jobs_count), entries(saved.jobs.map(job => [
-  element("p", {}, status(job.status), " "),
-  value(`${job.name}(${job.arguments ?? "…"})`),
-  note(`started ${when(job.started_ms)}`, `attempt ${job.attempt}`, job.wake_ms && `resumes ${when(job.wake_ms)}`, `id\u00a0${job.id}`),
-  job.problem && element("p", { class: "bad" }, job.problem),
+const jobs = (shown, total, when) => section("jobs", "Jobs", first(shown, total), entries(shown.map(job => [
+  ...jobEntry(job, when),
   job.steps.length > 0 && element("ol", { class: "steps" },
     job.steps_count > job.steps.length && element("li", { class: "faint" }, count(job.steps_count - job.steps.length, "earlier step")),
     ...job.steps.map(step => element("li", {}, status(step.status), " ", element("code", {}, step.name), " ",
       element("small", {}, `${when(step.at_ms)}${step.status === "done" ? ` · ${size(step.size_bytes)}` : ""}`), step.value != null && value(step.value)))),
 ]), "No unfinished job."))
 
-const mail = (saved, when) => section("mail", "Mail", saved.has_more_mail ? `the first ${saved.mail.length}` : "", entries(saved.mail.map(letter => [
-  element("p", {}, status(letter.status), letter.is_undelivered ? " Undelivered: " : " "),
-  value(`${letter.method}(${letter.arguments ?? "…"})`),
-  note(letter.sender ? element("span", {}, letter.is_undelivered ? "returned by " : "from ", workerLink(letter.sender.kind, letter.sender.key, `${letter.sender.kind}/${letter.sender.key}`)) : "enqueued",
-    `due ${when(letter.due_ms)}`, letter.attempts > 0 && count(letter.attempts, "attempt"), letter.retry_ms > 0 && `retry ${when(letter.retry_ms)}`, `id\u00a0${letter.id}`),
-  letter.problem && element("p", { class: "bad" }, letter.problem),
-]), "No mail waits."), saved.mail.some(letter => letter.status === "parked") && element("p", { class: "note" }, "To deliver a parked message again: ", element("code", {}, "python -m zmqcluster mail --retry ID")))
+const mail = (saved, when) => section("mail", "Mail", saved.has_more_mail ? `the first ${saved.mail.length}` : "", entries(saved.mail.map(letter => letterEntry(letter, when)), "No mail waits."))
 
 const alarms = (saved, when) => section("alarms", "Alarms", first(saved.alarms, saved.alarms_count), entries(saved.alarms.map(alarm => [
   element("p", {}, element("code", {}, alarm.name), ` ${when(alarm.due_ms)}`, alarm.every_ms && `, then every ${duration(alarm.every_ms)}`,
@@ -96,26 +80,8 @@ const alarms = (saved, when) => section("alarms", "Alarms", first(saved.alarms, 
 const crash = (last, when) => section("crash", "Last crash", last ? `${when(last.clock_ms)} on ${last.node}` : "", !last ? faint("None that a running node remembers.")
   : element("details", {}, element("summary", { class: "bad" }, last.text.replace(/^crashed: /, "").split("\n")[0].slice(0, LINE_MAX)), element("pre", {}, last.detail || last.text)))
 
-const section = (id, title, about, ...body) => element("section", { id }, element("h2", {}, title, " ", element("small", {}, about)), ...body)
-const entries = (items, none) => items.length ? element("ul", { class: "entries" }, ...items.map(parts => element("li", {}, ...parts))) : faint(none)
-const note = (...parts) => element("p", { class: "note" }, ...parts.filter(Boolean).flatMap(part => [" · ", part]).slice(1))
-const status = text => element("span", { class: `status ${LEVELS[text] ?? "faint"}` }, text)
-const faint = text => element("p", { class: "faint" }, text)
-const first = (shown, total) => total > shown.length ? `the first ${shown.length} of ${total.toLocaleString("en")}` : ""
-const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`
-const size = bytes => bytes < 1000 ? `${bytes} B` : bytes < 1e6 ? `${(bytes / 1e3).toFixed(1)} kB` : `${(bytes / 1e6).toFixed(1)} MB`
-const time = (ms, now_ms) => Math.abs(ms - now_ms) < 1000 ? "now" : ms < now_ms ? `${duration(now_ms - ms)} ago` : `in ${duration(ms - now_ms)}`
-
-function duration(ms) {
-  const [unit, each] = [["days", 86_400_000], ["h", 3_600_000], ["min", 60_000], ["s", 1000]].find(([, each]) => ms >= 2 * each) ?? ["s", 1000]
-  return `${ms < 2000 ? ms / 1000 : Math.round(ms / each)} ${unit}`
-}
-
 function listing(heads, rows, none, kind) {
   const made = element("table", { class: kind })
   table(made, heads, rows, none)
   return made
 }
-
-const value = text => text.length <= LINE_MAX ? element("code", { class: "value" }, text)
-  : element("details", { class: "value" }, element("summary", {}, element("code", {}, `${text.slice(0, LINE_MAX)} …`)), element("code", {}, text))

@@ -13,6 +13,7 @@ from zmqcluster.stores.row_store import PAGE_BYTES_MAX
 
 __all__ = [
     "ANSWER_BYTES_MAX",
+    "COUNT_PARKED",
     "COUNT_ROWS",
     "INBOXES",
     "LETTERS",
@@ -110,6 +111,10 @@ READ_MAIL = _pages(
     )""",
     LETTER,
 )
+COUNT_PARKED = """
+SELECT coalesce(min(long_name), name), (sum(count(*)) OVER ())::bigint FROM zmqcluster_mail
+WHERE kind = $1 AND due_ms IS NULL GROUP BY name ORDER BY name LIMIT $2
+"""
 INBOXES = f"""
 SELECT coalesce(min(long_name), name), count(*) FROM (
     SELECT name, long_name FROM zmqcluster_mail WHERE kind = $1 AND due_ms <= $2 AND name >= {indexed("$3")}

@@ -319,6 +319,11 @@ class PostgresStore(PostgresIndexes, SqlStore):
                 return
             first = (page[-1][0], page[-1][1], page[-1][2] + b"\0")
 
+    async def count_parked(self, kind: str, names_max: int) -> tuple[int, list[str]]:
+        """Return the number of parked letters, and the first names that have some."""
+        rows = await self._query_on(self._backfill, row_queries.COUNT_PARKED, kind, names_max)
+        return int(rows[0][1]) if rows else 0, [row[0] for row in rows]
+
     async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
         old_values = columns_of([row_of_letter(old)], LETTER_TYPES)
         new_values = columns_of([] if new is None else [row_of_letter(new)], LETTER_TYPES)

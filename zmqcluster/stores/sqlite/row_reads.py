@@ -20,7 +20,7 @@ from zmqcluster.stores.sql_rows import PART_BYTES_MAX
 from zmqcluster.stores.sqlite.statements import read
 from zmqcluster.stores.store import Key
 
-__all__ = ["count_rows", "inboxes", "letters", "lives", "read_mail", "read_rows", "rows_of"]
+__all__ = ["count_parked", "count_rows", "inboxes", "letters", "lives", "read_mail", "read_rows", "rows_of"]
 
 Found = Sequence[Sequence[int]]  # the row id and the size of each result
 
@@ -87,6 +87,11 @@ WITH RECURSIVE found (place) AS (
     LIMIT {LISTED_COUNT})
 SELECT json_group_array(json_array(name, life)) FROM found CROSS JOIN zmqcluster_rows AS stored ON stored.rowid = place
 """  # a loose index scan: two searches for each life, however many rows it has
+PARKED = "FROM zmqcluster_mail INDEXED BY zmqcluster_mail_due WHERE kind = :kind AND due_ms IS NULL"
+COUNT_PARKED = f"""
+SELECT json_array((SELECT count(*) {PARKED}), json_group_array(name))
+FROM (SELECT DISTINCT name {PARKED} ORDER BY name LIMIT :count + 0)
+"""
 INBOXES = """
 SELECT json_group_array(json_array(name, count)) FROM (
     SELECT name, count(*) AS count FROM zmqcluster_mail INDEXED BY zmqcluster_mail_due
@@ -161,6 +166,11 @@ def letters(database: sqlite3.Connection, kind: str | None, name: str | None, la
         condition, values = "kind = ? AND name = ? AND id >= ?", start
     found = _answer(database, LIST_LETTERS.format(condition), (*values, LISTED_COUNT))
     return _load_letters(database, [_page_of(found, LISTED_COUNT)])[0]
+
+
+def count_parked(database: sqlite3.Connection, kind: str, names_max: int) -> tuple[int, list[str]]:
+    count, names = _answer(database, COUNT_PARKED, {"kind": kind, "count": names_max})
+    return count, names
 
 
 def _answer(database: sqlite3.Connection, statement: str, values: tuple[object, ...] | dict[str, object]) -> Any:

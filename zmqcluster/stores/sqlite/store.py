@@ -152,6 +152,10 @@ class SqliteStore(SqlStore):
     def letters(self, kind: str | None = None, name: str | None = None) -> AsyncIterator[Letter]:
         return self._listing(row_reads.letters, kind, name)
 
+    async def count_parked(self, kind: str, names_max: int) -> tuple[int, list[str]]:
+        """Return the number of parked letters, and the first names that have some."""
+        return await self._run(self._read, row_reads.count_parked, kind, names_max)
+
     async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
         return await self._run(self._write, row_writes.replace_letter, old, new)
 

@@ -19,7 +19,9 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.remote.exported_functions import remote
 
-__all__ = ["Declared", "Hosts", "ask_hosts", "declared_here", "hosted_classes", "leave_to_instances", "wanted_here"]
+__all__ = [
+    "HOSTED", "Declared", "Hosts", "ask_hosts", "declared_here", "hosted_classes", "leave_to_instances", "wanted_here",
+]
 
 Declared = dict[str, Definition]  # by the name of the index
 HOSTED: NodeKey[dict[str, list[Any]]] = NodeKey("durable.hosted")

@@ -14,7 +14,7 @@ from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key, Store
 
-__all__ = ["SavedJob", "jobs_of_worker"]
+__all__ = ["ALL_IDS", "SavedJob", "jobs_of_worker"]
 
 ALL_IDS = (b"", b"\x80")
 

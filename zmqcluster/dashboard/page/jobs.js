@@ -1,0 +1,48 @@
+// The jobs and the parked mail of the whole cluster, at #jobs. It is read when it is opened or refreshed.
+
+import { byId, element } from "./shared/element.js"
+import { ask } from "./ask.js"
+import { workerLink } from "./links.js"
+import { HIDDEN, commands, duration, entries, faint, jobEntry, letterEntry, section, time } from "./parts.js"
+
+const GROUPS = {
+  failed: ["Failed jobs", "A retry repeats no finished step."],
+  held: ["Held jobs", "This release cannot run them. Roll it back, or accept their saved results."],
+  parked: ["Parked mail", "It is not delivered until you retry it."],
+  retrying: ["Retrying jobs", "A step has failed, and is tried again."],
+  suspended: ["Suspended jobs", "They wait for a signal, or for another job."],
+}
+
+let asked = 0 // an answer to an earlier request is dropped
+
+export async function showJobs() {
+  const number = ++asked
+  byId("open-work").hidden = location.hash !== "#jobs"
+  if (byId("open-work").hidden) return
+  byId("work-body").replaceChildren(faint("Loading …"))
+  const found = await ask("jobs")
+  if (number === asked) byId("work-body").replaceChildren(...(found.problem ? [element("p", { class: "bad lead" }, found.problem)] : draw(found)))
+}
+
+function draw({ kinds, clock_ms }) {
+  const known = kinds.filter(each => !each.problem), when = ms => time(ms, clock_ms)
+  const groups = Object.keys(GROUPS).flatMap(status => known.filter(each => each.groups[status]).map(each => group(each, status, when)))
+  const hidden = new Set(known.filter(each => each.hidden_by && Object.keys(each.groups).length).map(each => HIDDEN[each.hidden_by]))
+  return [
+    element("div", { class: "lead" },
+      ...kinds.filter(each => each.problem).map(each => element("p", { class: "bad" }, `Unknown for ${each.kind}: ${each.problem}`)),
+      !groups.length && known.length === kinds.length && element("p", {}, "No job is failed, held, retrying or suspended, and no mail is parked."),
+      groups.length > 0 && element("p", { class: "note" }, "Run the commands with the settings of your nodes, or add --store."),
+      ...[...hidden].map(text => element("p", { class: "note" }, text))),
+    ...groups,
+    element("footer", { class: "faint" }, `Read at ${new Date(clock_ms).toLocaleTimeString()}`),
+  ]
+}
+
+function group({ kind, groups, age_s }, status, when) {
+  const { count, items, commands: forAll } = groups[status], [title, advice] = GROUPS[status], entry = status === "parked" ? letterEntry : jobEntry
+  const about = [count > items.length && `the first ${items.length} are shown`, age_s > 5 && `counted ${duration(1000 * age_s)} ago`]
+  return section(null, `${title} of ${kind}: ${count.toLocaleString("en")}`, about.filter(Boolean).join(", "),
+    element("p", { class: "note" }, advice), commands(forAll),
+    entries(items.map(each => [workerLink(kind, each.key, each.key), " ", ...entry(each, when)]), "They have just moved on."))
+}

@@ -1,0 +1,61 @@
+// What the page of a worker and the page of jobs are made of.
+
+import { element } from "./shared/element.js"
+import { workerLink } from "./links.js"
+
+export const LINE_MAX = 240 // characters of a collapsed value
+export const HIDDEN = {
+  setting: "Values and error texts are hidden. To show them, start the nodes with ZMQCLUSTER_INSPECT_VALUES=yes.",
+  format_status: "Values are hidden, because this class overrides format_status.",
+}
+const LEVELS = { parked: "bad", failed: "bad", held: "bad", retrying: "look", waiting: "look", interrupted: "look", running: "good", done: "good" }
+
+export const jobEntry = (job, when) => [
+  element("p", {}, status(job.status === "waiting" ? "held" : job.status), " "),
+  value(`${job.name}(${job.arguments ?? "…"})`),
+  note(job.step && `step “${job.step}” has failed ${count(job.tries, "time")}`, ...(job.signals ?? []).map(name => `waits for “${name}”`),
+    `started ${when(job.started_ms)}`, job.failed_ms && `failed ${when(job.failed_ms)}`, `attempt ${job.attempt}`, job.wake_ms && `resumes ${when(job.wake_ms)}`, `id\u00a0${job.id}`),
+  ...[job.problem, job.error].map(text => text && element("p", { class: "bad" }, text)),
+  repairs(job.commands),
+]
+
+export const letterEntry = (letter, when) => [
+  element("p", {}, status(letter.status), letter.is_undelivered ? " Undelivered: " : " "),
+  value(`${letter.method}(${letter.arguments ?? "…"})`),
+  note(letter.sender ? element("span", {}, letter.is_undelivered ? "returned by " : "from ", workerLink(letter.sender.kind, letter.sender.key, `${letter.sender.kind}/${letter.sender.key}`)) : "enqueued",
+    `due ${when(letter.due_ms)}`, letter.attempts > 0 && count(letter.attempts, "attempt"), letter.retry_ms > 0 && `retry ${when(letter.retry_ms)}`, `id\u00a0${letter.id}`),
+  letter.problem && element("p", { class: "bad" }, letter.problem),
+  repairs(letter.commands),
+]
+
+// A node of release 0.2 sends none.
+const repairs = list => list?.length > 0 && element("details", { class: "repairs" }, element("summary", { class: "note" }, [...new Set(list.map(([label]) => label))].join(", ")), commands(list))
+
+export const commands = list => element("div", { class: "commands" }, ...list.flatMap(([label, text]) => {
+  const code = element("code", {}, text)
+  return [element("button", { onclick: () => copy(code) }, `Copy: ${label}`), code]
+}))
+
+// navigator.clipboard would need HTTPS.
+function copy(code) {
+  getSelection().selectAllChildren(code)
+  document.execCommand("copy")
+}
+
+export const section = (id, title, about, ...body) => element("section", { id }, element("h2", {}, title, " ", element("small", {}, about)), ...body)
+export const entries = (items, none) => items.length ? element("ul", { class: "entries" }, ...items.map(parts => element("li", {}, ...parts))) : faint(none)
+const note = (...parts) => element("p", { class: "note" }, ...parts.filter(Boolean).flatMap(part => [" · ", part]).slice(1))
+export const status = text => element("span", { class: `status ${LEVELS[text] ?? "faint"}` }, text)
+export const faint = text => element("p", { class: "faint" }, text)
+export const first = (shown, total) => total > shown.length ? `the first ${shown.length} of ${total.toLocaleString("en")}` : ""
+export const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`
+export const size = bytes => bytes < 1000 ? `${bytes} B` : bytes < 1e6 ? `${(bytes / 1e3).toFixed(1)} kB` : `${(bytes / 1e6).toFixed(1)} MB`
+export const time = (ms, now_ms) => Math.abs(ms - now_ms) < 1000 ? "now" : ms < now_ms ? `${duration(now_ms - ms)} ago` : `in ${duration(ms - now_ms)}`
+
+export function duration(ms) {
+  const [unit, each] = [["days", 86_400_000], ["h", 3_600_000], ["min", 60_000], ["s", 1000]].find(([, each]) => ms >= 2 * each) ?? ["s", 1000]
+  return `${ms < 2000 ? ms / 1000 : Math.round(ms / each)} ${unit}`
+}
+
+export const value = text => text.length <= LINE_MAX ? element("code", { class: "value" }, text)
+  : element("details", { class: "value" }, element("summary", {}, element("code", {}, `${text.slice(0, LINE_MAX)} …`)), element("code", {}, text))

@@ -1,0 +1,59 @@
+"""The answers about open work that monitoring/worker_requests.py gives to a dashboard."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+from zmqcluster.core import current_scheduler
+from zmqcluster.monitoring.open_work.repair_commands import commands_for_all
+from zmqcluster.monitoring.open_work.survey import Survey, first_parked
+from zmqcluster.monitoring.open_work.surveys import surveys_of
+from zmqcluster.monitoring.saved_worker import shown_job, shown_letter
+from zmqcluster.monitoring.shown_values import ShownValues
+from zmqcluster.otp.durable.indexes.hosts import hosted_classes
+from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.current_node import node
+from zmqcluster.stores.row_store import RowStore
+from zmqcluster.stores.store import Key
+
+__all__ = ["work_counts", "work_lists"]
+
+Fields = dict[str, Any]
+COUNTS_WAIT_S, LISTS_WAIT_S = 0.3, 2.0
+
+
+async def work_counts(kind: str) -> Fields:
+    """``tries`` is the highest number among the first retrying jobs."""
+    survey, fields = await _last(kind, COUNTS_WAIT_S)
+    if survey is not None:
+        fields |= {"counts": survey.counts, "tries": max((job.tries for _, job in survey.jobs["retrying"]), default=0)}
+    return fields
+
+
+async def work_lists(kind: str) -> Fields:
+    """Return a group for each status that occurs, with its first jobs or letters."""
+    survey, fields = await _last(kind, LISTS_WAIT_S)
+    if survey is None:
+        return fields
+    values = ShownValues(hosted_classes()[kind][-1].cls, is_allowed=node().inspect_values)
+    items = {
+        status: [{"key": name, **shown_job(Key(kind, name), job, values)} for name, job in jobs]
+        for status, jobs in survey.jobs.items()
+    }
+    letters = await first_parked(cast("RowStore", current_writer().store), survey)
+    items["parked"] = [{"key": each.to.name, **await shown_letter(each, values)} for each in letters]
+    groups = {
+        status: {"count": count, "items": items[status], "commands": commands_for_all(kind, status)}
+        for status, count in survey.counts.items()
+        if count
+    }
+    return {**fields, "groups": groups, "hidden_by": values.hidden_by}
+
+
+async def _last(kind: str, wait_s: float) -> tuple[Survey | None, Fields]:
+    if (surveys := surveys_of(current_scheduler()).get(kind)) is None:
+        return None, {"problem": f"{node().name} no longer runs this kind"}
+    await surveys.refresh(wait_s)
+    if surveys.last is None:
+        return None, {"problem": surveys.problem or "they are being counted"}
+    return surveys.last, {"age_s": surveys.age_s}

@@ -1,0 +1,46 @@
+"""The commands that the dashboard offers to copy, each with its label. Every word is quoted for a POSIX shell."""
+
+from __future__ import annotations
+
+import shlex
+
+from zmqcluster.otp.durable.job_search.job_filter import shown_status
+from zmqcluster.otp.durable.jobs.listing import JobInfo
+from zmqcluster.stores.store import Key
+
+__all__ = ["commands_for_all", "job_commands", "letter_commands"]
+
+Commands = list[list[str]]
+REPAIRS = {"failed": "retry", "held": "accept"}
+SIGNALS_MAX = 5
+
+
+def job_commands(key: Key, job: JobInfo) -> Commands:
+    repair = REPAIRS.get(shown_status(job.status))
+    flags = [(repair, f"--{repair}")] if repair else []
+    flags += [("signal", f"--send={name}") for name in job.signals[:SIGNALS_MAX]]
+    flags.append(("discard" if job.status == "failed" else "cancel", "--cancel"))
+    return [[label, _command("jobs", _names(key), "--id", job.id, flag)] for label, flag in flags]
+
+
+def letter_commands(key: Key, letter_id: str) -> Commands:
+    return [[action, _command("mail", _names(key), f"--{action}", letter_id)] for action in ("retry", "drop")]
+
+
+def commands_for_all(kind: str, status: str) -> Commands:
+    listing = ["list all", _command("mail" if status == "parked" else "jobs", [kind], "--status", status)]
+    if status == "parked":
+        return [listing, ["retry all", _command("mail", [kind], "--retry", "all")]]
+    if (repair := REPAIRS.get(status)) is None:
+        return [listing]
+    return [listing, [f"{repair} all", _command("jobs", [kind], "--status", status, f"--{repair}")]]
+
+
+def _names(key: Key) -> list[str]:
+    """The id is enough if the key would pass for an option, or could control a terminal when it is pasted."""
+    return [*key] if key.name.isprintable() and not key.name.startswith("-") else [key.kind]
+
+
+def _command(command: str, names: list[str], *options: str) -> str:
+    words = [*options, "--", *names] if names[0].startswith("-") else [*names, *options]
+    return shlex.join(["python", "-m", "zmqcluster", command, *words])
