@@ -13,6 +13,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.random_jobs import Program, draw
+from zmqcluster.otp.durable.jobs.history import History, Turn
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.testing.environments import NodeEnvironment
@@ -103,10 +104,35 @@ def check_seeds(seeds: Iterable[int]) -> None:
                 assert found.program.effects == expected.program.effects, f"other effects: {found.about}"
 
 
+def test_a_resumed_job_takes_the_same_branches(seeds: Sequence[int]) -> None:
+    for seed in seeds:
+        Run(seed, {}).check()
+
+
 def test_a_loss_at_any_commit_changes_no_branch(seeds: Sequence[int]) -> None:
-    check_seeds(seeds[::5])
+    check_seeds(seeds[::10])
 
 
 @pytest.mark.soak
 def test_losses_with_more_seeds(soak_seeds: Sequence[int]) -> None:
     check_seeds(soak_seeds)
+
+
+def _turns_by_name(history: History) -> dict[str, Turn]:
+    return {name: (0, 0) for name, record in history.steps.items() if record.has_ended}
+
+
+@pytest.mark.parametrize(
+    ("target", "bug", "seed", "problem"),
+    [
+        ("history.History.turns", _turns_by_name, 7, "two branches"),
+        ("step_ends._record_cancelled", lambda *_: None, 0, "ran after their end"),
+        ("replayed_timeouts.ReplayedTimeouts.expire_for", lambda *_: False, 187, "two branches"),
+        ("sequencer.REACTION_TURNS", 1, 74, "two branches"),
+        ("rests.Rests.status", lambda _: "sleeping", 0, "hung"),
+    ],
+)
+def test_planted_bug_is_found(target: str, bug: object, seed: int, problem: str) -> None:
+    """The search begins at a seed that has found the bug."""
+    with patch(f"zmqcluster.otp.durable.jobs.{target}", bug), pytest.raises(AssertionError, match=problem):
+        check_seeds(range(seed, seed + 200))

@@ -54,7 +54,7 @@ class Steps:
         self._waits: dict[str, int] = {}  # how many there were of each signal
 
     async def step(self, name: str, call: StepFunction) -> Any:
-        step, cause = self._open(_checked(name), fingerprint(call.arguments)), None
+        step, trace = self._open(_checked(name), fingerprint(call.arguments)), None
         try:
             if step.saved is not None and (saved := await replay(self.order, step, step.saved)) is not None:
                 status, value = saved.status, saved.value
@@ -64,16 +64,17 @@ class Steps:
                     status, value = "done", encode_bounded(f"the result of the step {name!r}", result)
                 except Exception as error:
                     await check_failure(self.order, step, error)
-                    status, value, cause = "failed", encode_error(error), error
-                step.has_result = cause is None
+                    status, value, trace = "failed", encode_error(error), error.__traceback__
+                step.has_result = trace is None
                 await save_end(self.order, step, status, value)
+            if status == "failed":
+                raise _raised_by(name, decode_error(value)).with_traceback(trace)
         except asyncio.CancelledError as error:
             on_cancelled(self.order, step, error)
             raise
         finally:
+            trace = None  # it refers to this frame
             self.order.remove(step)
-        if status == "failed":
-            raise _raised_by(name, decode_error(value)) from cause
         try:
             return decode(value)
         except DecodeError as error:
