@@ -150,6 +150,13 @@ def test_a_step_that_outlasts_shutdown_s_is_no_loss(simulation, shards, caplog):
     assert simulation.at("a", lambda: node_jobs.node_jobs().events) == {("drained_senders", "resumed"): 8}
 
 
+def test_the_drain_leaves_a_part_of_the_nodes_time_for_the_last_commits(simulation, monkeypatch):
+    monkeypatch.setattr("zmqcluster.testing.simulation.SHUTDOWN_S", 5.0)
+    start(simulation, "a", None)
+    send_all(simulation, 1e6)
+    assert 4 <= stop(simulation, "a") < 4.5
+
+
 def test_queued_jobs_and_new_ones_are_left_to_the_next_node(simulation, monkeypatch):
     monkeypatch.setattr(node_jobs, "RUNNING_MAX", 3)
     start(simulation, "a", None)

@@ -22,7 +22,8 @@ class Child(zc.GenServer, durable="awaited_children"):
 
     @zc.job
     async def work(child: Child) -> str:
-        return await zc.wait("go")
+        value = await zc.wait("go")
+        return await zc.step("last", asyncio.sleep, 2, "result") if value == "slowly" else value
 
 
 class Parent(zc.GenServer, durable="waiting_parents"):
@@ -136,7 +137,7 @@ def test_a_sleep_beside_the_wait_ends_on_time(simulation):
 
 def test_a_lost_wake_up_only_delays_the_parent(simulation, monkeypatch):
     begin(simulation)
-    monkeypatch.setattr(job_wakeups, "spawn", lambda *_: None)
+    monkeypatch.setattr(job_wakeups, "IN_FLIGHT_MAX", 0)
     end_child(simulation)
     assert "result" not in EVENTS
     simulation.eventually(lambda: "result" in EVENTS, 305_000, step_ms=5_000)
@@ -154,6 +155,24 @@ def test_a_node_without_the_parents_kind_passes_the_wake_up_on(simulation):
     simulation.run_ms(5_000)
     end_child(simulation)
     assert EVENTS[:2] == ["init", "init"]
+
+
+@pytest.mark.parametrize("is_last", [True, False])
+def test_a_child_that_ends_as_its_node_stops_wakes_its_parent(simulation, monkeypatch, is_last):
+    async def wake_slowly(*waiter: str) -> None:
+        await asyncio.sleep(0.5)
+        await wake(*waiter)
+
+    wake = job_wakeups._wake
+    monkeypatch.setattr(job_wakeups, "_wake", wake_slowly)
+    begin(simulation)
+    simulation.run_on("a", lambda: children["c"].work.signal("go", "slowly"))
+    if not is_last:
+        simulation.start("b", program)
+    simulation.run_ms(1_500)
+    simulation.stop("a")
+    simulation.restart("a")
+    simulation.eventually(lambda: "result" in EVENTS, 10_000)
 
 
 def test_a_cancelled_child_wakes_its_parent(simulation):

@@ -8,8 +8,10 @@ from contextlib import suppress
 from zmqcluster.cluster.workers.call import WorkerCall
 from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.cluster.workers.waker import WAKERS
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import at_end, current_scheduler
 from zmqcluster.errors import ClusterError
+from zmqcluster.ids import Pid
+from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.waiters import WAKE
@@ -19,15 +21,25 @@ from zmqcluster.runtime.process import spawn
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.store import Key
 
-__all__ = ["wake_job"]
+__all__ = ["wake_job", "wakeups_in_flight"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
 TIMEOUT_S = 30.0  # outlasts a failover
+IN_FLIGHT_MAX = 100_000  # further ones are dropped
+IN_FLIGHT: NodeKey[set[Pid]] = NodeKey("workers.job_wakeups")
+
+
+def wakeups_in_flight() -> set[Pid]:
+    """Return their processes. A graceful shutdown waits for them, because jobs often end as they are drained."""
+    return current_scheduler().node_local.setdefault(IN_FLIGHT, set())
 
 
 def wake_job(kind: str, key: str, job_id: str) -> None:
-    spawn(_wake, kind, key, job_id)
+    if len(in_flight := wakeups_in_flight()) < IN_FLIGHT_MAX:
+        pid = spawn(_wake, kind, key, job_id)
+        if at_end(pid, IN_FLIGHT, in_flight.discard):
+            in_flight.add(pid)
 
 
 async def _wake(kind: str, key: str, job_id: str) -> None:

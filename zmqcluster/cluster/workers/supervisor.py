@@ -26,7 +26,7 @@ from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.call_starts import start_for_call
 from zmqcluster.cluster.workers.directory import Directory, directory_of
-from zmqcluster.cluster.workers.job_wakeups import wake_job
+from zmqcluster.cluster.workers.job_wakeups import wake_job, wakeups_in_flight
 from zmqcluster.cluster.workers.remote_start import START_FOR_CALL, START_FOR_CLIENT
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
@@ -165,6 +165,7 @@ async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
     await wait_until(lambda: all(replica.has_left for replica in leaving), None)  # each kills what takes too long
     await _stop_leaving([each._directory for each in stopping])
     await _wait_for_casts(stopping)
+    await wait_until(lambda: not wakeups_in_flight(), max(each._limit_s for each in stopping))
 
 
 async def _stop_leaving(directories: list[Directory]) -> None:
@@ -191,7 +192,8 @@ def _work_here(kinds: Collection[str]) -> int:
     """Return the number of unconfirmed casts, of messages that the workers have to handle, and of draining jobs."""
     counts, writer = current_send_queue().casts_counts, current_scheduler().node_local.get(STATE_WRITER)
     messages_count = 0 if writer is None else int(writer.count_work(kinds))
-    return sum(counts[kind] for kind in kinds) + messages_count + node_jobs().drain.attempts_count
+    jobs_count = node_jobs().drain.attempts_count + len(wakeups_in_flight())
+    return sum(counts[kind] for kind in kinds) + messages_count + jobs_count
 
 
 @remote(name=START_FOR_CLIENT)
