@@ -227,3 +227,31 @@ def test_a_record_of_0_2_is_read():
     names = ["builtins:FileNotFoundError", "builtins:OSError", "builtins:Exception"]
     copy = decode_error(encode((names, "gone", {"args": encode((2, "gone")), "code": encode(7)}, [])))
     assert (type(copy), copy.errno, copy.code) == (FileNotFoundError, 2, 7)
+
+
+SEEN = []
+
+
+async def decline():
+    raise SdkError() from of_httpx()
+
+
+class Payer(zc.GenServer, durable="saved_error_payers"):
+    @zc.job
+    async def pay(payer):
+        try:
+            await zc.step("charge", decline)
+        except SdkError as error:
+            SEEN.append((error.__cause__.response.status_code, str(error.__cause__)))
+            await zc.sleep("end the attempt", 120)
+            raise
+
+
+async def test_each_attempt_sees_the_same_copy_and_the_log_no_secret(node, caplog):
+    SEEN.clear()
+    await zc.Supervisor.start_link([payers := zc.Workers(Payer)])
+    with pytest.raises(zc.JobFailed, match="SdkError"):
+        await payers["a"].pay.result(await payers["a"].pay.start())
+    assert [(402, text_of(of_httpx()))] * 2 == SEEN
+    assert "bank.test" in caplog.text
+    assert SECRET not in caplog.text

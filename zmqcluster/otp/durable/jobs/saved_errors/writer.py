@@ -129,7 +129,7 @@ class ErrorWriter:
             return "url", masked_message(str(value))
         if isinstance(value, str):
             return self._by_type(name, str.__str__(value))
-        if (name == "error" or dict in type(value).__mro__) and hasattr(value, "to_dict"):  # a body that an SDK has parsed
+        if (name == "error" or dict in type(value).__mro__) and hasattr(value, "to_dict"):  # the parsed body of an SDK
             body = self._container(name, dict(value.to_dict()))
             return body if body is TOO_LARGE else ("record", body)
         if not (fields := readable_fields(value)):
