@@ -8,8 +8,9 @@ from typing import Any
 
 from zmqcluster.core import encode
 from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.jobs.entry import NAME, STATUS, details_of, put_row
 from zmqcluster.otp.durable.jobs.failed_jobs import discard_failed, find_failed, reopen_failed
-from zmqcluster.otp.durable.jobs.server_jobs import NAME, STATUS, ServerJobs, details_of
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.signals import EARLY_MAX, Signals, checked_signal
 from zmqcluster.otp.durable.jobs.stored_format import (
     ACCEPTED,
@@ -74,7 +75,7 @@ def signal(state: SavedState, method: str | None, name: str, value: object = Non
     for each, entry in takers.items():
         signals = Signals(details_of(entry))
         is_awaited, step = name in signals.awaited(), signals.take(name)
-        jobs.put_row(each, entry, encode_name(row_name("signal", step)), encode(record[:5]))
+        put_row(state, each, entry, encode_name(row_name("signal", step)), encode(record[:5]))
         writes.callbacks.append(partial(jobs.on_signal, each, step, record))
         if is_awaited and entry[STATUS] == "suspended":
             jobs.resume_soon(each, entry)

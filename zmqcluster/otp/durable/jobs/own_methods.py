@@ -12,9 +12,10 @@ from zmqcluster.errors import ConfigError, DecodeError, EncodeError, TooManyJobs
 from zmqcluster.otp.durable.jobs import commands
 from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, SAVE_ALL
 from zmqcluster.otp.durable.jobs.end_letters import TELL_END
+from zmqcluster.otp.durable.jobs.entry import details_of
 from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, details_of
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.signals import Signals, checked_signal
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord
 from zmqcluster.otp.durable.jobs.waiters import WAKE, WATCH, add_waiter

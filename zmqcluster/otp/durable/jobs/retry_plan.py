@@ -18,8 +18,8 @@ __all__ = ["RetryPlan", "plan_retry"]
 NAMED_MAX = 5
 COMPENSATED = (
     "after the step {0!r} had failed, the job has finished {1}, which may have undone earlier steps. It was not "
-    "retried. With from_step={0!r} all finished steps stay. If from_step names a finished step, that one and all later "
-    "ones run again, with new keys"
+    "retried: name the first step to run again with from_step. A finished step runs again with all later ones, under "
+    "new keys. If nothing was undone, name {0!r}, and all finished steps stay"
 )
 TOO_LATE = (
     "the step {0!r} first ran more than {1:g} s ago, so a worker or a service may have forgotten its key, and repeat "

@@ -7,7 +7,6 @@ which does not count. After a crash the attempts wait for the next instance, whi
 
 from __future__ import annotations
 
-import logging
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -18,57 +17,54 @@ from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.due_times import TIMEOUTS
 from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.indexes.job_entries import JobEntries
-from zmqcluster.otp.durable.jobs.attempt import Attempt, Failure, JobFunction, Pause, held
+from zmqcluster.otp.durable.jobs.attempt import Attempt, Failure, JobFunction, held
 from zmqcluster.otp.durable.jobs.end_letters import tell_end
+from zmqcluster.otp.durable.jobs.entry import (
+    ATTEMPT,
+    DETAILS,
+    HOLDS,
+    INLINE,
+    LOSSES,
+    NAME,
+    PROBLEM,
+    ROOM_BYTES,
+    STARTED_MS,
+    STATUS,
+    WAKE_MS,
+    Entry,
+    details_of,
+    put_row,
+    put_rows,
+)
 from zmqcluster.otp.durable.jobs.failed_jobs import keep_failed
 from zmqcluster.otp.durable.jobs.listing import info_of, info_of_failed
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes
-from zmqcluster.otp.durable.jobs.signals import Signals
+from zmqcluster.otp.durable.jobs.pauses import pause_after_loss, pause_job
 from zmqcluster.otp.durable.jobs.stored_format import (
     COUNT,
     FAILED,
     HELD_AT,
     INLINE_BYTES_MAX,
-    INLINE_JOBS_MAX,
     JOBS,
     NEVER_MS,
     RETRYING,
-    WAIT,
     FailedJob,
     JobRecord,
     Outcome,
     StepRecord,
     encode_name,
-    row_key,
     row_range,
-    step_name,
 )
 from zmqcluster.otp.durable.jobs.waiters import wake_waiters
-from zmqcluster.otp.durable.retry_rules import backoff_ms, spread_backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Stage
 
-__all__ = ["NAME", "STATUS", "ServerJobs", "check_store", "details_of"]
-
-log = logging.getLogger("zmqcluster.durable")
+__all__ = ["JOBS_MAX", "ServerJobs", "check_store"]
 
 JOBS_MAX = 1_000  # unfinished ones of a server
 JOB_BYTES = 896  # memory of a record and an attempt; with ROW_BYTES, a start counts as 1 KiB
-WAITS = "%s %r: the job %s (%s) waits for a release that can run it: %s"
-LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
-# Positions in the saved list of a JobRecord, which is changed in place.
-NAME, STATUS, ATTEMPT, STARTED_MS, WAKE_MS, LOSSES, PROBLEM, INLINE, ROOM_BYTES, HOLDS, DETAILS = range(11)
-Entry = list[Any]
-
-
-def details_of(entry: Entry) -> dict[str, Any]:
-    """Return the details of a job, to change in place. Most jobs are saved without any."""
-    if len(entry) <= DETAILS or entry[DETAILS] is None:
-        entry[: DETAILS + 1] = JobRecord.of(entry)._replace(details={})
-    details: dict[str, Any] = entry[DETAILS]
-    return details
 
 
 def check_store(state: SavedState) -> None:
@@ -139,7 +135,7 @@ class ServerJobs(Feature):
         job_id = f"{hash64(f'{rows.life} {count} {now_ms}'.encode()):016x}"  # a restored backup repeats the count
         table = fields.setdefault(JOBS, {})
         entry = table[job_id] = [function.name, "running", 1, now_ms, now_ms, 0, "", {}, INLINE_BYTES_MAX]
-        self.put_row(job_id, entry, b"", arguments)
+        put_row(self._state, job_id, entry, b"", arguments)
         self._begin_attempt(function, job_id, 1, arguments)
         self.on_change()
         return job_id
@@ -176,13 +172,13 @@ class ServerJobs(Feature):
         entry[LOSSES] = 0
         if len(entry) > HOLDS:
             self._on_progress(entry, None)
-        self.put_row(job_id, entry, name, row)
+        put_row(self._state, job_id, entry, name, row)
 
     def save_rows(self, job_id: str, number: int, rows: dict[bytes, bytes], retrying: list[Any] | None) -> None:
         """As ``save_step``, for rows of any status."""
         self.check_current(job_id, number)
         entry = self.table[job_id]
-        self._put_rows(job_id, entry, rows)
+        put_rows(self._state, job_id, entry, rows)
         self._on_progress(entry, retrying)
 
     def _on_progress(self, entry: Entry, retrying: list[Any] | None) -> None:
@@ -195,12 +191,6 @@ class ServerJobs(Feature):
             if retrying is not None:
                 details[RETRYING] = retrying
             self.on_change()
-
-    def _put_rows(self, job_id: str, entry: Entry, rows: dict[bytes, bytes]) -> None:
-        for name, row in rows.items():
-            self.put_row(job_id, entry, name, row)
-            if (record := StepRecord.of(row)).fingerprint == WAIT:
-                Signals(details_of(entry)).on_saved(step_name(name.decode(), record), record)
 
     # --- the agenda
 
@@ -227,7 +217,8 @@ class ServerJobs(Feature):
             return
         for job_id, entry in idle:
             if entry[STATUS] == "running":
-                self._pause(job_id, entry, self._lost(job_id, entry, now_ms, not has_rival))
+                pause = pause_after_loss(self._state, job_id, entry, now_ms, not has_rival)
+                pause_job(self._state, job_id, entry, pause)
             if entry[WAKE_MS] <= now_ms or (is_new and entry[STATUS] == "waiting"):
                 self._resume(job_id, entry, now_ms)
         self.on_change()
@@ -237,12 +228,13 @@ class ServerJobs(Feature):
             del self._attempts[attempt.id]
             if attempt.last_rows:
                 rows = {encode_name(name): row for name, row in attempt.last_rows.items()}
-                self._put_rows(attempt.id, self.table[attempt.id], rows)
+                put_rows(self._state, attempt.id, self.table[attempt.id], rows)
             if isinstance(attempt.ending, Outcome | Failure):
                 self.end(attempt.id, attempt.ending)
             else:
                 entry, now_ms = self.table[attempt.id], self._state.writer.clock.unix_ms()
-                self._pause(attempt.id, entry, attempt.ending or self._lost(attempt.id, entry, now_ms, True))
+                pause = attempt.ending or pause_after_loss(self._state, attempt.id, entry, now_ms, True)
+                pause_job(self._state, attempt.id, entry, pause)
                 self._state.agenda.plan()
         self.on_change()
 
@@ -250,7 +242,7 @@ class ServerJobs(Feature):
         cls = self._state.fields.cls
         function = getattr(cls, entry[NAME], None)
         if not isinstance(function, JobFunction):
-            self._pause(job_id, entry, held(f"{cls.__qualname__} has no job {entry[NAME]!r}"))
+            pause_job(self._state, job_id, entry, held(f"{cls.__qualname__} has no job {entry[NAME]!r}"))
             return
         if len(entry) <= ROOM_BYTES:  # it was saved without inline rows
             entry[:] = JobRecord.of(entry)
@@ -261,48 +253,12 @@ class ServerJobs(Feature):
 
     # --- changes of a job
 
-    def put_row(self, job_id: str, entry: Entry, name: bytes, row: bytes) -> None:
-        """Write a row of a job, or replace it."""
-        inline, room_bytes = entry[INLINE], entry[ROOM_BYTES] - len(name) - len(row)
-        if inline and name in inline:
-            freed_bytes = len(name) + len(inline.pop(name))
-            room_bytes += freed_bytes if entry[ROOM_BYTES] >= 0 else 0
-        if room_bytes >= 0 and len(self._state.extra_fields[JOBS]) <= INLINE_JOBS_MAX:
-            inline[name], entry[ROOM_BYTES] = row, room_bytes
-        else:
-            entry[ROOM_BYTES] = -1
-            self._state.pending_rows().writes().put(JOBS, row_key(job_id, name), row)
-
     def _begin_attempt(self, function: JobFunction, job_id: str, number: int, origin: bytes | JobRecord) -> None:
         state = self._state
         writes = state.pending_rows().writes()
         attempt = self._attempts[job_id] = Attempt(state, self._node_jobs, function, job_id, number, origin)
         attempt.is_draining = self._is_moving
         writes.callbacks.append(partial(self._node_jobs.on_committed, attempt))
-
-    def _lost(self, job_id: str, entry: Entry, now_ms: int, is_counted: bool) -> Pause:
-        state = self._state
-        losses = entry[LOSSES] = entry[LOSSES] + is_counted
-        self._node_jobs.count(state.store_key.kind, "lost")
-        delay_ms = spread_backoff_ms(losses, job_id)
-        if delay_ms and state.writer.may_log((state.store_key.kind, entry[NAME], LOST)):
-            log.warning(LOST, *state.store_key, entry[NAME], job_id, losses, round(delay_ms / 1000))
-        return Pause("interrupted", now_ms + delay_ms)
-
-    def _pause(self, job_id: str, entry: Entry, pause: Pause) -> None:
-        state = self._state
-        entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = pause[:3]
-        if pause.status in ("sleeping", "suspended") and len(entry) > HOLDS:
-            details_of(entry).pop(HELD_AT, None)
-            if not {*pause.awaited} <= {*Signals(details_of(entry)).awaited()}:  # one came as the attempt ended
-                entry[STATUS], entry[WAKE_MS] = "interrupted", state.writer.clock.unix_ms()
-        elif pause.status == "waiting":
-            details_of(entry)[HELD_AT] = pause.number
-            entry[HOLDS] += 1
-            entry[WAKE_MS] = state.writer.clock.unix_ms() + backoff_ms(entry[HOLDS] + 1)
-            self._node_jobs.count(state.store_key.kind, "waiting")
-            if state.writer.may_log((state.store_key.kind, entry[NAME], WAITS)):
-                log.warning(WAITS, *state.store_key, entry[NAME], job_id, pause.problem)
 
     def end(self, job_id: str, ending: Outcome | Failure) -> None:
         state = self._state

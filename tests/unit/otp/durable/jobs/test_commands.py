@@ -197,6 +197,25 @@ async def test_each_command_by_each_route_and_a_former_name(desk, route):
     assert (await end_of(desk, first.id), await desk.read(), await letters()) == (7, ["cancelled", "failed"], [])
 
 
+async def test_a_retried_step_repeats_only_the_call_that_was_refused(desk):
+    def book(own):
+        if zc.own_key() in closed:
+            raise zc.Refusal(ValueError("closed"))
+        own.ended.append("booked")
+
+    async def transfer():
+        await desks["payer"].run()
+        await desks["payee"].run()
+
+    closed, CODE.handler, CODE.job = {"payee"}, book, lambda _: zc.step("transfer", transfer)
+    job_id = await desk.other.start()
+    await asyncio.sleep(1)
+    closed.clear()
+    assert await desk.other.retry(job_id)
+    await desk.other.result(job_id)
+    assert [await desks[key].read() for key in ("payer", "payee")] == [["booked"]] * 2
+
+
 async def test_jobs_whose_method_is_gone_are_repaired_and_held(desk, monkeypatch):
     failed, waiting, repair = await begin(desk, 0), await begin(desk), getattr(desk, REPAIR)
     with monkeypatch.context() as release:
