@@ -35,9 +35,11 @@ def test_example_is_short(example: Path) -> None:
     assert len(example.read_text(encoding="utf-8").splitlines()) <= LINES_MAX
 
 
-def test_bank_is_short_and_passes_its_tests() -> None:
-    assert len((BANK / "bank.py").read_text(encoding="utf-8").splitlines()) < 80
-    ran = run_python("-m", "pytest", "-p", "no:cacheprovider", str(BANK))
+@pytest.mark.parametrize(("name", "lines_max"), [("bank", 80), ("shop", 150)])
+def test_application_is_short_and_passes_its_tests(name: str, lines_max: int) -> None:
+    folder = ROOT / "examples" / name
+    assert len((folder / f"{name}.py").read_text(encoding="utf-8").splitlines()) < lines_max
+    ran = run_python("-m", "pytest", "-p", "no:cacheprovider", str(folder))
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
