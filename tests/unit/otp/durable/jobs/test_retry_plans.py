@@ -91,7 +91,7 @@ async def test_from_a_failed_step_no_later_payment_is_repeated(pay, is_parallel)
         await (bob or pay_bob())
 
     job_id = await fail(pay, body, "ada", "bob by card")
-    with pytest.raises(zc.UsageError, match="from_step.* name 'ada'"):
+    with pytest.raises(zc.UsageError, match=r"from_step.* name 'ada'"):
         await pay.retry(job_id)
     assert await retried(pay, job_id, from_step="ada") == ["ada"]
 
