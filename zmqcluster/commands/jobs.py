@@ -32,6 +32,7 @@ from zmqcluster.otp.durable.job_search.job_filter import STATUSES, JobFilter, sh
 from zmqcluster.otp.durable.job_search.saved_job import SavedJob, jobs_of_worker
 from zmqcluster.otp.durable.job_search.search import JobSearch
 from zmqcluster.otp.durable.jobs.signals import checked_signal
+from zmqcluster.otp.durable.jobs.stored_format import HELD_AT
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.sql_rows import now_ms
@@ -101,7 +102,7 @@ async def _with_store(wanted: JobFilter, any_store: Store, options: Options) -> 
     if await anext(store.states(options.kind), None) is None:
         print_remark(f"zmqcluster: {store!r} has no state of the kind {options.kind!r}")
         return FAILED
-    jobs = _matches(store, wanted, options)
+    jobs = (_held if options.repair == "accept" else _matches)(store, wanted, options)
     return await (_list(jobs, options) if options.repair is None else JobRepairs(store, options).run(jobs))
 
 
@@ -115,6 +116,14 @@ async def _matches(store: RowStore, wanted: JobFilter, options: Options) -> Asyn
     async for job in jobs:
         if options.id in (None, job.info.id) and not (spares_failed and job.failure):
             yield job
+
+
+async def _held(store: RowStore, wanted: JobFilter, options: Options) -> AsyncIterator[SavedJob]:
+    """A held job is tried again from time to time, and has another status for that moment. Jobs are repeated."""
+    for status in ("waiting", "interrupted", "running", "waiting"):
+        async for job in _matches(store, wanted._replace(status=status), options):
+            if status == "waiting" or HELD_AT in (job.record.details or ()):
+                yield job
 
 
 async def _list(jobs: AsyncIterator[SavedJob], options: Options) -> int:

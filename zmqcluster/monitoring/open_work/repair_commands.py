@@ -16,11 +16,13 @@ SIGNALS_MAX = 5
 
 
 def job_commands(key: Key, job: JobInfo) -> Commands:
-    repair = REPAIRS.get(shown_status(job.status))
-    flags = [(repair, f"--{repair}")] if repair else []
-    flags += [("signal", f"--send={name}") for name in job.signals[:SIGNALS_MAX]]
-    flags.append(("discard" if job.status == "failed" else "cancel", "--cancel"))
-    return [[label, _command("jobs", _names(key), "--id", job.id, flag)] for label, flag in flags]
+    """``--cancel`` names the status, or a discard from an old page would cancel a job that somebody has retried."""
+    status = shown_status(job.status)
+    repair = REPAIRS.get(status)
+    flags = [[repair, f"--{repair}"]] if repair else []
+    flags += [["signal", f"--send={name}", "--value=null"] for name in job.signals[:SIGNALS_MAX]]
+    flags.append(["discard" if status == "failed" else "cancel", "--status", status, "--cancel"])
+    return [[label, _command("jobs", _names(key), "--id", job.id, *words)] for label, *words in flags]
 
 
 def letter_commands(key: Key, letter_id: str) -> Commands:
