@@ -10,7 +10,7 @@ import asyncio
 import gc
 from collections.abc import Callable, Container, Iterable, Iterator
 from functools import partial
-from types import CellType, MethodType
+from types import CellType, CoroutineType, MethodType
 from typing import Any, NamedTuple
 
 __all__ = ["Timer", "awaits_only", "gathering_of", "is_handling", "timers_around"]
@@ -25,6 +25,7 @@ class Timer(NamedTuple):
 
     owner: object
     when_s: float
+    has_expired: bool
     expire: Callable[[], object]
 
 
@@ -63,7 +64,7 @@ def is_handling(task: Any, error_type: type[BaseException]) -> bool:
 
 
 def timers_around(process: Any, *tasks: Any) -> Iterator[Timer]:
-    """Iterate over the running timers of these tasks, and of those that wait for them, up to ``process``."""
+    """Iterate over the timers of these tasks, and of those that wait for them, up to ``process``."""
     todo = list(seen := dict.fromkeys((process, *tasks)))
     for future in todo:
         if hasattr(future, "get_coro"):
@@ -78,7 +79,11 @@ def _chain_of(task: Any) -> list[Any]:
     chain, coroutine = [], task.get_coro()
     while getattr(coroutine, "cr_frame", None) is not None:
         chain.append(coroutine)
-        coroutine = coroutine.cr_await
+        if coroutine.cr_running:  # an exception is thrown through it: what it awaits is on top of its stack
+            inner = [each for each in gc.get_referents(coroutine) if type(each) is CoroutineType and each.cr_running]
+            coroutine = next((each for each in reversed(inner) if each not in chain), None)
+        else:
+            coroutine = coroutine.cr_await
     return chain
 
 
@@ -135,12 +140,18 @@ def _awaited_in(frame: Any) -> Iterable[Any]:
 def _timers_in(chain: list[Any]) -> Iterator[Timer]:
     for coroutine in chain:
         for each in _held_by(coroutine):
-            if type(each) is asyncio.Timeout and not _is_spent(each) and (when_s := each.when()) is not None:
-                yield Timer(each, when_s, partial(each.reschedule, float("-inf")))
-    if chain and (frame := chain[-1].cr_frame).f_globals.get("__name__") == "asyncio.tasks":
-        handle, waiter = frame.f_locals.get("timeout_handle"), frame.f_locals.get("waiter")
-        if hasattr(handle, "when") and waiter is not None and not waiter.done():
-            yield Timer(waiter, handle.when(), partial(waiter.set_result, None))
+            if type(each) is asyncio.Timeout and (each.expired() or not _is_spent(each)):
+                yield Timer(each, each.when() or 0.0, each.expired(), partial(each.reschedule, float("-inf")))
+        if (frame := coroutine.cr_frame).f_globals.get("__name__") == "asyncio.tasks":
+            handle, waiter = frame.f_locals.get("timeout_handle"), frame.f_locals.get("waiter")
+            if hasattr(handle, "when") and waiter is not None:
+                has_expired = waiter.done() and not waiter.cancelled()
+                yield Timer(waiter, handle.when(), has_expired, partial(_release, waiter))
+
+
+def _release(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
 
 
 def _waiters_of(future: Any) -> Iterator[Any]:

@@ -1,15 +1,18 @@
 """ReplayedTimeouts: lets the asyncio timeout that had cancelled a step expire again, in the turn of that step.
 
 Saved steps take no time, so the timers of a resumed job would fire in another order: the limit of one call before the
-deadline around all calls. Here each timer gets the deadline that it had then, from the times of the saved steps. That
-is early by the duration of one commit. If no timer fits, the job is left to cancel the step: see turns.py.
+deadline around all calls. The record of the step says which of the timers around it had expired. That is unknown if
+their blocks were left before the step was cancelled, or a release has changed them. So each timer also gets the
+deadline that it had then, from the times of the saved steps, which is early by the duration of one commit. If no timer
+fits, the job is left to cancel the step: see turns.py.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container
+from itertools import compress
 
-from zmqcluster.otp.durable.jobs.awaited_tasks import timers_around
+from zmqcluster.otp.durable.jobs.awaited_tasks import Timer, timers_around
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 
 __all__ = ["ReplayedTimeouts"]
@@ -44,13 +47,18 @@ class ReplayedTimeouts:
         if (saved := step.saved) is None or saved.status != "cancelled" or step.has_timed_out:
             return False
 
-        def deadline_ms(owner: object) -> float:
-            began_ms, duration_ms = self._timers[owner]
+        def deadline_ms(timer: Timer) -> float:
+            began_ms, duration_ms = self._timers.get(timer.owner, (0, float("inf")))
             return max(began_ms, saved.at_ms - saved.lag_ms) + duration_ms  # no timer was older than its attempt
 
-        timers = [each for each in timers_around(process, step.task) if each.owner in self._timers]
-        first = min(timers, key=lambda each: deadline_ms(each.owner), default=None)
-        if first is not None and deadline_ms(first.owner) <= saved.at_ms + TOLERANCE_MS:
-            first.expire()
-            step.has_timed_out = True
+        timers = list(timers_around(process, step.task))
+        is_known = len(timers) == len(saved.expired)
+        due = [
+            each
+            for each in (compress(timers, saved.expired) if is_known else timers)
+            if not each.has_expired and deadline_ms(each) <= saved.at_ms + TOLERANCE_MS
+        ]
+        for timer in due if is_known else sorted(due, key=deadline_ms)[:1]:
+            timer.expire()
+        step.has_timed_out = bool(due)
         return step.has_timed_out

@@ -10,6 +10,7 @@ from typing import Any
 
 from zmqcluster.core import encode
 from zmqcluster.errors import ProcessExit
+from zmqcluster.otp.durable.jobs.awaited_tasks import timers_around
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
 from zmqcluster.otp.durable.jobs.stored_format import (
@@ -116,5 +117,6 @@ def record_cleanups(order: Sequencer) -> None:
 def _record_cancelled(order: Sequencer, step: OpenStep, phase: str) -> None:
     _, after, _, seen = _order_fields(order, step)
     fields = phase, after, int((order.loop.time() - order.began_s) * 1000), seen  # no timer is older
-    row = order.history.new_row("cancelled", step.fingerprint, encode(order.delivered_number), *fields)
+    expired = tuple(each.has_expired for each in timers_around(order.process, step.task))
+    row = order.history.new_row("cancelled", step.fingerprint, encode(order.delivered_number), *fields, expired)
     order.history.unsaved[row_name("cancelled", step.name)] = row

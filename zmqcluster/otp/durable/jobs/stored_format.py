@@ -125,6 +125,7 @@ class StepRecord(NamedTuple):
     after: str = ""  # the last step that the job had asked for when this one ended; "" if it was alone
     lag_ms: int = 0  # how long the job may take to ask for both, or to cancel this one
     seen: int = -1  # the number of the last end that the job had seen when it asked
+    expired: tuple[bool, ...] = ()  # of a cancelled one: which of the asyncio timeouts around it had expired
 
     @property
     def has_ended(self) -> bool:

@@ -66,6 +66,11 @@ async def within(awaitable, timeout_s):
         return await asyncio.wait_for(awaitable, timeout_s)
 
 
+async def in_timeout(awaitable, timeout_s):
+    async with asyncio.timeout(timeout_s):
+        return await awaitable
+
+
 # --- timeouts
 
 
@@ -81,6 +86,27 @@ async def test_a_deadline_around_shorter_timeouts_expires_again_at_once(work):
 
     await run(work, body, 131)
     assert RAN == [*"abcd", "give up"]
+
+
+@pytest.mark.parametrize("limit", [asyncio.wait_for, in_timeout])
+@pytest.mark.parametrize("deadline_s", [2.9999, 3.0, 3.0001])
+async def test_of_two_timeouts_at_nearly_one_time_the_same_expires(work, limit, deadline_s):
+    async def inner():
+        await step("a", 1)
+        with suppress(TimeoutError):
+            await limit(step("b", 8), 2)
+        return "inner"
+
+    async def body():
+        try:
+            seen.append(await limit(inner(), deadline_s))
+        except TimeoutError:
+            seen.append("outer")
+        await zc.sleep("later", 100)
+
+    seen = []
+    await run(work, body)
+    assert seen[0] == seen[1]
 
 
 async def test_a_timer_that_is_early_in_a_replay_counts_after_the_saved_steps(work):
