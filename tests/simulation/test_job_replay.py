@@ -135,4 +135,4 @@ def _turns_by_name(history: History) -> dict[str, Turn]:
 def test_planted_bug_is_found(target: str, bug: object, seed: int, problem: str) -> None:
     """The search begins at a seed that has found the bug."""
     with patch(f"zmqcluster.otp.durable.jobs.{target}", bug), pytest.raises(AssertionError, match=problem):
-        check_seeds(range(seed, seed + 200))
+        test_a_resumed_job_takes_the_same_branches(range(seed, seed + 500))
