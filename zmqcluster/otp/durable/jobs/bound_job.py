@@ -40,7 +40,10 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import is_duration
 
 if TYPE_CHECKING:
-    from zmqcluster.otp.durable.jobs.command_types import CommandProperty, StartCommand
+    from zmqcluster.otp.durable.jobs.command_types import (  # pyright: ignore[reportMissingModuleSource]
+        CommandProperty,
+        StartCommand,
+    )
 
 __all__ = ["BoundJob"]
 
