@@ -3,7 +3,7 @@
 At all times: a job runs only after the commit of its handler. A step is recorded once, and does not run again after
 that. Its payment to a worker counts once. No attempt writes after a later one, or after a cancel. No sleep ends early.
 After the last heal, without any call: every job that was committed has ended, and its steps' rows, its processes and
-its alarms are gone. Its outcome is the planned one, and the one that its waiters were told.
+its alarms are gone; a failed one keeps its rows. Its outcome is the planned one, which its waiters were told.
 
 ``python -m tests.simulation.job_faults 17`` runs one seed, and prints its trace; with ``200 5000`` it runs that range.
 """
@@ -17,6 +17,7 @@ from unittest.mock import patch
 import zmqcluster as zc
 from tests.simulation.campaigns import run_command
 from tests.simulation.job_workers import BUILDERS, KIND, PAYING, RESULT, Builder, Note, Plan, Step, Witness
+from zmqcluster.otp.durable.jobs.stored_format import FAILED
 from zmqcluster.testing import FaultRun
 
 __all__ = ["Jobs"]
@@ -112,12 +113,13 @@ class Jobs(Witness):
 
     def _under_way(self) -> list[str]:
         store, simulation = self.store, self.simulation
-        rows = (row for key, life in store.row_table.lives() for row in store.row_table.rows_of(key, life))
+        rows = [row for key, life in store.row_table.lives() for row in store.row_table.rows_of(key, life)]
+        failed = tuple(row.key for row in rows if row.collection == FAILED)
         schedulers = [simulation.node(name).scheduler for name in simulation.running]
         pids = {pid for scheduler in schedulers for pid in scheduler.pids()}
         awake = simulation.pids_by_id(Builder, lambda builder: builder._saved.key)
         return [
-            *(f"a row is left: {row}" for row in rows if RESULT.search(row.value)),
+            *(f"a row is left: {row}" for row in rows if RESULT.search(row.value) and not row.key.startswith(failed)),
             *(f"a process is left: job and attempt {job}" for job, pid in self.running.items() if pid in pids),
             *(f"an alarm is left: {key.name}" for key in store.alarms if key.kind == KIND),
             *(f"a letter is left: {letter}" for letter in store.mail_table.letters()),

@@ -18,6 +18,7 @@ import zmqcluster as zc
 from tests.simulation.durable_campaign import here
 from tests.simulation.workload import Workload
 from tests.support.bank import CLOCK_ERROR_S
+from zmqcluster.otp.durable.jobs.stored_format import FAILED
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import FaultRun
@@ -115,7 +116,7 @@ class Witness(Workload):
         for collection, _, value in change.rows.written:
             if collection == "notes" and (found := NOTE.search(value or b"")):
                 self._on_note(Note(found[1].decode(), *map(int, found.groups()[1:])))
-            elif found := RESULT.search(value or b""):
+            elif collection != FAILED and (found := RESULT.search(value or b"")):  # that row repeats the inline ones
                 self.count("in a row", f": {found[0].decode()}")
                 self._on_result((int(found[2]), int(found[3])), found[0].decode())
 
