@@ -77,7 +77,7 @@ def timers_around(process: Any, *tasks: Any) -> Iterator[Timer]:
 
 def _chain_of(task: Any) -> list[Any]:
     chain, coroutine = [], task.get_coro()
-    while getattr(coroutine, "cr_frame", None) is not None:
+    while coroutine is not None and getattr(coroutine, "cr_frame", None) is not None:
         chain.append(coroutine)
         if coroutine.cr_running:  # an exception is thrown through it: what it awaits is on top of its stack
             inner = [each for each in gc.get_referents(coroutine) if type(each) is CoroutineType and each.cr_running]
@@ -115,7 +115,7 @@ def _tasks_in(values: list[Any], seen: set[Any]) -> Iterator[Any]:
         else:
             seen.add(id(items))
             items = gc.get_referents(items)
-        yield from (each for each in items if _is_task(each) and not each.done())
+        yield from (each for each in items if _is_task(each) and not _is_done(each))
 
 
 def _is_done(awaited: object) -> bool:

@@ -85,7 +85,7 @@ async def test_a_deadline_around_shorter_timeouts_expires_again_at_once(work):
         await zc.sleep("later", 100)
 
     await run(work, body, 131)
-    assert RAN == [*"abcd", "give up"]
+    assert [*"abcd", "give up"] == RAN
 
 
 @pytest.mark.parametrize("limit", [asyncio.wait_for, in_timeout])
@@ -236,7 +236,7 @@ async def test_a_release_removes_adds_and_reorders_steps(work, before, after):
     job_id = await begin(work, lambda: body(before), 1)
     BODIES.append(lambda: body(after))
     await work.result(job_id, timeout_s=115)
-    assert RAN == [*"abc", *"x" * after.count("x")]
+    assert [*"abc", *"x" * after.count("x")] == RAN
 
 
 @pytest.mark.zmqcluster(within_s=3_000)
