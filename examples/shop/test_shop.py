@@ -48,8 +48,8 @@ def test_rivals_and_a_late_payer_under_faults(monkeypatch: pytest.MonkeyPatch) -
         await asyncio.gather(buy("ada", "1", 0), buy("bob", "1", 0), buy("late", "2", 3))
         return books
 
-    plain = check_faults(  # kill_at_commits=True is more thorough, and slower
-        scenario, Shop, invariant=money_matches_seats, always=no_seat_is_sold_twice, kill_at_commits=False
+    plain = check_faults(  # the defaults are more thorough, and slower
+        scenario, Shop, invariant=money_matches_seats, always=no_seat_is_sold_twice, seeds=20, kill_at_commits=False
     )
     assert sorted(action for action, _ in plain) == ["invoice", "invoice", "payment", "payment", "refund"]
 

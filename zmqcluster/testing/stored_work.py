@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
 from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, TIMEOUTS
-from zmqcluster.otp.durable.expiry.sweep_record import SWEEPS
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, records_in
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord
 from zmqcluster.otp.durable.state_format import decode_entries
@@ -94,7 +93,7 @@ class StoredWork:
 
     def _on_commit(self, commit: Commit) -> None:
         for change, is_accepted in zip(commit.changes, commit.accepted, strict=True):
-            if is_accepted and change.key.kind != SWEEPS:  # an idle node writes those too
+            if is_accepted and not change.key.kind.startswith("zc."):  # an idle node writes sweeps and probes too
                 self._on_change(change.key)
 
     def _on_change(self, key: Key) -> None:

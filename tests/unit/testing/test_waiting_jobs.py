@@ -123,6 +123,7 @@ def test_timeout_of_a_week_is_reached_by_sleeping_polling_or_awaiting(check: Any
             await asyncio.sleep(1)
         return await claims["ada"].decide.result(job_id)
 
+    check = partial(check, within_s=150)  # probes of a lossy store must not count as work
     assert check(partial(signal_after, WEEK_S, [WEEK_S + 60]), claims) == (False, "too late")
     assert check(partial(scenario, True), claims) == check(partial(scenario, False), claims) == "too late"
 
