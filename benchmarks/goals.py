@@ -25,6 +25,8 @@ GOALS = {
     "follow.latency_calls": 3.0,
     "follow.many_logs_mb": 200.0,
     "follow.one_log_mb": 200.0,
+    "jobs.signal_commits": 4.0,
+    "jobs.waiting_cpu": 1.0,
     "names.idle_bytes": 1_000.0,
     "otp.memory_100k_servers_mb": 60.0,
     "otp.reply_among_200k": 10.0,

@@ -2,6 +2,7 @@
 
 jobs.three_steps_postgres    jobs of three steps a second; each of 1,000 callers starts one and waits for its result
 jobs.takeover_ms             see jobs_takeover.py
+the others                   see jobs_waiting.py
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 import zmqcluster as zc
+from benchmarks import jobs_waiting
 from benchmarks.commit_ours import KEYS, WAIT_S, call_from_all, rate
 from benchmarks.contender import Figures, serve
 from benchmarks.jobs_takeover import takeover
@@ -46,4 +48,13 @@ def three_steps() -> Figures:
 
 
 if __name__ == "__main__":
-    serve({"jobs.three_steps_postgres": three_steps, "jobs.takeover_ms": takeover})
+    serve(
+        {
+            "jobs.three_steps_postgres": three_steps,
+            "jobs.takeover_ms": takeover,
+            "jobs.signal_ms": jobs_waiting.signal_ms,
+            "jobs.signal_commits": jobs_waiting.signal_commits,
+            "jobs.waiting_cpu": jobs_waiting.waiting,
+            "jobs.repair": jobs_waiting.repair,
+        }
+    )

@@ -207,6 +207,10 @@ for store, needs in STORES.items():
 MEASURES += [  # durable: the row durable.takeover_ms, measured again beside this one
     Measure("jobs.three_steps_postgres", RATE, "jobs/s", ("dbos",), needs="initdb"),
     Measure("jobs.takeover_ms", TIME, "ms", ("durable",), row_s=15.0, like="durable"),
+    Measure("jobs.signal_ms", TIME, "ms", ("dbos",), needs="initdb"),
+    Measure("jobs.signal_commits", TIME, "x", ("goal",), needs="initdb"),
+    Measure("jobs.waiting_cpu", SIZE, "% of a core", ("goal",), needs="initdb"),
+    Measure("jobs.repair", RATE, "jobs/s", MACHINE, needs="initdb"),
 ]
 
 MEASURES += [
@@ -294,6 +298,7 @@ FLOORS: dict[tuple[str, str], float] = {
     ("index.backfill_rate_sqlite", "queue_calls"): 0.09,
     ("index.backfill_rate_postgres", "queue_calls"): 0.09,
     ("jobs.three_steps_postgres", "dbos"): 25,
+    ("jobs.signal_ms", "dbos"): 1,
     ("jobs.takeover_ms", "durable"): 2,
     ("detect.kill9_ms", "beam"): 4,
     ("mesh.20_ms", "beam"): 1.5,
