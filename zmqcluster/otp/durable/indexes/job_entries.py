@@ -24,7 +24,7 @@ from zmqcluster.otp.durable.jobs.stored_format import FAILED, JOBS, JobRecord, e
 from zmqcluster.otp.durable.state_entries import entry_of
 
 __all__ = [
-    "HASH_BYTES", "JOBS_DEFINITION", "JobEntries",
+    "HASH_BYTES", "JOBS_DEFINITION", "OUTDATED", "JobEntries",
     "entry_key", "job_entries", "job_entries_in", "name_hash", "status_prefix", "surplus_of", "surplus_prefix",
 ]
 
@@ -32,6 +32,7 @@ JOBS_DEFINITION: Definition = {
     "attributes": [[name, ["str"]] for name in ("status", "method", "signal")], "columns": [], "fingerprint": "jobs-1",
 }
 HASH_BYTES, SURPLUS_BYTES = 8, 4
+OUTDATED = ""  # in the ``entries`` of a running server: its JobEntries, until the next commit
 NO_COLUMNS = b"{}"
 NAME, STATUS, WAKE_MS, DETAILS = map(JobRecord._fields.index, ("name", "status", "wake_ms", "details"))
 
@@ -85,19 +86,21 @@ def job_entries_in(state: bytes | None) -> dict[bytes, bytes]:
 class JobEntries:
     """The entries of a running server. Make it before the first change of a job.
 
-    They are computed when a change is settled, so a handler that is rolled back leaves none.
+    They are computed once for each commit, from its state. So a handler that is rolled back leaves none, and a server
+    with many jobs does not go through them after each message.
     """
 
-    __slots__ = ("_settled",)
+    __slots__ = ("_is_outdated", "_sent")
 
     def __init__(self, state: CommitTracker) -> None:
         internal = state.extra_fields
-        self._settled = job_entries(internal) if JOBS in internal or FAILED in internal else None
+        self._sent = job_entries(internal) if JOBS in internal or FAILED in internal else None
+        self._is_outdated = False
 
     def on_change(self, state: CommitTracker) -> None:
-        """Have server_entries.py call ``update`` with the next change, unless all jobs just run."""
+        """Have server_entries.py call ``on_settled`` with the next change, unless all jobs just run."""
         internal = state.extra_fields
-        if not self._settled and FAILED not in internal:
+        if not (self._sent or self._is_outdated or FAILED in internal):
             for entry in internal[JOBS].values() if JOBS in internal else ():
                 if len(entry) > DETAILS or entry[STATUS] != "running":
                     break
@@ -105,8 +108,14 @@ class JobEntries:
                 return
         state.indexed = {**(state.indexed or {}), JOBS: self}
 
-    def update(self, state: Any) -> None:
-        entries = job_entries(state.extra_fields)
-        if entries != (self._settled or {}) and state.writer.indexes.store is not None:
-            state.entries = {**(state.entries or {}), JOBS: entries}
-        self._settled = entries or None
+    def on_settled(self, state: Any) -> None:
+        if state.writer.indexes.store is not None:
+            self._is_outdated = True
+            state.entries = {**(state.entries or {}), OUTDATED: self}
+
+    def add_to(self, entries: dict[str, Any], state: bytes | None) -> None:
+        """Add them to the ``entries`` of a commit if they have changed, or if a backfill has asked for them."""
+        own = job_entries_in(state)
+        if JOBS in entries or own != (self._sent or {}):
+            entries[JOBS] = own
+        self._sent, self._is_outdated = own or None, False

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import CommitTracker
 from zmqcluster.otp.durable.indexes.columns import json_of
+from zmqcluster.otp.durable.indexes.job_entries import OUTDATED
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.state_format import split_entries
 from zmqcluster.stores.row_store import IndexedChange
@@ -60,14 +61,17 @@ def update_entries(state: CommitTracker, server: Any) -> None:
                 entries[index.name] = index.entries_of(attributes)
         state.entries = entries
     if JOBS in before:  # see job_entries.py
-        before[JOBS].update(state)
+        before[JOBS].on_settled(state)
     state.indexed = now or None
 
 
 def attach_entries(state: CommitTracker, change: Change) -> IndexedChange:
     """Return the change for the next request, with the entries that have waited for it."""
     made = tuple.__new__(IndexedChange, change)
-    made.entries, state.entries = state.entries or {}, None
+    entries: dict[str, Any] = state.entries or {}
+    if OUTDATED in entries:
+        entries.pop(OUTDATED).add_to(entries, change.state)
+    made.entries, state.entries = entries, None
     return made
 
 
