@@ -52,6 +52,7 @@ def test_jobs_survive_a_rollback_and_the_next_upgrade(run: Any, tmp_path: Path) 
         assert [old("statuses", key) for key in SIZES] == [{}, {}]
     assert not effects()["failed"]
     with run(NEW, new_name) as new:
+        assert new("listed") == {ids[key, "failed"]: "failed" for key in SIZES}
         assert ask(new, "retry", "failed") == {True}
         assert [ask(new, "result", sort) for sort in SORTS] == [{sort} for sort in SORTS]
     assert [effects()[name] for name in ("first", *SORTS)] == [8, 2, 2, 2, 2]
@@ -67,6 +68,7 @@ def test_each_release_lists_cancels_and_awaits_the_jobs_of_the_other(run: Any, t
             for caller, key, status in ((new, keys[old_name], "running"), (old, keys[new_name], "retrying")):
                 failed, cancelled = (caller("begin", key, sort) for sort in SORTS[:2])
                 until(partial(has_statuses, caller, key, {cancelled: status}))
+                assert new("listed")[cancelled] == status
                 assert caller("command", key, "cancel", cancelled) is None
                 assert caller("command", key, "result", cancelled) == "JobCancelled"
                 assert caller("command", key, "result", failed) == "JobFailed"

@@ -71,6 +71,10 @@ async def command(key: str, name: str, job_id: str) -> object:
         return type(error).__name__
 
 
+async def listed() -> dict[str, str]:
+    return {job.id: job.status async for _, job in orders.jobs()}
+
+
 async def members() -> int:
     return len(orders.supervisor.members())
 
