@@ -15,6 +15,7 @@ from zmqcluster.core import Down
 from zmqcluster.errors import ProcessExit, ServerExited
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import exit, monitor, receive
 from zmqcluster.stores.memory import MemoryStore
@@ -110,7 +111,20 @@ class Environment:
 
     def _wait_for_processes(self) -> bool:
         """Wait until all processes of the test have ended; return whether they have."""
+        if not (have_ended := self._wait_for_grace()) and self._is_draining():  # steps get their ``shutdown_s`` first
+            self.loop.run_until(lambda: not self._is_draining(), FIXTURE_S_MAX * 1000, step_ms=20.0)
+            return self._wait_for_grace()
+        return have_ended
+
+    def _wait_for_grace(self) -> bool:
         return self.loop.run_until(lambda: not self.leak_check.has_process(), GRACE_S * 1000, step_ms=20.0)
+
+    def _is_draining(self) -> bool:
+        found = [each.scheduler.node_local.get(NODE_JOBS) for each in self._running_nodes()]
+        return any(jobs is not None and jobs.drain.attempts_count for jobs in found)
+
+    def _running_nodes(self) -> list[Node]:
+        return [self.node]
 
     def close(self) -> None:
         """Stop the nodes and close the loop."""
@@ -167,8 +181,11 @@ class ClusterEnvironment(Environment):
         super().__init__(simulation.loop, started[0], started)
         simulation.on_start = lambda node: self.leak_check.observe(node.scheduler)
 
+    def _running_nodes(self) -> list[Node]:
+        return [self.simulation.node(name) for name in self.simulation.running]
+
     def leaks(self) -> list[str]:
-        self.leak_check.keep([self.simulation.node(name).scheduler for name in self.simulation.running])
+        self.leak_check.keep([each.scheduler for each in self._running_nodes()])
         if not self._wait_for_processes():
             self.simulation.end_programs()
         self.simulation.check_starts()  # now: a tree that the test has spawned last had not begun at its end
