@@ -25,6 +25,7 @@ GOALS = {
     "follow.latency_calls": 3.0,
     "follow.many_logs_mb": 200.0,
     "follow.one_log_mb": 200.0,
+    "index.find_thread_sqlite": INDEX_GOALS["find_plain"],
     "jobs.signal_commits": 4.0,
     "jobs.waiting_cpu": 1.0,
     "names.idle_bytes": 1_000.0,

@@ -2,16 +2,19 @@
 
 growth    over that among 10,000 workers
 plain     over that of the blocking driver, which selects the same states by a database index, and unpacks them
+thread    that query in a thread, over itself: the least for a SQLite store that must not block its event loop
 """
 
 from __future__ import annotations
 
+import asyncio
 import random
 import statistics
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from functools import cache
+from functools import cache, partial
 
 import msgpack
 
@@ -69,9 +72,26 @@ def plain_s(address: str, count: int) -> float:
     return statistics.median(times_s)
 
 
+async def in_thread_s(address: str, count: int) -> float:
+    times_s: list[float] = []
+    query = plain_query(address)
+    with ThreadPoolExecutor(1) as thread:
+        run = partial(asyncio.get_running_loop().run_in_executor, thread)
+        database = await run(connect, address)
+        for customer in timed_customers(count, times_s):
+            rows = await run(lambda each: database.execute(query, (each,)).fetchall(), customer.encode())
+            assert len([(name, msgpack.unpackb(state)) for name, state in rows]) == HITS_COUNT
+        await run(database.close)
+    return statistics.median(times_s)
+
+
 def measure(folder: str, dialect: str) -> Figures:
     """The first call fills the stores; those of SQLite are in ``folder``."""
     stores = {count: filled_store(folder, dialect, count) for count in (scaled(MANY_COUNT), FEW_COUNT)}
     baseline_s = plain_s(stores[scaled(MANY_COUNT)], scaled(MANY_COUNT))
     many_s, few_s = (zc.run(find_s, count, store=address) for count, address in stores.items())
-    return {f"index.find_growth_{dialect}": many_s / few_s, f"index.find_plain_{dialect}": many_s / baseline_s}
+    figures = {f"index.find_growth_{dialect}": many_s / few_s, f"index.find_plain_{dialect}": many_s / baseline_s}
+    if dialect == "sqlite":
+        thread_s = zc.run(in_thread_s, stores[scaled(MANY_COUNT)], scaled(MANY_COUNT))
+        figures["index.find_thread_sqlite"] = thread_s / baseline_s
+    return figures

@@ -194,6 +194,7 @@ STORES = {"sqlite": "", "postgres": "initdb"}  # with what each needs
 
 for store, needs in STORES.items():
     finds = (f"index.find_growth_{store}", f"index.find_plain_{store}")
+    finds += ("index.find_thread_sqlite",) if store == "sqlite" else ()
     MEASURES += [
         Measure(f"index.unmoved_{store}", TIME, "x", ("goal",), needs=needs),
         Measure(f"index.moved_{store}", TIME, "x", ("goal",), needs=needs),
