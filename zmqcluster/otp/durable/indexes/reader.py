@@ -95,8 +95,10 @@ class IndexReader:
         catalog, (hits, has_more) = await store.read_index(wanted)
         await self._check(catalog)
         found = await _with_attributes(self._index.fields, hits)
+        if ROWS_TEXT not in b"".join([hit.saved.state or b"" for hit in hits]):
+            return found, has_more
         for (_, name, saved), (_, _, state) in zip(hits, found, strict=True):
-            if ROWS_TEXT in (saved.state or b"") and state is not None and (heads := entry_of(saved.state, ROWS)):
+            if state is not None and (heads := entry_of(saved.state, ROWS)):
                 entries = {ROWS: heads, LIFE: entry_of(saved.state, LIFE) or 0}
                 for attribute, view in saved_collections(store, Key(self._kind, name), entries).items():
                     state.setdefault(attribute, view)

@@ -13,13 +13,13 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
-from zmqcluster.core import CommitTracker, dictionary
-from zmqcluster.errors import ProcessExit, ServerExited
+from zmqcluster.core import CommitTracker, decode, dictionary
+from zmqcluster.errors import DecodeError, ProcessExit, ServerExited
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.own_state import DRY_RUN
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.otp.durable.state_format import decode_entries, split_entries
+from zmqcluster.otp.durable.state_format import NOTES, decode_entries, split_entries
 from zmqcluster.otp.durable.unknown_attributes import convert
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Key, Saved
@@ -65,9 +65,15 @@ def _as_saved(fields: Any, name: str, saved: Saved) -> Attributes | None:
     if saved.version < fields.version:
         return None
     try:
+        plain: Any = decode(saved.state or b"")
+        if type(plain) is dict and NOTES not in plain and fields.names_set.issubset(plain):  # as nearly always
+            return plain if len(plain) == len(fields.names) else _without_internal(plain)
+    except DecodeError:
+        pass  # it is raised again below, or belongs to an attribute that the class does not know
+    try:
         entries = decode_entries(saved.state or b"")
         if Undecoded not in map(type, entries.values()) and entries.keys() >= fields.names_set:
-            return entries if len(entries) == len(fields.names) else _without_internal(entries)
+            return _without_internal(entries)
         if not fields.factories.keys() <= entries.keys():
             return None
         server = SimpleNamespace()

@@ -97,11 +97,6 @@ class Attempt(UndroppableMessage):
         signals: those that are committed, by the step that waits for them.
     """
 
-    order: Order | None = None  # while its job runs
-    last_rows: dict[str, bytes] | None = None
-    is_draining = False
-    result_waits: Any = None  # the ResultWaits of result_waits.py, while it waits for other jobs
-
     def __init__(
         self, state: SavedState, places: Places, job: JobFunction, job_id: str, number: int, origin: bytes | JobRecord
     ) -> None:
@@ -120,6 +115,10 @@ class Attempt(UndroppableMessage):
         self.ending: Outcome | Failure | Pause | None = None
         self.is_launched = self.is_over = self.has_exited = self.has_place = False
         self._pid: Pid | None = None
+        self.order: Order | None = None  # while its job runs
+        self.last_rows: dict[str, bytes] | None = None
+        self.is_draining = False
+        self.result_waits: Any = None  # the ResultWaits of result_waits.py, while it waits for other jobs
         self._held_casts: list[tuple[tuple[Any, ...], dict[str, Any] | None]] = []
 
     # --- called by its server

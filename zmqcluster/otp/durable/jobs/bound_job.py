@@ -34,7 +34,7 @@ from zmqcluster.otp.durable.jobs.own_methods import CANCEL, LIST, WAIT
 from zmqcluster.otp.durable.jobs.result_waits import waiting_for_result
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
-from zmqcluster.otp.durable.jobs.steps import STEPS
+from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, Outcome
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import is_duration
@@ -228,10 +228,13 @@ class BoundJob(Generic[P, R_co]):
         result: Any = decode(outcome.value)
         return result  # type: ignore[no-any-return]
 
-    async def _wait(self, job_id: str) -> Any:
+    def _wait(self, job_id: str) -> Awaitable[Any]:
         if (steps := STEPS.get()) is None or self._bind is None:
-            return await self._poll(job_id)
-        with steps.waiting(), waiting_for_result(steps, job_id, self._bind, self.result):
+            return self._poll(job_id)
+        return self._poll_in_job(steps, self._bind, job_id)
+
+    async def _poll_in_job(self, steps: Steps, bind: Callable[[str], Any], job_id: str) -> Any:
+        with steps.waiting(), waiting_for_result(steps, job_id, bind, self.result):
             return await self._poll(job_id)
 
     async def _poll(self, job_id: str) -> Any:

@@ -69,11 +69,12 @@ class History:
                     found[name] = records[later].number - 0.25, wake_ms
         return found
 
-    def new_row(self, status: str, fingerprint: int, value: bytes, *others: object) -> bytes:
+    def new_row(self, status: str, fingerprint: int, value: bytes, others: tuple[object, ...] = ()) -> bytes:
         """Return a StepRecord with the next number. ``others`` are its fields after ``value``."""
         self.number += 1
         self.size_bytes += len(value)
-        return encode((status, self.number, fingerprint, self._attempt.writer.clock.unix_ms(), value, *others))
+        first = status, self.number, fingerprint, self._attempt.writer.clock.unix_ms(), value
+        return encode(first + others)
 
     def save_result(self, name: str, row: bytes) -> Awaitable[None]:
         """Commit the end of a step that has a function."""

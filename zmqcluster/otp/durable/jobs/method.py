@@ -115,7 +115,8 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         try:
             result = await self.function(JobHandle(attempt), *arguments, **keywords)
             check_all_awaited()
-            return Outcome(self.name, "done", encode_bounded(f"the result of the job {self.name}", result))
+            encoded = encode_bounded(f"the result of the job {self.name}", result)
+            return tuple.__new__(Outcome, (self.name, "done", encoded))
         except (SystemExit, KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:

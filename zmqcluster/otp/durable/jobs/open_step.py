@@ -13,23 +13,22 @@ __all__ = ["OpenStep"]
 class OpenStep:
     """``saved`` is its record of an earlier attempt."""
 
-    is_alone = True  # the job's own process has asked for it, and no other step was open meanwhile
-    lag_ms = 0  # see StepRecord, also for the next one
-    seen = -1
-    number = 0  # of its end, once it has ended in this attempt
-    cancels_count = 0  # of its task, when it asked
-    is_delivered = has_result = has_timed_out = False
-    is_replayed = False  # it has ended in an earlier attempt
-    is_reopened = False  # it was cancelled then, and an operator has accepted that the job waits for it now
-    function: Any = None
-    status = "sleeping"  # of a job that only waits for it
-
     def __init__(self, name: str, fingerprint: int, saved: StepRecord | None, task: Any, asked_s: float) -> None:
         self.name = name
         self.fingerprint = fingerprint
         self.saved = saved
         self.task: asyncio.Task[Any] = task
         self.asked_s = asked_s
+        self.is_alone = True  # the job's own process has asked for it, and no other step was open meanwhile
+        self.lag_ms = 0  # see StepRecord, also for the next one
+        self.seen = -1
+        self.number = 0  # of its end, once it has ended in this attempt
+        self.cancels_count = 0  # of its task, when it asked
+        self.is_delivered = self.has_result = self.has_timed_out = False
+        self.is_replayed = False  # it has ended in an earlier attempt
+        self.is_reopened = False  # it was cancelled then, and an operator has accepted that the job waits for it now
+        self.function: Any = None
+        self.status = "sleeping"  # of a job that only waits for it
 
     def cancel_again(self) -> None:
         """Repeat a cancellation that its task has not seen, unless the task has left the block of that timeout."""

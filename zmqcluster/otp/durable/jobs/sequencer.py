@@ -9,6 +9,7 @@ is taken to be after REACTION_TURNS of the event loop without a new request. A s
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterable
 from functools import cached_property
 from typing import Any, NoReturn
@@ -31,6 +32,7 @@ REACTION_TURNS = 12  # an end passes through a task that awaits another in two o
 REACTION_S = 0.1  # a later request was caused by something else, such as a timer
 AWAKE_S_MAX = 60.0  # a longer sleep ends the attempt
 CLOCK_CHECK_S = 5.0  # a short sleep notices a jump of the wall clock as soon as an alarm does
+NO_TASKS: frozenset[object] = frozenset()
 
 Waiter = asyncio.Future[None]
 
@@ -47,17 +49,6 @@ class Sequencer:
         ending: with which the attempt ends when no step works any more. No step begins meanwhile.
     """
 
-    # Most jobs never change these.
-    ending: Pause | None = None
-    is_reacting = False
-    delivered_number = replayed_ms = 0
-    overdue: frozenset[object] = frozenset()
-    timeouts: ReplayedTimeouts | None = None  # until the last saved cancellation
-    last_asked: OpenStep | None = None
-    _ending_by_s = float("inf")
-    _turns_left = 0
-    _timer: asyncio.TimerHandle | None = None
-
     def __init__(self, attempt: Attempt, history: History, details: dict[str, Any]) -> None:
         self.loop = current_scheduler().loop  # asyncio asks the kernel for the process id to find it
         self.process: Any = asyncio.current_task(self.loop)
@@ -69,6 +60,15 @@ class Sequencer:
         self.turns = Turns(history, self.open, self.names)
         self._ended: dict[str, Waiter] = {}  # the steps that wait for their turn
         self._unbegun: list[Waiter] = []
+        self.ending: Pause | None = None
+        self.is_reacting = False
+        self.delivered_number = self.replayed_ms = 0
+        self.overdue = NO_TASKS
+        self.timeouts: ReplayedTimeouts | None = None  # until the last saved cancellation
+        self.last_asked: OpenStep | None = None
+        self._ending_by_s = math.inf
+        self._turns_left = 0
+        self._timer: asyncio.TimerHandle | None = None
         if history.steps and (names := [name for name, each in history.steps.items() if each.status == "cancelled"]):
             self.timeouts = ReplayedTimeouts(names)
 

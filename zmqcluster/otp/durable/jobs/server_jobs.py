@@ -229,7 +229,7 @@ class ServerJobs(Feature):
             if attempt.last_rows:
                 rows = {encode_name(name): row for name, row in attempt.last_rows.items()}
                 put_rows(self._state, attempt.id, self.table[attempt.id], rows)
-            if isinstance(attempt.ending, Outcome | Failure):
+            if isinstance(attempt.ending, (Outcome, Failure)):
                 self.end(attempt.id, attempt.ending)
             else:
                 entry, now_ms = self.table[attempt.id], self._state.writer.clock.unix_ms()

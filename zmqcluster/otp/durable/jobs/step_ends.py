@@ -67,8 +67,8 @@ async def save_end(order: Sequencer, step: OpenStep, status: str, value: bytes) 
     history, has_function = order.history, step.fingerprint >= 0
     is_alone = step.is_alone
     fields = () if is_alone and has_function else _order_fields(order, step)
-    row, number = history.new_row(status, step.fingerprint, value, *fields), history.number
-    step.number = number
+    row = history.new_row(status, step.fingerprint, value, fields)
+    number = step.number = history.number
     order.working.add(step)
     if not is_alone:
         order.turns.reserve(step)
@@ -118,5 +118,5 @@ def _record_cancelled(order: Sequencer, step: OpenStep, phase: str) -> None:
     _, after, _, seen = _order_fields(order, step)
     fields = phase, after, int((order.loop.time() - order.began_s) * 1000), seen  # no timer is older
     expired = tuple(each.has_expired for each in timers_around(order.process, step.task))
-    row = order.history.new_row("cancelled", step.fingerprint, encode(order.delivered_number), *fields, expired)
+    row = order.history.new_row("cancelled", step.fingerprint, encode(order.delivered_number), (*fields, expired))
     order.history.unsaved[row_name("cancelled", step.name)] = row

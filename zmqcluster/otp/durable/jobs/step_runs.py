@@ -120,7 +120,7 @@ async def run_rest(order: Sequencer, step: OpenStep, status: str, delay_s: float
         else:
             value = encode(NEVER_MS if delay_s is None else order.attempt.writer.clock.unix_ms_after(delay_s))
             order.working.add(step)
-            row = order.history.new_row(status, step.fingerprint, value, "open", "", 0, step.seen)
+            row = order.history.new_row(status, step.fingerprint, value, ("open", "", 0, step.seen))
             await order.history.save({step.name: row})
         due_ms: Any = decode(value)
         await order.rest(step, due_ms)
@@ -140,5 +140,5 @@ async def _end_rest(order: Sequencer, step: OpenStep, status: str, value: bytes)
     if _may_be_stale(order):
         await order.attempt.confirm()
         order.answered_s = order.loop.time()
-    order.history.unsaved[step.name] = order.history.new_row(status, step.fingerprint, value, "ended")
+    order.history.unsaved[step.name] = order.history.new_row(status, step.fingerprint, value, ("ended",))
     order.on_delivered(order.history.number)

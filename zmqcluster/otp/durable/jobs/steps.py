@@ -132,7 +132,8 @@ class Steps:
         return []
 
     def _open(self, name: str, asked: int) -> OpenStep:
-        self.attempt.check()
+        if self.attempt.is_over:
+            self.attempt.check()
         history, names = self.history, self.order.names
         if (outer := STEP.get()) is not None and outer.is_running:
             raise UsageError(f"the step {name!r} is inside the step {outer.name!r}: make only one of them a step")
