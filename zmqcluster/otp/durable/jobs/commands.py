@@ -1,4 +1,4 @@
-"""What a handler can do to the jobs of its server, beside starting one. ``method`` is a job's name, or None for any."""
+"""Commands of a handler to the existing jobs of its server. ``method`` is a job's name, or None for any."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the copy of an exception has instead of a library's objects, such as a response.
+"""Stand-ins for a library's objects, such as a response, in the copy of an exception.
 
 They are recognised by their attributes, so one rule serves all HTTP clients, and the SDKs that are built on them.
 """
