@@ -103,8 +103,8 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             STEP.set(None)
         try:
             ending = await self._outcome(steps, arguments, keywords)
-            if steps.order.ending is not None and steps.order.ending.status == "waiting":  # one of its tasks is held
-                steps.order.end_attempt(steps.order.ending)
+            if steps.order.ending is not None:
+                steps.order.on_job_ended()
             attempt.end(ending, history.unsaved if type(ending) is Failure else None)
         finally:
             attempt.is_over = True

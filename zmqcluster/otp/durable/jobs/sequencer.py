@@ -76,6 +76,11 @@ class Sequencer:
     def _rests(self) -> Rests:
         return Rests(self.attempt.signals)
 
+    def on_job_ended(self) -> None:
+        """Its outcome does not count if a step was held, or kept from beginning: that may have caused it."""
+        if self.ending is not None and (self.ending.status == "waiting" or {*self.open.values()} - self.working):
+            self.end_attempt(self.ending)
+
     def close(self) -> None:
         """Cancel the steps that other tasks still run, as ``gather`` leaves them after an error."""
         for step in list(self.open.values()):
@@ -201,10 +206,7 @@ class Sequencer:
     def _advance(self) -> float | None:
         """Do the next thing. Return when to look again, if nothing happens."""
         if self.ending is not None:
-            if self.working and (left_s := self._ending_by_s - self.loop.time()) > 0:
-                return min(left_s, AWAKE_S_MAX)
-            self.end_attempt(self.ending)
-            return None
+            return self._advance_to_end(self.ending)
         self.turns.pass_over_removed()
         if self._unbegun and self._ended.keys().isdisjoint(self.turns.replayed.keys()):
             unbegun, self._unbegun = self._unbegun, []
@@ -216,6 +218,17 @@ class Sequencer:
             return None
         if not self.working:
             self.attempt.give_up_place()
+        return self._next_turn()
+
+    def _advance_to_end(self, ending: Pause) -> float | None:
+        """A job that drains still gets its turns: a signal or a deadline may make it cancel the step that works."""
+        if not self.working or (left_s := self._ending_by_s - self.loop.time()) <= 0:
+            self.end_attempt(ending)
+            return None
+        turn_s = self._next_turn() if ending.status == "interrupted" and not self.turns.replayed else None
+        return min(left_s, AWAKE_S_MAX if turn_s is None else turn_s)
+
+    def _next_turn(self) -> float | None:
         if self.timeouts is not None and self._repeat_timeout(self.timeouts):
             self.poke()
             return None

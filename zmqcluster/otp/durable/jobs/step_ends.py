@@ -10,6 +10,7 @@ from typing import Any
 
 from zmqcluster.core import encode
 from zmqcluster.errors import ProcessExit
+from zmqcluster.otp.durable.jobs.attempt import Pause
 from zmqcluster.otp.durable.jobs.awaited_tasks import timers_around
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
@@ -88,18 +89,31 @@ def _order_fields(order: Sequencer, step: OpenStep) -> tuple[Any, ...]:
     return "ended", encode_name(last.name).decode(errors="replace"), max(step.lag_ms, last.lag_ms), step.seen
 
 
-def on_cancelled(order: Sequencer, step: OpenStep, error: BaseException) -> None:
+async def on_cancelled(order: Sequencer, step: OpenStep, error: BaseException) -> None:
     """Record what the job's own code cancels. The end of an attempt cancels its steps too."""
     if isinstance(error, ProcessExit) or not step.task.cancelling() or order.is_exiting():
         return
     if order.ending is not None and step not in order.working and not order.is_reacting:
-        order.end_attempt(order.ending)  # the step was kept from its end, so the job must not act on this timeout
+        await _hide_timeout(order, step, order.ending)
     elif step.saved is not None and step.saved.status == "cancelled":
         order.on_delivered(order.delivered_number)
         order.is_reacting, order.replayed_ms = True, max(order.replayed_ms, step.saved.at_ms)
     else:
         order.history.tries.pop(step.name, None)
         _record_cancelled(order, step, "ended")
+
+
+async def _hide_timeout(order: Sequencer, step: OpenStep, ending: Pause) -> None:
+    """The step was kept from its end, so the job must not act on this timeout.
+
+    ``wait_for`` and ``timeout`` wait for what they have cancelled, and meanwhile the job's other steps can finish.
+    """
+    try:
+        if any(each.has_expired for each in timers_around(order.process, step.task)):
+            await order.wait_for_end(step)
+    finally:
+        if not order.attempt.is_over:
+            order.end_attempt(ending)
 
 
 def record_cleanups(order: Sequencer) -> None:

@@ -126,7 +126,7 @@ async def run_rest(order: Sequencer, step: OpenStep, status: str, delay_s: float
         await order.rest(step, due_ms)
         await _end_rest(order, step, status, value)
     except asyncio.CancelledError as error:
-        on_cancelled(order, step, error)
+        await on_cancelled(order, step, error)
         raise
     finally:
         order.remove(step)

@@ -70,7 +70,7 @@ class Steps:
             if status == "failed":
                 raise _raised_by(name, decode_error(value)).with_traceback(trace)
         except asyncio.CancelledError as error:
-            on_cancelled(self.order, step, error)
+            await on_cancelled(self.order, step, error)
             raise
         finally:
             trace = None  # it refers to this frame
