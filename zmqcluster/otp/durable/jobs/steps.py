@@ -7,6 +7,7 @@ on each attempt.
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -64,7 +65,7 @@ class Steps:
                     status, value = "done", encode_bounded(f"the result of the step {name!r}", result)
                 except Exception as error:
                     await check_failure(self.order, step, error)
-                    status, value, trace = "failed", encode_error(error), error.__traceback__
+                    status, value, trace = "failed", encode_error(error, self.attempt.cls), error.__traceback__
                 step.has_result = trace is None
                 await save_end(self.order, step, status, value)
             if status == "failed":
@@ -118,6 +119,11 @@ class Steps:
         finally:
             if step is not None and step.name in order.open:
                 order.working.add(step)
+
+    def name_of_failure(self, job_id: str) -> str:
+        """Return the name of the step that saves the next failure of an awaited job."""
+        names = (f"failure {number} of the job {job_id}" for number in itertools.count(1))
+        return next(name for name in names if name not in self.order.names)
 
     def failed_steps(self, error: BaseException | None) -> list[str]:
         """Return the steps whose exceptions have led to this one: the nearest of each chain."""

@@ -11,9 +11,11 @@ import traceback
 import urllib.error
 from dataclasses import dataclass
 from email import message_from_string
+from enum import Enum
+from functools import cache
 from http import HTTPStatus
 from pathlib import Path
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 
 import aiohttp
 import httpx
@@ -215,12 +217,38 @@ def test_a_class_matches_despite_a_namesake_and_a_removed_one_has_all_its_bases(
     assert {KeyError, TypeError} < set(type(copy).__mro__)
 
 
-def test_a_module_that_only_the_step_has_imported_is_imported(tmp_path, monkeypatch):
-    (tmp_path / "lazy_bank.py").write_text("class Late(Exception): ...")
+def test_a_stored_name_imports_nothing(tmp_path, monkeypatch):
+    (tmp_path / "lazy_bank.py").write_text("class Late(KeyError): ...")
     monkeypatch.syspath_prepend(tmp_path)
-    encoded = encode_error(type("Late", (Exception,), {"__module__": "some_bank"})())
-    copy = decode_error(encoded.replace(b"some_bank", b"lazy_bank"))
-    assert type(copy) is sys.modules.pop("lazy_bank").Late
+    error = type("Late", (KeyError,), {"__module__": "some_bank"})()
+    error.reason = Enum("Reason", "CLOSED", module="some_bank").CLOSED
+    copy = decode_error(encode_error(error).replace(b"some_bank", b"lazy_bank"))
+    assert "lazy_bank" not in sys.modules
+    assert isinstance(copy, KeyError) and type(copy).__name__ == "Late"
+
+
+def test_a_class_that_a_loaded_package_exports_lazily_matches(monkeypatch):
+    package = ModuleType("lazy_shop")
+    package.__getattr__ = cache(lambda name: type(name, (Exception,), {"__module__": "lazy_shop._errors"}))
+    encoded = encode_error(type("Late", (Exception,), {"__module__": "some_shop._errors"})())
+    monkeypatch.setitem(sys.modules, "lazy_shop", package)
+    assert type(decode_error(encoded.replace(b"some_shop", b"lazy_shop"))) is package.Late
+
+
+def test_an_own_exception_keeps_its_values():
+    url = "https://bank.test/confirm/AbcdefghijklmnopqrstuvwxyZ?order=1&token=2"
+    error = SdkError(key="k", token="USDC", url=url, authorization_code="A1", page={"next_token": "b"}, body=BODY)
+    error.args = ("confirm it", url)
+    copy = decode_error(encode_error(error, Payer))
+    assert (type(copy), copy.args, vars(copy)) == (SdkError, error.args, vars(error))
+
+
+def test_an_own_exception_loses_credentials_and_those_of_a_library():
+    error = SdkError(api_key=SECRET, account=Account(SECRET), request={"headers": SENT}, url=URL)
+    error.args, error.key = (f"402 for https://bank.test/?appid={SECRET}",), pydantic.SecretStr(SECRET)
+    error.__cause__ = httpx.InvalidURL(f"https://bank.test/?appid={SECRET}")
+    error.reason = urllib.error.URLError("gone", f"https://bank.test/?appid={SECRET}")
+    assert SECRET.encode() not in encode_error(error, Payer)
 
 
 def test_a_record_of_0_2_is_read():
@@ -233,7 +261,7 @@ SEEN = []
 
 
 async def decline():
-    raise SdkError() from of_httpx()
+    raise SdkError(token="USDC") from of_httpx()
 
 
 class Payer(zc.GenServer, durable="saved_error_payers"):
@@ -242,6 +270,7 @@ class Payer(zc.GenServer, durable="saved_error_payers"):
         try:
             await zc.step("charge", decline)
         except SdkError as error:
+            assert error.token == "USDC"
             SEEN.append((error.__cause__.response.status_code, str(error.__cause__)))
             await zc.sleep("end the attempt", 120)
             raise

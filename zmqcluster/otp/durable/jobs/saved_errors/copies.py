@@ -2,17 +2,15 @@
 
     all of it was saved                                   its own class
     an attribute is lost, or its text would differ        a subclass of the same name, which explains the loss
-    this release lacks its class                          all bases that it has
+    its class is not loaded                               a class of that name, with all bases that are
     several classes have its name, as those of a factory  a subclass of all of them
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
 from contextlib import suppress
-from functools import lru_cache
-from importlib import import_module
+from functools import lru_cache, reduce
 from inspect import getattr_static
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, NamedTuple
@@ -22,7 +20,7 @@ from zmqcluster.otp.durable.jobs.saved_errors.secrets import text_of
 from zmqcluster.otp.durable.jobs.saved_errors.stand_ins import lost_attribute
 from zmqcluster.otp.durable.jobs.saved_errors.writer import LINE_ERRORS
 
-__all__ = ["ErrorState", "build_copy", "build_copy_of_0_2", "import_missing"]
+__all__ = ["ErrorState", "build_copy", "build_copy_of_0_2", "find_class"]
 
 TEXT = "_zc_text"  # attribute of the subclasses, and of their instances
 NAMESAKES_MAX = 32
@@ -51,18 +49,28 @@ class LostAttribute:
         raise lost_attribute(owner.__name__, self._name, self._reason)
 
 
-def import_missing(modules: Iterable[str]) -> None:
-    """Import the modules of an exception's classes: the step that imported them does not run again."""
-    for module in modules:
-        if module not in sys.modules and "__main__" not in module.split("."):
-            with suppress(Exception):  # this release lacks it, so the bases stand for its class
-                import_module(module)
+def find_class(module: str, qualname: str) -> object:
+    """Return a class of a loaded module, or one that a loaded package above it exports, perhaps lazily; else None.
+
+    An ``except`` can name no other. Nothing is imported here: stored data must not choose code to run.
+    """
+    names = qualname.split(".")
+    while module and all(each.lstrip("_")[:1].isupper() for each in names):  # not the name of a lazy submodule
+        with suppress(Exception):  # it is not loaded, or lacks the class
+            return reduce(getattr, names, sys.modules[module])
+        module = module.rpartition(".")[0]
+    return None
 
 
 def build_copy(names: list[str], state: ErrorState) -> Exception:
     """``names`` are those of the original's class and its bases."""
+    for name in names:
+        find_class(*name.partition(":")[::2])
     classes = _classes(names)
     leaves = tuple(cls for cls in classes if not any(cls in other.__mro__[1:] for other in classes))
+    if names[0] not in map(wire_name, leaves):
+        with suppress(Exception):  # they allow no subclass
+            leaves = (_namesake(names[0], leaves),)
     for bases in (leaves, *((cls,) for cls in classes)):
         with suppress(Exception):  # a class of an extension may need what was not stored: try its base
             return _build(bases, state)
@@ -94,6 +102,12 @@ def _classes(names: list[str]) -> list[Class]:
         newest = [*filter(_is_global, namesakes)] or [*reversed(namesakes)][:NAMESAKES_MAX]
         classes += [cls for cls in newest if all(wire_name(base) in found for base in cls.__mro__)] or newest[:1]
     return classes
+
+
+@lru_cache(maxsize=256)
+def _namesake(name: str, bases: tuple[Class, ...]) -> Class:
+    module, _, qualname = name.partition(":")
+    return type(qualname.rpartition(".")[2], bases, {"__module__": module, "__qualname__": qualname, TEXT: ""})
 
 
 def _is_global(cls: Class) -> bool:

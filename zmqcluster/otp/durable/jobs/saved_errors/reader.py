@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from enum import EnumType
 from pathlib import Path
@@ -10,13 +9,13 @@ from typing import Any
 
 from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError
-from zmqcluster.otp.durable.jobs.saved_errors.copies import ErrorState, build_copy, build_copy_of_0_2, import_missing
+from zmqcluster.otp.durable.jobs.saved_errors.copies import ErrorState, build_copy, build_copy_of_0_2, find_class
 from zmqcluster.otp.durable.jobs.saved_errors.stand_ins import SavedHeaders, SavedObject, SavedRecord, SavedUrl
 from zmqcluster.otp.durable.jobs.saved_errors.writer import DETAILS, Part
 
 __all__ = ["decode_error"]
 
-NO_CLASS = "this release lacks its class"
+NO_CLASS = "its class is not loaded"
 
 
 def decode_error(encoded: bytes) -> Exception:
@@ -24,8 +23,7 @@ def decode_error(encoded: bytes) -> Exception:
     saved: Any = decode(encoded)
     names, text, plain, members = saved
     details: Any = decode(plain.pop(DETAILS)) if DETAILS in plain else None
-    modules, parts = ((), {}) if details is None else details[:2]
-    import_missing(modules)
+    parts = {} if details is None else details[0]
     attributes: dict[str, Any] = {"args": (text,)}
     lost: dict[str, str] = {}
     for name, stored in (plain | parts).items():
@@ -59,10 +57,7 @@ def _object(kind: str, parts: dict[str, Part]) -> SavedObject:
 
 
 def _enum(module: str, qualname: str, name: str) -> Any:
-    import_missing([module])
-    found: Any = sys.modules[module]
-    for each in qualname.split("."):
-        found = getattr(found, each, None)
+    found = find_class(module, qualname)
     if not isinstance(found, EnumType):
         raise LookupError(qualname)
     return found[name]

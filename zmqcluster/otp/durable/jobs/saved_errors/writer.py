@@ -11,7 +11,8 @@ from typing import Any
 
 from zmqcluster.core import encode
 from zmqcluster.errors import EncodeError
-from zmqcluster.native.wire_names import MAIN, wire_name
+from zmqcluster.native.wire_names import wire_name
+from zmqcluster.otp.durable.jobs.saved_errors.own_errors import is_data, is_of_program
 from zmqcluster.otp.durable.jobs.saved_errors.secrets import (
     TEXT_LENGTH_MAX,
     has_secret,
@@ -27,7 +28,7 @@ from zmqcluster.shown_text import MASK
 
 __all__ = ["DETAILS", "LINE_ERRORS", "Part", "encode_error"]
 
-DETAILS = "_zc_details"  # (the modules of its classes, {attribute: encoded Part}); a later release may append fields
+DETAILS = "_zc_details"  # ({attribute: encoded Part},); a later release may append fields
 LINE_ERRORS = "_zc_line_errors"  # the title and the errors of pydantic's ValidationError
 ATTRIBUTES_BYTES_MAX = 64 * 1024
 MEMBERS_MAX = 100  # of an ExceptionGroup, and as many again of other classes
@@ -40,24 +41,26 @@ SECRET: Part = ("lost", "it may hold a secret")
 TOO_LARGE: Part = ("lost", f"the attributes of an exception have at most {ATTRIBUTES_BYTES_MAX} bytes")
 
 
-def encode_error(error: Exception) -> bytes:
-    """Never raises: an attribute that cannot be stored is recorded as lost."""
-    return ErrorWriter([id(error)]).error(error)
+def encode_error(error: Exception, server: type | None = None) -> bytes:
+    """Never raises: an attribute that cannot be stored is recorded as lost. ``server`` is the class with the job."""
+    return ErrorWriter([id(error)], server).error(error)
 
 
 class ErrorWriter:
     """Encodes one exception. ``path`` has the ids of the values that contain the current one."""
 
-    def __init__(self, path: list[int]) -> None:
-        self._path = path
+    def __init__(self, path: list[int], server: type | None = None) -> None:
+        self._path, self._server = path, server
         self._left_count = ATTRIBUTES_BYTES_MAX  # of values and characters: it bounds the work for one attribute
 
     def error(self, error: Exception, *, is_nested: bool = False) -> bytes:
         encoded: list[tuple[str, bool, bytes]] = []
+        is_own = self._server is not None and is_of_program(type(error), self._server)
         for name, value in _attributes_of(error).items():
             if not is_nested:
                 self._left_count = ATTRIBUTES_BYTES_MAX
-            encoded.append((name, *_encoded(self.part(name, value))))
+            part = ("value", value) if is_own and is_data(name, value) else self.part(name, value)
+            encoded.append((name, *_encoded(part)))
         plain: dict[str, bytes] = {}
         parts: dict[str, bytes] = {}
         left_bytes = ATTRIBUTES_BYTES_MAX
@@ -65,7 +68,7 @@ class ErrorWriter:
             left_bytes -= len(stored)
             (plain if is_plain and left_bytes >= 0 else parts)[name] = stored if left_bytes >= 0 else encode(TOO_LARGE)
         classes = type(error).__mro__
-        plain[DETAILS] = encode((sorted({str(each.__module__) for each in classes} - {"builtins", *MAIN}), parts))
+        plain[DETAILS] = encode((parts,))
         members = _sample(error.exceptions) if isinstance(error, ExceptionGroup) else []
         saved = [self.error(each, is_nested=is_nested) for each in members]
         return encode(([*map(wire_name, classes)], text_of(error), plain, saved))
