@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Awaitable, Callable, Generator
+from functools import partial
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar, cast
 
@@ -27,6 +28,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.otp.durable.jobs import commands
 from zmqcluster.otp.durable.jobs.commands import check_id
+from zmqcluster.otp.durable.jobs.functions import step
 from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awaited
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
@@ -205,6 +207,18 @@ class BoundJob(Generic[P, R_co]):
             RestartsExceeded: its worker fails to start. The job resumes when it does.
         """
         check_id(job_id)
+        if (steps := STEPS.get()) is None or STEP.get() is not None:
+            return await self._result(job_id, timeout_s)
+        # A failed job may be retried, and succeed. So its failure is a step of the job that has acted on it.
+        if steps.name_of_failure(job_id) not in steps.history.steps:
+            try:
+                return await self._result(job_id, timeout_s)
+            except JobFailed:
+                if steps.attempt.is_over:
+                    raise
+        return await step(steps.name_of_failure(job_id), partial(self._result, job_id, timeout_s))
+
+    async def _result(self, job_id: str, timeout_s: float | None) -> R_co:
         if timeout_s is None:
             reply = await self._wait(job_id)
         elif is_duration(timeout_s):

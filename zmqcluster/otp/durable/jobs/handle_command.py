@@ -5,6 +5,7 @@ A handler writes the same words without ``await``, and type checkers cannot tell
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import sys
 from collections.abc import Callable
@@ -18,6 +19,7 @@ __all__ = ["UNAWAITED", "HandleCommand", "check_all_awaited", "check_awaited"]
 
 NOT_AWAITED = "{0}(...) has done nothing, because it is not awaited: write await before it"
 DROPS_OR_TESTS = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")  # how such instructions begin
+BEGIN_TURNS = 8  # of the event loop, within which a new task begins its command, also through wait_for
 
 # In a job: the coroutines of its commands that may not have begun, with their names.
 UNAWAITED: ContextVar[dict[Any, str] | None] = ContextVar("zmqcluster.unawaited", default=None)
@@ -29,14 +31,19 @@ def check_awaited(name: str) -> None:
     code, position = caller.f_code.co_code, caller.f_lasti + 2
     while opname[code[position]] in ("CACHE", "EXTENDED_ARG"):
         position += 2
-    if opname[code[position]].startswith(DROPS_OR_TESTS):
+    # In ``calls.extend(map(job.cancel, ids))`` the dropped result is that of ``extend``.
+    if opname[code[position]].startswith(DROPS_OR_TESTS) and "map" not in caller.f_code.co_names:
         raise UsageError(NOT_AWAITED.format(name))
 
 
-def check_all_awaited() -> None:
+async def check_all_awaited(commands: dict[Any, str]) -> None:
     """Raise UsageError if the running job has kept a command, as in ``job_id = order.pay.start()``."""
+    for _ in range(BEGIN_TURNS):
+        if all(map(_has_begun, commands)):
+            return
+        await asyncio.sleep(0)
     names = []
-    for coroutine, name in (UNAWAITED.get() or {}).items():
+    for coroutine, name in commands.items():
         if not _has_begun(coroutine):
             coroutine.close()
             names.append(name)
@@ -64,10 +71,11 @@ class CoroutineMethod:
 class HandleCommand:
     """It has the attributes of ``call``, such as ``enqueue``."""
 
-    __slots__ = ("_call", "_name")
+    __slots__ = ("__name__", "_call", "_name")
 
     def __init__(self, name: str, call: Any) -> None:
         self._name, self._call = name, call
+        self.__name__ = name.rpartition(".")[2]
 
     def __getattr__(self, attribute: str) -> Any:
         return getattr(object.__getattribute__(self, "_call"), attribute)

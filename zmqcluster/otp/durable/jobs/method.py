@@ -114,7 +114,8 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         attempt = steps.attempt
         try:
             result = await self.function(JobHandle(attempt), *arguments, **keywords)
-            check_all_awaited()
+            if commands := UNAWAITED.get():
+                await check_all_awaited(commands)
             encoded = encode_bounded(f"the result of the job {self.name}", result)
             return tuple.__new__(Outcome, (self.name, "done", encoded))
         except (SystemExit, KeyboardInterrupt, GeneratorExit):

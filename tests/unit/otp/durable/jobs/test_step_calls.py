@@ -63,6 +63,10 @@ class Till(zc.GenServer, durable="step_call_tills"):
     async def child(till):
         return "done"
 
+    @zc.job
+    async def approve(till):
+        return await zc.wait("approval", timeout_s=30)
+
 
 tills = zc.Workers(Till)
 own_and_other = pytest.mark.parametrize("key", ["own", "other"])
@@ -196,3 +200,50 @@ async def test_commands_run_as_steps_and_in_tasks(run):
         return [await till.child.result(each) for each in ids]
 
     assert await run(body) == ["done"] * 3
+
+
+async def test_a_command_may_be_mapped_or_left_to_a_task(run):
+    async def body(till):
+        cancel, calls = tills["other"].approve.cancel, []
+        ids = [await tills["other"].approve.start() for _ in range(3)]
+        await zc.step(cancel.__name__, cancel, ids[0])
+        calls.extend(map(cancel, ids[1:2]))
+        await asyncio.gather(*calls)
+        calls.append(asyncio.create_task(asyncio.wait_for(cancel(ids[2]), 5)))
+
+    await run(body)
+    await asyncio.sleep(1)
+    assert await tills["other"].approve.list() == []
+
+
+@own_and_other
+async def test_the_retry_of_a_child_changes_no_branch_of_its_parent(run, key):
+    branches = []
+
+    async def body(till):
+        child = (till if key == "own" else tills[key]).approve
+        job_id = await zc.step("start", child.start)
+        try:
+            branches.append(await child.result(job_id, timeout_s=100 + zc.current_job().attempt))
+        except zc.JobFailed as error:
+            branches.append(error.error_type)
+        await zc.step("retry", child.retry, job_id)
+        await zc.step("signal", child.signal, "approval", "approved")
+        await zc.sleep("end the attempt", 120)
+        return await child.result(job_id)
+
+    assert await run(body) == "approved"
+    assert branches == ["TimeoutError"] * 2
+
+
+async def test_a_retried_parent_asks_its_retried_child_again(run):
+    async def body(till):
+        return await child.result(child_id)
+
+    child, parent = tills["other"].approve, tills["own"].work
+    child_id = await child.start()
+    with pytest.raises(zc.JobFailed, match="TimeoutError") as failed:
+        await run(body)
+    assert await child.retry(child_id) and await child.signal("approval", "approved")
+    assert await parent.retry(failed.value.job_id)
+    assert await parent.result(failed.value.job_id) == "approved"
