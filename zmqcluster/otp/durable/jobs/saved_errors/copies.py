@@ -2,7 +2,8 @@
 
     all of it was saved                                   its own class
     an attribute is lost, or its text would differ        a subclass of the same name, which explains the loss
-    its class is not loaded                               a class of that name, with all bases that are
+    this release lacks its class                          all bases that it has
+    its module is not loaded                              a class of that name, with all bases that are
     several classes have its name, as those of a factory  a subclass of all of them
 """
 
@@ -68,7 +69,7 @@ def build_copy(names: list[str], state: ErrorState) -> Exception:
         find_class(*name.partition(":")[::2])
     classes = _classes(names)
     leaves = tuple(cls for cls in classes if not any(cls in other.__mro__[1:] for other in classes))
-    if names[0] not in map(wire_name, leaves):
+    if names[0] not in map(wire_name, leaves) and names[0].partition(":")[0] not in sys.modules:
         with suppress(Exception):  # they allow no subclass
             leaves = (_namesake(names[0], leaves),)
     for bases in (leaves, *((cls,) for cls in classes)):
