@@ -51,6 +51,23 @@ def test_fastapi_routes_call_workers_async_and_sync(shop: CommandHost) -> None:
         assert [web.get(path).json() for path in ("/async", "/sync", "/sync", "/async")] == [1, 11, 11, 12]
 
 
+def test_a_client_signals_finds_and_retries_a_job(shop: CommandHost) -> None:
+    basket = baskets["job"]
+
+    async def retry_all() -> list[bool]:
+        return [await baskets[key].pay.retry(job.id) async for key, job in baskets.jobs(status="failed")]
+
+    with zc.client(baskets) as cluster:
+        job_id = cluster.run(basket.pay.start)
+        assert [cluster.run(basket.pay.signal.once(event), "approval", 3) for event in "aab"] == [True, True, False]
+        with pytest.raises(zc.JobFailed, match="too little"):
+            cluster.run(basket.pay.result, job_id)
+        cluster.run(basket.add, 10)
+        assert cluster.run(retry_all) == [True]
+        assert cluster.run(basket.pay.result, job_id) == 7
+        assert cluster.run(basket.pay.retry, job_id) is False
+
+
 def test_script_delivers_its_casts_letters_and_first_broadcast(shop: CommandHost) -> None:
     async def script() -> None:
         async with zc.client(baskets, news):

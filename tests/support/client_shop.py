@@ -26,6 +26,18 @@ class Basket(zc.GenServer, durable="baskets of clients"):
     def handle_info(self, message: int) -> None:
         self.total += message
 
+    @zc.job
+    async def pay(basket: Basket) -> int:
+        amount = await zc.wait("approval")
+        return await zc.step("take", basket.take, amount)
+
+    @zc.call(raises=ValueError)
+    def take(self, amount: int) -> int:
+        if amount > self.total:
+            raise ValueError("too little")
+        self.total -= amount
+        return self.total
+
     @zc.stream
     async def count(self, stop: int) -> AsyncIterator[int]:
         for number in range(stop):

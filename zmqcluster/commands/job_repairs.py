@@ -82,7 +82,7 @@ class JobRepairs:
         try:
             if job.failure is not None and repair.command == "retry":
                 window_s = None if options.force else WINDOW_S  # the worker checks that of its class too
-                plan_retry(job.failure, await job.rows(), options.from_step, now_ms(), window_s)
+                plan_retry(job.failure, await job.rows(), options.from_step, now_ms(), window_s, options.repeat)
         except (UsageError, DecodeError) as error:
             self._report(repair, "refused", str(error))
         else:
@@ -92,7 +92,7 @@ class JobRepairs:
         options, command = self._options, self._options.repair
         keywords: dict[str, Any] = {} if job.failure is None else {"attempt": job.record.attempt}
         if command == "retry":
-            keywords.update(from_step=options.from_step, force=options.force)
+            keywords.update(from_step=options.from_step, force=options.force, repeat=options.repeat)
         elif command == "signal":
             wait = (job.record.details or {})[SIGNALS][options.send][0]
             keywords.update(name=options.send, value=self._value, wait=wait)
@@ -159,6 +159,7 @@ class JobRepairs:
     def _report(self, repair: Repair, outcome: str, problem: str = "") -> None:
         self._counts[outcome] += 1
         problem = problem.replace(" from_step", " --from-step").replace("with force", "with --force")
+        problem = problem.replace("with repeat", "with --repeat")
         (kind, key), command, job_id, _ = repair
         if self._options.json:
             about = {"kind": kind, "key": key, "id": job_id}

@@ -61,7 +61,8 @@ def _configure(options: argparse.ArgumentParser) -> None:
         repairs.add_argument(f"--{name}", dest="repair", action="store_const", const=name, help=about)
     repairs.add_argument("--send", metavar="SIGNAL", type=utf_8_text, help="signal the matching jobs that wait for it")
     options.add_argument("--value", type=utf_8_text, help="with --send: its value, as JSON; default: null")
-    options.add_argument("--from-step", metavar="STEP", type=utf_8_text, help="with --retry: the first step to repeat")
+    options.add_argument("--from-step", metavar="STEP", type=utf_8_text, help="with --retry: the first step to run")
+    options.add_argument("--repeat", action="store_true", help="with --from-step: also run steps that have succeeded")
     options.add_argument("--force", action="store_true", help="with --retry: also if the step ran over a day ago")
     about = f"seconds that a repair waits for the workers without progress; default: {WAIT_S:g}"
     options.add_argument("--timeout", type=non_negative, default=WAIT_S, help=about)
@@ -76,6 +77,8 @@ def _perform(options: Options) -> int:
         raise ConfigError("--value needs --send SIGNAL")
     if options.repair != "retry" and (options.force or options.from_step is not None):
         raise ConfigError("--from-step and --force need --retry")
+    if options.repeat and options.from_step is None:
+        raise ConfigError("--repeat needs --retry and --from-step")
     return run_with_store(partial(_with_store, _filter(options)), options, only_reads=options.repair is None)
 
 

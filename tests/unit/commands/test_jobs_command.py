@@ -72,7 +72,8 @@ def test_a_retry_after_a_compensation_is_refused_without_a_step(shop, terminal):
     world.is_down = False
     assert shop.jobs("--retry") == 1 and "--from-step" in terminal.out
     assert "1 refused" in terminal.err and "1 delivered" in terminal.err
-    assert shop.jobs("--retry", "--from-step", "mail") == 0 and shop.serve() == []
+    assert shop.jobs("--retry", "--from-step", "mail") == 1 and "with --repeat" in terminal.out
+    assert shop.jobs("--retry", "--from-step", "mail", "--repeat") == 0 and shop.serve() == []
 
 
 def test_the_refusal_of_a_worker_is_printed_and_not_left_parked(shop, terminal, monkeypatch):

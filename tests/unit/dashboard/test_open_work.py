@@ -122,4 +122,4 @@ def test_an_entry_that_release_0_2_has_left_raises_no_alert(cluster):
 def test_keys_and_signals_stay_text_in_commands(key, is_named):
     job = zc.JobInfo("12ab", "pay", "suspended", 1, 0, signals=("-it's ok",))
     words = shlex.split(job_commands(Key(KIND, key), job)[0][1])
-    assert words[3:] == ["jobs", KIND, *[key] * is_named, "--id", "12ab", "--send=-it's ok", "--value=null"]
+    assert words[3:] == ["jobs", KIND, *[key] * is_named, "--id", "12ab", "--send=-it's ok", "--value=JSON"]

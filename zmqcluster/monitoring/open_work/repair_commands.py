@@ -16,11 +16,14 @@ SIGNALS_MAX = 5
 
 
 def job_commands(key: Key, job: JobInfo) -> Commands:
-    """``--cancel`` names the status, or a discard from an old page would cancel a job that somebody has retried."""
+    """``--cancel`` names the status, or a discard from an old page would cancel a job that somebody has retried.
+
+    A signal is refused until its value is filled in: any default would approve or reject something.
+    """
     status = shown_status(job.status)
     repair = REPAIRS.get(status)
     flags = [[repair, f"--{repair}"]] if repair else []
-    flags += [["signal", f"--send={name}", "--value=null"] for name in job.signals[:SIGNALS_MAX]]
+    flags += [["signal", f"--send={name}", "--value=JSON"] for name in job.signals[:SIGNALS_MAX]]
     flags.append(["discard" if status == "failed" else "cancel", "--status", status, "--cancel"])
     return [[label, _command("jobs", _names(key), "--id", job.id, *words)] for label, *words in flags]
 

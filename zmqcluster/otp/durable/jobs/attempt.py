@@ -62,12 +62,13 @@ class Pause(NamedTuple):
 
 
 class Failure(NamedTuple):
-    """The ending of an attempt whose job has raised: the last fields of a FailedJob."""
+    """The ending of an attempt whose job has raised: fields of a FailedJob."""
 
     error_type: str
     text: str
     steps: list[bytes]
     tries_count: int
+    reaction: bytes
 
 
 def held(problem: str) -> Pause:
@@ -94,7 +95,7 @@ class Attempt(UndroppableMessage):
         ending: None after its exit: the attempt was lost.
         is_over: it was stopped, or has set its ending. It runs no further step, and sends nothing.
         last_rows: of steps, to commit with its ending.
-        signals: those that are committed, by the step that waits for them.
+        signals: those that are committed, by the step that waits for them. It moves them to ``received``.
     """
 
     def __init__(
@@ -102,6 +103,7 @@ class Attempt(UndroppableMessage):
     ) -> None:
         self.places = places
         self.signals: dict[str, StepRecord] = {}
+        self.received: set[str] = set()
         self.function = job
         self.id = job_id
         self.number = number

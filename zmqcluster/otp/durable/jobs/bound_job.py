@@ -29,8 +29,9 @@ from zmqcluster.errors import (
 from zmqcluster.otp.durable.jobs import commands
 from zmqcluster.otp.durable.jobs.commands import check_id
 from zmqcluster.otp.durable.jobs.functions import step
-from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awaited
+from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awaited, is_result_dropped
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
+from zmqcluster.otp.durable.jobs.lost_signals import warn_of_dropped
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
 from zmqcluster.otp.durable.jobs.own_methods import CANCEL, LIST, WAIT
 from zmqcluster.otp.durable.jobs.result_waits import waiting_for_result
@@ -134,9 +135,13 @@ class BoundJob(Generic[P, R_co]):
     def signal(self, name: str, value: object = None, *, job_id: str | None = None) -> bool:
         """End ``zc.wait(name)`` in one job, or in all of this method. Return whether a job has taken the signal.
 
-        One that has not waited for that name yet keeps it.
+        One that has not waited for that name yet keeps it. A False that the caller drops is logged.
         """
-        return commands.signal(self._own_state("signal", ON_HANDLE), self._method.name, name, value, job_id)
+        state = self._own_state("signal", ON_HANDLE)
+        is_taken = commands.signal(state, self._method.name, name, value, job_id)
+        if not is_taken and is_result_dropped():
+            warn_of_dropped(f"{state.store_key.kind} {state.key!r}", f"{self._method.name}.signal", name)
+        return is_taken
 
     @command
     def cancel(self, job_id: str | None = None) -> Awaitable[None]:
@@ -150,15 +155,17 @@ class BoundJob(Generic[P, R_co]):
         return commands.accept(self._own_state("accept", ON_HANDLE), self._method.name, job_id)
 
     @command
-    def retry(self, job_id: str, *, from_step: str | None = None, force: bool = False) -> Awaitable[bool]:
+    def retry(
+        self, job_id: str, *, from_step: str | None = None, force: bool = False, repeat: bool = False
+    ) -> Awaitable[bool]:
         """Continue a failed job; False if there is none. A handler awaits it too.
 
         Raises:
-            UsageError: it needs ``from_step``, because steps have finished after the failed one; or ``force``, because
-                the key of that step may have expired. The job stays failed.
+            UsageError: it needs ``from_step``, because steps have finished after the failed one; ``repeat``, because
+                that would repeat an effect; or ``force``, because a step's key may have expired. The job stays failed.
         """
         check_awaited(f"{self._method.name}.retry")
-        return commands.retry(self._own_state("retry", ON_HANDLE), self._method.name, job_id, from_step, force)
+        return commands.retry(self._own_state("retry", ON_HANDLE), self._method.name, job_id, from_step, force, repeat)
 
     @command
     def discard(self, job_id: str) -> Awaitable[bool]:

@@ -16,6 +16,7 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     ERRORS,
     FAILED,
     FAILURES,
+    FIRST_RUNS,
     HELD_AT,
     JOBS,
     REPEATS,
@@ -78,14 +79,14 @@ def discard_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
 
 
 async def reopen_failed(
-    state: SavedState, job_id: str, job: FailedJob, from_step: str | None, force: bool
+    state: SavedState, job_id: str, job: FailedJob, from_step: str | None, force: bool, repeat: bool
 ) -> JobRecord | None:
     """Return the record with which a job continues. If it raises UsageError, nothing has changed."""
     rows = {name: row async for name, row in job_rows(reader_of(state), job_id, job.record)}
     if _is_removed(state, job_id):  # by another task of the handler
         return None
     now_ms = state.writer.clock.unix_ms()
-    plan = plan_retry(job, rows, from_step, now_ms, None if force else window_s_of(state.fields))
+    plan = plan_retry(job, rows, from_step, now_ms, None if force else window_s_of(state.fields), repeat)
     inline, details = job.record.inline or {}, job.record.details or {}
     for name in map(encode_name, plan.rows):
         inline.pop(name, None)
@@ -98,6 +99,7 @@ async def reopen_failed(
         Signals(details).reset(step)
     if ACCEPTED in details:  # the numbers of the removed steps are used again
         details[ACCEPTED] = min(details[ACCEPTED], plan.last_number)
+    details[FIRST_RUNS] = plan.first_runs
     details.pop(HELD_AT, None)
     _keep_error(details, job)
     _remove(state, job_id, job)

@@ -11,15 +11,18 @@ import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from dis import opname
+from types import FrameType
 from typing import Any
 
 from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.jobs.lost_signals import warn_if_not_taken
 
-__all__ = ["UNAWAITED", "HandleCommand", "check_all_awaited", "check_awaited"]
+__all__ = ["UNAWAITED", "HandleCommand", "check_all_awaited", "check_awaited", "is_result_dropped"]
 
 NOT_AWAITED = "{0}(...) has done nothing, because it is not awaited: write await before it"
 DROPS_OR_TESTS = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")  # how such instructions begin
 BEGIN_TURNS = 8  # of the event loop, within which a new task begins its command, also through wait_for
+AWAIT = ("GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND")
 
 # In a job: the coroutines of its commands that may not have begun, with their names.
 UNAWAITED: ContextVar[dict[Any, str] | None] = ContextVar("zmqcluster.unawaited", default=None)
@@ -28,12 +31,21 @@ UNAWAITED: ContextVar[dict[Any, str] | None] = ContextVar("zmqcluster.unawaited"
 def check_awaited(name: str) -> None:
     """Raise UsageError if the result of the calling function is about to be dropped, or used as a condition."""
     caller = sys._getframe(2)
-    code, position = caller.f_code.co_code, caller.f_lasti + 2
-    while opname[code[position]] in ("CACHE", "EXTENDED_ARG"):
-        position += 2
     # In ``calls.extend(map(job.cancel, ids))`` the dropped result is that of ``extend``.
-    if opname[code[position]].startswith(DROPS_OR_TESTS) and "map" not in caller.f_code.co_names:
+    if _next_instruction(caller).startswith(DROPS_OR_TESTS) and "map" not in caller.f_code.co_names:
         raise UsageError(NOT_AWAITED.format(name))
+
+
+def is_result_dropped() -> bool:
+    """Whether the result of the calling function is about to be dropped, perhaps after an ``await``."""
+    return _next_instruction(sys._getframe(2), AWAIT) == "POP_TOP"
+
+
+def _next_instruction(caller: FrameType, skipped: tuple[str, ...] = ()) -> str:
+    code, position = caller.f_code.co_code, caller.f_lasti + 2
+    while opname[code[position]] in ("CACHE", "EXTENDED_ARG", *skipped):
+        position += 2
+    return opname[code[position]]
 
 
 async def check_all_awaited(commands: dict[Any, str]) -> None:
@@ -90,6 +102,10 @@ class HandleCommand:
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         check_awaited(self._name)
         reply = self._call(*arguments, **keywords)
+        if self._name.endswith(".signal") and is_result_dropped():
+            signal = arguments[0] if arguments else keywords.get("name")
+            call = getattr(self._call, "_method", self._call)  # a WorkerCall wraps the BoundCall
+            return warn_if_not_taken(reply, getattr(call, "dest", "a job's own worker"), self._name, signal)
         if (unawaited := UNAWAITED.get()) is not None and inspect.iscoroutine(reply):
             while unawaited and _has_begun(next(reversed(unawaited))):
                 unawaited.popitem()

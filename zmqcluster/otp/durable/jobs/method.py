@@ -137,7 +137,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         reason = Crashed(error_type, text, "".join(traceback.format_exception(error)), error)
         telemetry.emit("zmqcluster.job.failed", pid=current_pid(), kind=kind, key=key, job=self.name, reason=reason)
         tries_count = steps.history.tries_counts.get(names[0], 0) + 1 if names else 0
-        return Failure(error_type, text, [*map(encode_name, names)], tries_count)
+        return Failure(error_type, text, [*map(encode_name, names)], tries_count, encode_name(steps.reaction_to(error)))
 
 
 async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, bytes]]:

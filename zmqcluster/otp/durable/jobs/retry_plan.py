@@ -3,6 +3,9 @@
 The failed steps go, with what has failed or was cancelled after them. A step that began after the job had seen the
 failure may have undone earlier ones, so a person must say from where to run. Only a ``from_step`` that has succeeded
 repeats finished steps. Otherwise they stay, with the failures, timeouts and signals that may have led to them.
+
+One ``from_step`` is given for many jobs, and again after a later failure. So whatever may double an effect needs
+``repeat`` as well.
 """
 
 from __future__ import annotations
@@ -11,15 +14,32 @@ from typing import NamedTuple
 
 from zmqcluster.core import decode
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.jobs.stored_format import WAIT, FailedJob, StepRecord, Tries, step_name, wait_name
+from zmqcluster.otp.durable.jobs.stored_format import (
+    FIRST_RUNS,
+    WAIT,
+    FailedJob,
+    StepRecord,
+    Tries,
+    encode_name,
+    step_name,
+    wait_name,
+)
 
 __all__ = ["RetryPlan", "plan_retry"]
 
 NAMED_MAX = 5
 COMPENSATED = (
-    "after the step {0!r} had failed, the job has finished {1}, which may have undone earlier steps. It was not "
-    "retried: name the first step to run again with from_step. A finished step runs again with all later ones, under "
-    "new keys. If nothing was undone, name {0!r}, and all finished steps stay"
+    "after {0} had failed, the job has finished {1}, which may have undone earlier steps. It was not retried, and "
+    "needs from_step. If nothing was undone, name {2!r}, and all finished steps stay. Otherwise name the first undone "
+    "step, with repeat: it runs again with all later ones, under new keys"
+)
+SUCCEEDED = (
+    "the step {0!r} of this job has succeeded, so the job was not retried. Leave out from_step to continue it. Only "
+    "with repeat do that step and all later ones have their effects again, under new keys"
+)
+HANDLED = (
+    "the job has handled the failure of the step {0!r}, and a later step may have had its effect instead. It was not "
+    "retried. Leave out from_step to continue it, or run that step nevertheless with repeat"
 )
 TOO_LATE = (
     "the step {0!r} first ran more than {1:g} s ago, so a worker or a service may have forgotten its key, and repeat "
@@ -34,6 +54,7 @@ class RetryPlan(NamedTuple):
     repeated: list[str]
     waits: list[str]
     last_number: int  # of the rows that stay
+    first_runs: dict[bytes, int]  # the detail FIRST_RUNS
 
 
 class SavedSteps:
@@ -99,36 +120,57 @@ class SavedSteps:
 
 
 def plan_retry(
-    job: FailedJob, rows: dict[str, bytes], from_step: str | None, now_ms: int, window_s: float | None
+    job: FailedJob, rows: dict[str, bytes], from_step: str | None, now_ms: int, window_s: float | None, repeat: bool
 ) -> RetryPlan:
     """``rows`` are those of ``job_rows``. ``window_s`` is None for ``force``. Raises UsageError, DecodeError."""
     steps = SavedSteps(rows)
-    repeated, failed = _chosen(steps, steps.causes_of(job), from_step)
+    repeated, failed = _chosen(steps, job, from_step, repeat)
     failed |= steps.failed_with(repeated | failed)
     removed = steps.rows_of(repeated, failed)
-    if window_s is not None:
-        with_old_keys = {name: each for name, each in removed.items() if step_name(name, each) not in steps.done}
-        _check_age(with_old_keys, now_ms, window_s)
+    first_runs = _first_runs(job, steps, removed)
+    for step, ran_ms in first_runs.items():
+        if window_s is not None and now_ms - ran_ms > window_s * 1000:
+            raise UsageError(TOO_LATE.format(step.decode(errors="replace"), window_s))
     waits = [name for name in sorted(repeated | (failed - steps.signalled)) if steps.ends[name].fingerprint == WAIT]
     last_number = max((each.number for name, each in steps.records.items() if name not in removed), default=0)
-    return RetryPlan(list(removed), sorted(repeated & steps.done.keys()), waits, last_number)
+    return RetryPlan(list(removed), sorted(repeated & steps.done.keys()), waits, last_number, first_runs)
 
 
-def _chosen(steps: SavedSteps, causes: set[str], from_step: str | None) -> tuple[set[str], set[str]]:
-    """Return the steps that run again whatever their end was, and the failed ones that do."""
+def _check_compensations(steps: SavedSteps, causes: set[str], reaction: str) -> None:
     later = steps.after(causes)
+    if reaction in steps.ends:
+        later |= {reaction} | steps.after({reaction})
+    if finished := [name for name in steps.done if name in later]:
+        first = next((name for name in steps.ends if name in causes), reaction)
+        culprit = f"the step {first!r}" if causes and reaction not in steps.ends else "its own code"
+        raise UsageError(COMPENSATED.format(culprit, ", ".join(map(repr, finished[:NAMED_MAX])), first))
+
+
+def _chosen(steps: SavedSteps, job: FailedJob, from_step: str | None, repeat: bool) -> tuple[set[str], set[str]]:
+    """Return the steps that run again whatever their end was, and the failed ones that do."""
+    causes, reaction = steps.causes_of(job), job.reaction.decode("utf-8", "surrogatepass")
     if from_step is None:
-        if finished := [name for name in steps.done if name in later]:
-            first = next(name for name in steps.ends if name in causes)
-            raise UsageError(COMPENSATED.format(first, ", ".join(map(repr, finished[:NAMED_MAX]))))
+        _check_compensations(steps, causes, reaction)
         return set(), causes
     first = steps.known(from_step)
+    if not repeat and first not in causes:
+        if first == reaction:
+            return set(), causes
+        if not steps.has_failed(first):
+            raise UsageError(SUCCEEDED.format(first))
+        if steps.after({first}) & steps.done.keys():
+            raise UsageError(HANDLED.format(first))
     causes = causes - {name for name in causes if steps.ends[first].follows(steps.ends[name].number)}  # its branch
     return (set(), causes | {first}) if steps.has_failed(first) else ({first} | steps.after({first}), causes)
 
 
-def _check_age(removed: dict[str, StepRecord], now_ms: int, window_s: float) -> None:
+def _first_runs(job: FailedJob, steps: SavedSteps, removed: dict[str, StepRecord]) -> dict[bytes, int]:
+    """Return since when each step that may run again has used its key, also before an earlier retry."""
+    found: dict[bytes, int] = dict((job.record.details or {}).get(FIRST_RUNS, {}))
     for name, record in removed.items():
-        ran_ms = Tries.of(record).first_ms if record.status == "tries" else record.at_ms
-        if record.fingerprint >= 0 and now_ms - ran_ms > window_s * 1000:
-            raise UsageError(TOO_LATE.format(step_name(name, record), window_s))
+        if record.fingerprint >= 0:
+            step = encode_name(step_name(name, record))
+            ran_ms = Tries.of(record).first_ms if record.status == "tries" else record.at_ms
+            found[step] = min(ran_ms, found.get(step, ran_ms))
+    done = set(map(encode_name, steps.done))
+    return {step: ran_ms for step, ran_ms in found.items() if step not in done}

@@ -38,6 +38,7 @@ from zmqcluster.otp.durable.jobs.entry import (
 )
 from zmqcluster.otp.durable.jobs.failed_jobs import keep_failed
 from zmqcluster.otp.durable.jobs.listing import info_of, info_of_failed
+from zmqcluster.otp.durable.jobs.lost_signals import warn_of_unreceived
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes
 from zmqcluster.otp.durable.jobs.pauses import pause_after_loss, pause_job
@@ -230,7 +231,7 @@ class ServerJobs(Feature):
                 rows = {encode_name(name): row for name, row in attempt.last_rows.items()}
                 put_rows(self._state, attempt.id, self.table[attempt.id], rows)
             if isinstance(attempt.ending, (Outcome, Failure)):
-                self.end(attempt.id, attempt.ending)
+                self.end(attempt.id, attempt.ending, attempt)
             else:
                 entry, now_ms = self.table[attempt.id], self._state.writer.clock.unix_ms()
                 pause = attempt.ending or pause_after_loss(self._state, attempt.id, entry, now_ms, True)
@@ -260,15 +261,17 @@ class ServerJobs(Feature):
         attempt.is_draining = self._is_moving
         writes.callbacks.append(partial(self._node_jobs.on_committed, attempt))
 
-    def end(self, job_id: str, ending: Outcome | Failure) -> None:
+    def end(self, job_id: str, ending: Outcome | Failure, attempt: Attempt | None) -> None:
         state = self._state
         entry, writes = state.extra_fields[JOBS][job_id], state.pending_rows().writes()
         state.put(JOBS, job_id, None)
         if len(entry) > DETAILS:
             wake_waiters(writes, entry[DETAILS])
+            status = "failed" if isinstance(ending, Failure) else ending.status
+            warn_of_unreceived(state, job_id, entry, status, attempt)
         if isinstance(ending, Failure):
             outcome = Outcome(entry[NAME], "failed", ending[:2])
-            failed = FailedJob(JobRecord.of(entry), state.writer.clock.unix_ms(), *ending)
+            failed = FailedJob(JobRecord.of(entry), state.writer.clock.unix_ms(), **ending._asdict())
             keep_failed(state, job_id, failed)
             tell_end(state, info_of_failed(job_id, failed))
         else:

@@ -10,7 +10,14 @@ from typing import Any
 
 from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError
-from zmqcluster.otp.durable.jobs.stored_format import NAME_LENGTH_MAX, SIGNALS, StepRecord, signal_of, wait_name
+from zmqcluster.otp.durable.jobs.stored_format import (
+    NAME_LENGTH_MAX,
+    SIGNALS,
+    UNRECEIVED,
+    StepRecord,
+    signal_of,
+    wait_name,
+)
 
 __all__ = ["EARLY_MAX", "Signals", "checked_signal"]
 
@@ -47,7 +54,9 @@ class Signals:
         """Return the name of the step that gets a signal which the job ``takes``."""
         number = self.last_number(name)
         self._set(name, number or 1, ENDED if number else EARLY)
-        return wait_name(name, number or 1)
+        step = wait_name(name, number or 1)
+        self._details.setdefault(UNRECEIVED, []).append(step)
+        return step
 
     def on_saved(self, step: str, record: StepRecord) -> None:
         """The attempt has saved the beginning or the end of a wait. It may repeat that."""
@@ -58,14 +67,21 @@ class Signals:
             self._set(name, number, max(1, deadline_ms))
         elif number >= last_number and (record.phase != "open" or last_ms == EARLY):
             self._set(name, number, ENDED)
+        if record.status == "wait" and record.has_ended:
+            self._forget(step)
 
     def reset(self, step: str) -> None:
         """A retry has removed this wait, and the job will begin it again."""
         name, number = signal_of(step)
+        self._forget(step)
         if number == 1:
             self._last.pop(name, None)
         elif self.last_number(name) >= number:
             self._set(name, number - 1, ENDED)
+
+    def _forget(self, step: str) -> None:
+        if step in self._details.get(UNRECEIVED, ()):
+            self._details[UNRECEIVED].remove(step)
 
     def _set(self, name: str, number: int, deadline_ms: int) -> None:
         self._details[SIGNALS], self._last[name] = self._last, [number, deadline_ms]

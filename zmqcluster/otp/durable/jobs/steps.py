@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import sys
 from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -40,6 +41,7 @@ __all__ = ["STEPS", "Steps"]
 STEPS_MAX = 10_000  # of one job
 STEPS_BYTES_MAX = 64 * 1024 * 1024  # exceeded by the steps that run when it is reached
 ORIGIN = "_zc_step"  # attribute of an exception: the step that has raised it
+REACTION = "_zc_reaction"  # and the first step that the job has begun while it handled it
 
 STEPS: ContextVar[Steps | None] = ContextVar("zmqcluster.steps", default=None)
 
@@ -98,9 +100,11 @@ class Steps:
                 return await self.wait(signal, timeout_s)
             raise _raised_by(step.name, TimeoutError(f"the signal {signal!r} has not come in time"))
         try:
-            return decode(taken.value)
+            value = decode(taken.value)
         except DecodeError as error:
             await self.hold(f"the value of its signal {signal!r} cannot be read: {error}")
+        self.attempt.received.add(step.name)
+        return value
 
     async def hold(self, problem: str) -> NoReturn:
         await self.order.hold(problem)
@@ -137,6 +141,16 @@ class Steps:
             error = error.__cause__ or error.__context__
         return []
 
+    def reaction_to(self, error: BaseException | None) -> str:
+        """Return the first step in an ``except`` or ``finally`` for this error or a cause, if no step has raised it."""
+        seen, name = set(), ""
+        while error is not None and id(error) not in seen:
+            if not self.failed_steps(error):
+                name = vars(error).get(REACTION, name)
+            seen.add(id(error))
+            error = error.__cause__ or error.__context__
+        return name
+
     def _open(self, name: str, asked: int) -> OpenStep:
         if self.attempt.is_over:
             self.attempt.check()
@@ -150,6 +164,8 @@ class Steps:
                 raise UsageError(f"a job has at most {STEPS_MAX} steps, and {name!r} did not run: start a new job")
             if history.size_bytes >= STEPS_BYTES_MAX:
                 raise UsageError(f"the steps of a job store at most {STEPS_BYTES_MAX} bytes, and {name!r} did not run")
+        if (handled := sys.exception()) is not None:
+            vars(handled).setdefault(REACTION, name)
         return self.order.add(name, asked, history.steps.pop(name, None))
 
 

@@ -37,6 +37,7 @@ __all__ = [
     "ERRORS",
     "FAILED",
     "FAILURES",
+    "FIRST_RUNS",
     "HELD_AT",
     "INLINE_BYTES_MAX",
     "INLINE_JOBS_MAX",
@@ -47,6 +48,7 @@ __all__ = [
     "RETRYING",
     "SIGNALS",
     "SLEEP",
+    "UNRECEIVED",
     "VALUE_BYTES_MAX",
     "WAIT",
     "WAITERS",
@@ -79,10 +81,12 @@ INLINE_JOBS_MAX = 4  # a server with more unfinished jobs adds none
 
 # The details of a job.
 SIGNALS = "signals"  # see signals.py
+UNRECEIVED = "unreceived"  # [the waits that have a signal, and whose end is not saved]
 RETRYING = "retrying"  # [the step that has failed last, *its Tries]
 HELD_AT = "held_at"  # its highest number when it was held, until it makes progress
 ACCEPTED = "accepted"  # up to this number, steps need not fit the code
 REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated it on purpose}
+FIRST_RUNS = "first_runs"  # {encoded name of a step that a retry has removed: Unix time in ms of its first try}
 WAITERS = "waiters"  # [[kind, key, id]] of the jobs that wait for its result: see waiters.py
 ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a retry
 
@@ -169,6 +173,7 @@ class FailedJob(NamedTuple):
     steps: list[bytes]
     tries_count: int  # of the first of them
     number: int = 0  # among the failures of its server
+    reaction: bytes = b""  # the first step that it has begun while it handled an error of its own code
 
     @classmethod
     def of(cls, row: bytes) -> FailedJob:

@@ -101,7 +101,7 @@ async def test_repeated_retries_refund_each_charge_once(pay, from_step, count):
     job_id = await fail(pay, checkout, "ship")
     DOWN.add("ship")
     for _ in range(7):
-        await pay.retry(job_id, from_step=from_step)
+        await pay.retry(job_id, from_step=from_step, repeat=from_step == "charge")
         await fails(pay, job_id)
     assert [sum(name == each for each, _ in set(RAN)) for name in ("charge", "refund", "ship")] == [count, count, 1]
     await asyncio.sleep(1)
@@ -110,7 +110,7 @@ async def test_repeated_retries_refund_each_charge_once(pay, from_step, count):
 
 async def test_no_step_before_from_step_runs(pay):
     job_id = await fail(pay, checkout, "ship")
-    await pay.retry(job_id, from_step="refund")
+    await pay.retry(job_id, from_step="refund", repeat=True)
     await fails(pay, job_id)
     assert ran() == ["charge", "ship", "refund", "refund"]
 
@@ -185,7 +185,7 @@ async def test_an_accept_does_not_cover_the_steps_of_a_later_retry(pay):
     await asyncio.sleep(110)
     assert await pay.accept()
     await fails(pay, job_id)
-    await pay.retry(job_id, from_step="charge")
+    await pay.retry(job_id, from_step="charge", repeat=True)
     await asyncio.sleep(1)
     BODIES.append(lambda: body(3))
     await asyncio.sleep(110)
@@ -194,9 +194,55 @@ async def test_an_accept_does_not_cover_the_steps_of_a_later_retry(pay):
 
 async def test_bad_and_stale_repairs_change_nothing(pay):
     job_id, repair = await fail(pay, lambda: step("charge"), "charge"), getattr(refunds["a"], REPAIR)
-    for options in ({"from_step": ["charge"]}, {"force": "no"}, {"from_step": "chrage"}, {"unknown": 1}):
+    for options in ({"from_step": ["charge"]}, {"force": "no"}, {"from_step": "chrage"}, {"repeat": True}, {"x": 1}):
         with pytest.raises((zc.ConfigError, zc.UsageError)):
             await repair("retry", job_id, **options)
     with pytest.raises(zc.ConfigError):
         await repair("cancel", None)
     assert [await repair("retry", job_id, attempt=each) for each in (2, 1, 1)] == [False, True, False]
+
+
+@pytest.mark.parametrize("down", [["ship"], ["card", "ship"]])
+async def test_a_from_step_that_was_meant_for_another_failure_charges_nothing(pay, down):
+    async def body():
+        try:
+            await step("card")
+        except ConnectionError:
+            await step("wire")
+        await step("ship")
+
+    job_id = await fail(pay, body, *down)
+    with pytest.raises(zc.UsageError, match="with repeat"):
+        await pay.retry(job_id, from_step="card", force=True)
+    assert await retried(pay, job_id) == ["ship"]
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+async def test_a_compensation_for_a_typo_is_noticed_after_the_rollback(pay, is_undone):
+    async def body():
+        await step("charge")
+        try:
+            if DOWN:
+                raise KeyError("adress")
+            await step("ship")
+        except Exception as error:
+            await step("refund")
+            await zc.sleep("pause", 100)
+            raise RuntimeError from error
+
+    job_id = await fail(pay, body, "the release")
+    with pytest.raises(zc.UsageError, match=r"its own code.* name 'refund'"):
+        await pay.retry(job_id)
+    steps = await retried(pay, job_id, from_step="charge" if is_undone else "refund", repeat=is_undone)
+    assert steps == ["charge"] * is_undone + ["ship"]
+
+
+async def test_a_retry_that_fails_does_not_make_a_key_younger(pay, monkeypatch):
+    monkeypatch.setattr(base.Refund, "once_window_s", 50, raising=False)
+    job_id = await fail(pay, lambda: step("charge"), "charge")
+    DOWN.add("charge")
+    await asyncio.sleep(30)
+    assert await pay.retry(job_id)
+    await asyncio.sleep(30)
+    with pytest.raises(zc.UsageError, match="force"):
+        await pay.retry(job_id)
