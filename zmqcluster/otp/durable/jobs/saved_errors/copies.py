@@ -71,7 +71,7 @@ def build_copy(names: list[str], state: ErrorState) -> Exception:
     leaves = tuple(cls for cls in classes if not any(cls in other.__mro__[1:] for other in classes))
     if names[0] not in map(wire_name, leaves) and names[0].partition(":")[0] not in sys.modules:
         with suppress(Exception):  # they allow no subclass
-            leaves = (_namesake(names[0], leaves),)
+            leaves = (_namesake(names[0], leaves),)  # type: ignore[arg-type]
     for bases in (leaves, *((cls,) for cls in classes)):
         with suppress(Exception):  # a class of an extension may need what was not stored: try its base
             return _build(bases, state)
