@@ -281,3 +281,19 @@ def test_a_duplicate_does_not_drain(simulation, shards):
     simulation.heal()
     simulation.eventually(lambda: simulation.node("a").nodes(), 30_000)
     simulation.eventually(lambda: running_count() <= 8, 5_000)
+
+
+def test_a_job_continues_if_cleanup_code_awaits_its_result(simulation: Simulation) -> None:
+    async def main() -> None:
+        await zc.Supervisor.start_link([senders])
+        job_id, _ = [await senders[key].send.start(2) for key in ("awaited", "other")]
+        try:
+            await zc.forever()
+        finally:
+            await senders["awaited"].send.result(job_id)
+            await senders["new"].send.result(await senders["new"].send.start(0))
+
+    simulation.start("a", main)
+    simulation.run_ms(1_500)
+    simulation.stop("a")
+    assert Counter(key for _, key, _ in BEGUN) == {"awaited": 2, "new": 2, "other": 1}

@@ -32,6 +32,7 @@ from zmqcluster.otp.durable.jobs.functions import step
 from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awaited, is_result_dropped
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.lost_signals import warn_of_dropped
+from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
 from zmqcluster.otp.durable.jobs.own_methods import CANCEL, LIST, WAIT
 from zmqcluster.otp.durable.jobs.result_waits import waiting_for_result
@@ -40,6 +41,7 @@ from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, Outcome
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import is_duration
 
 if TYPE_CHECKING:
@@ -251,6 +253,8 @@ class BoundJob(Generic[P, R_co]):
 
     def _wait(self, job_id: str) -> Awaitable[Any]:
         if (steps := STEPS.get()) is None or self._bind is None:
+            if is_stopping():
+                node_jobs().drain.on_awaited(job_id)
             return self._poll(job_id)
         return self._poll_in_job(steps, self._bind, job_id)
 

@@ -3,6 +3,7 @@
     begin ──> no step begins ──> the running ones are saved, or their time is over ──> the attempts end as interrupted
 
 It precedes the exit signals, so the servers handle the calls of the steps and of everybody else as usual.
+A job continues if cleanup code then awaits its result, because the node could not stop otherwise.
 A voluntary move drains one server: see cluster/supervisor/departures.py.
 """
 
@@ -36,6 +37,7 @@ class Drain:
         self._scheduler = current_scheduler()
         self._limits_s: dict[str, float] = {}
         self._closed: set[str | None] = set()  # kinds; None stands for all
+        self.awaited: set[str] = set()  # the ids of those jobs
         self._deadlines_s: dict[Attempt, float] = {}
 
     @property
@@ -53,10 +55,16 @@ class Drain:
     def is_closed(self, kind: str) -> bool:
         return None in self._closed or kind in self._closed
 
+    def on_awaited(self, job_id: str) -> None:
+        """Code of a node that stops asks for a result. Until the drain has ended, that is no cleanup code."""
+        if not self._deadlines_s:
+            self.awaited.add(job_id)
+
     def begin(self, limit_s: float = math.inf, kind: str | None = None) -> asyncio.Future[None]:
         """Drain one kind, or all; return a future of the end. A further call extends no deadline."""
         loop = self._scheduler.loop
         self._closed.add(kind)
+        self.awaited.clear()
         attempts = [each for each in self._attempts if kind in (None, each.kind)]
         for attempt in reversed(attempts):  # the queued ones first, or they would get the places of the others
             if not attempt.is_over:

@@ -57,7 +57,7 @@ class NodeJobs:
         if attempt.state is not None:
             attempt.is_launched = attempt.state.agenda.has_attempted = True
             self._attempts[attempt] = None
-            if attempt.is_draining or self.drain.is_closed(attempt.kind):
+            if attempt.is_draining or (self.drain.is_closed(attempt.kind) and attempt.id not in self.drain.awaited):
                 attempt.drain()
             elif self._running_count >= RUNNING_MAX:
                 self._queue(attempt)

@@ -102,7 +102,7 @@ def _list(server: Any, name: str) -> list[JobInfo]:
 
 
 def _wait(server: Any, job_id: str) -> Any:
-    return server._saved.feature(ServerJobs).outcomes.wait(job_id)
+    return server._saved.feature(ServerJobs).wait(job_id)
 
 
 def _watch(server: Any, job_id: str, waiter: list[str]) -> int | None:

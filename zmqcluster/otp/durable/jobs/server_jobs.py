@@ -149,6 +149,18 @@ class ServerJobs(Feature):
             self._resume(job_id, entry, now_ms)
         self._state.agenda.plan()
 
+    def wait(self, job_id: str) -> Any:
+        """Handle a call for an outcome."""
+        if job_id in self._node_jobs.drain.awaited:
+            self._resume_for_cleanup(job_id)
+            self.on_change()
+        return self.outcomes.wait(job_id)
+
+    def _resume_for_cleanup(self, job_id: str) -> None:
+        entry = self.table.get(job_id)
+        if entry is not None and entry[STATUS] == "interrupted" and not self._is_moving:
+            self._resume(job_id, entry, self._state.writer.clock.unix_ms())
+
     def on_signal(self, job_id: str, step: str, record: StepRecord) -> None:
         """A signal is committed. An attempt that begins later finds it among its rows."""
         orphans = (each for each in self._node_jobs.orphans.get(self._state.store_key, ()) if each.id == job_id)
@@ -236,6 +248,8 @@ class ServerJobs(Feature):
                 entry, now_ms = self.table[attempt.id], self._state.writer.clock.unix_ms()
                 pause = attempt.ending or pause_after_loss(self._state, attempt.id, entry, now_ms, True)
                 pause_job(self._state, attempt.id, entry, pause)
+                if attempt.is_draining and attempt.id in self._node_jobs.drain.awaited:
+                    self._resume_for_cleanup(attempt.id)
                 self._state.agenda.plan()
         self.on_change()
 
