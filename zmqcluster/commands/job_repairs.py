@@ -82,7 +82,8 @@ class JobRepairs:
         try:
             if job.failure is not None and repair.command == "retry":
                 window_s = None if options.force else WINDOW_S  # the worker checks that of its class too
-                plan_retry(job.failure, await job.rows(), options.from_step, now_ms(), window_s, options.repeat)
+                repeat = options.repeat or options.id is not None
+                plan_retry(job.failure, await job.rows(), options.from_step, now_ms(), window_s, repeat)
         except (UsageError, DecodeError) as error:
             self._report(repair, "refused", str(error))
         else:
@@ -92,7 +93,7 @@ class JobRepairs:
         options, command = self._options, self._options.repair
         keywords: dict[str, Any] = {} if job.failure is None else {"attempt": job.record.attempt}
         if command == "retry":
-            keywords.update(from_step=options.from_step, force=options.force, repeat=options.repeat)
+            keywords.update(from_step=options.from_step, force=options.force)
         elif command == "signal":
             wait = (job.record.details or {})[SIGNALS][options.send][0]
             keywords.update(name=options.send, value=self._value, wait=wait)

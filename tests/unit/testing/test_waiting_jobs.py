@@ -98,7 +98,7 @@ def test_kills_surround_tries_a_retry_and_repeated_steps(padding: str) -> None:
         with suppress(zc.JobFailed):
             await claims["ada"].settle.result(job_id)
         outage.clear()
-        assert await claims["ada"].settle.retry(job_id, from_step="reserve", repeat=True)
+        assert await claims["ada"].settle.retry(job_id, from_step="reserve")
         await claims["ada"].settle.result(job_id)
         return dict.fromkeys(keys)
 

@@ -157,17 +157,15 @@ class BoundJob(Generic[P, R_co]):
         return commands.accept(self._own_state("accept", ON_HANDLE), self._method.name, job_id)
 
     @command
-    def retry(
-        self, job_id: str, *, from_step: str | None = None, force: bool = False, repeat: bool = False
-    ) -> Awaitable[bool]:
+    def retry(self, job_id: str, *, from_step: str | None = None, force: bool = False) -> Awaitable[bool]:
         """Continue a failed job; False if there is none. A handler awaits it too.
 
         Raises:
-            UsageError: it needs ``from_step``, because steps have finished after the failed one; ``repeat``, because
-                that would repeat an effect; or ``force``, because a step's key may have expired. The job stays failed.
+            UsageError: it needs ``from_step``, because steps have finished after the failed one; or ``force``, because
+                a step's key may have expired. The job stays failed.
         """
         check_awaited(f"{self._method.name}.retry")
-        return commands.retry(self._own_state("retry", ON_HANDLE), self._method.name, job_id, from_step, force, repeat)
+        return commands.retry(self._own_state("retry", ON_HANDLE), self._method.name, job_id, from_step, force)
 
     @command
     def discard(self, job_id: str) -> Awaitable[bool]:

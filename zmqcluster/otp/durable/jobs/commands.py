@@ -105,25 +105,18 @@ def accept(state: SavedState, method: str | None, job_id: str | None = None) -> 
 
 
 async def retry(
-    state: SavedState,
-    method: str | None,
-    job_id: str,
-    from_step: str | None = None,
-    force: bool = False,
-    repeat: bool = False,
+    state: SavedState, method: str | None, job_id: str, from_step: str | None = None, force: bool = False
 ) -> bool:
     """Continue a failed job; return whether there was one. Raises ConfigError, UsageError and TooManyJobs."""
     if not isinstance(from_step, str | None) or not isinstance(force, bool):
         raise ConfigError(f"from_step is the name of a step, and force a bool, not {from_step!r:.80} and {force!r:.80}")
-    if not isinstance(repeat, bool) or (repeat and from_step is None):
-        raise ConfigError(f"repeat is a bool that needs from_step, not {repeat!r:.80} with {from_step!r:.80}")
     if old := members_of_0_2(node()):
         raise ConfigError(f"retry needs zmqcluster 0.3 on all nodes; the job stays failed: upgrade {', '.join(old)}")
     if (job := await _failed(state, method, job_id)) is None:
         return False
     jobs = state.feature(ServerJobs)
     jobs.check_room()
-    if (record := await reopen_failed(state, job_id, job, from_step, force, repeat)) is None:
+    if (record := await reopen_failed(state, job_id, job, from_step, force)) is None:
         return False
     entry = list(record)
     state.put(JOBS, job_id, entry)

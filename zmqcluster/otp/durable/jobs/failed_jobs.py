@@ -79,14 +79,14 @@ def discard_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
 
 
 async def reopen_failed(
-    state: SavedState, job_id: str, job: FailedJob, from_step: str | None, force: bool, repeat: bool
+    state: SavedState, job_id: str, job: FailedJob, from_step: str | None, force: bool
 ) -> JobRecord | None:
     """Return the record with which a job continues. If it raises UsageError, nothing has changed."""
     rows = {name: row async for name, row in job_rows(reader_of(state), job_id, job.record)}
     if _is_removed(state, job_id):  # by another task of the handler
         return None
     now_ms = state.writer.clock.unix_ms()
-    plan = plan_retry(job, rows, from_step, now_ms, None if force else window_s_of(state.fields), repeat)
+    plan = plan_retry(job, rows, from_step, now_ms, None if force else window_s_of(state.fields), repeat=True)
     inline, details = job.record.inline or {}, job.record.details or {}
     for name in map(encode_name, plan.rows):
         inline.pop(name, None)

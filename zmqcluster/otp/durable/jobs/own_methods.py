@@ -171,10 +171,8 @@ def methods_of(job: Any, name: str) -> list[CallMethod[..., Any]]:
     def accept(server: Any, job_id: str | None = None) -> bool:
         return commands.accept(server._saved, job.name, job_id)
 
-    async def retry(
-        server: Any, job_id: str, *, from_step: str | None = None, force: bool = False, repeat: bool = False
-    ) -> bool:
-        return await commands.retry(server._saved, job.name, job_id, from_step, force, repeat)
+    async def retry(server: Any, job_id: str, *, from_step: str | None = None, force: bool = False) -> bool:
+        return await commands.retry(server._saved, job.name, job_id, from_step, force)
 
     async def discard(server: Any, job_id: str) -> bool:
         return await commands.discard(server._saved, job.name, job_id)

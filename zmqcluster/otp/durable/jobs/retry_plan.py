@@ -4,8 +4,8 @@ The failed steps go, with what has failed or was cancelled after them. A step th
 failure may have undone earlier ones, so a person must say from where to run. Only a ``from_step`` that has succeeded
 repeats finished steps. Otherwise they stay, with the failures, timeouts and signals that may have led to them.
 
-One ``from_step`` is given for many jobs, and again after a later failure. So whatever may double an effect needs
-``repeat`` as well.
+The command gives one ``from_step`` to many jobs, and may be run again after a later failure. So it plans without
+``repeat`` first, which refuses whatever may double an effect.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ NAMED_MAX = 5
 COMPENSATED = (
     "after {0} had failed, the job has finished {1}, which may have undone earlier steps. It was not retried, and "
     "needs from_step. If nothing was undone, name {2!r}, and all finished steps stay. Otherwise name the first undone "
-    "step, with repeat: it runs again with all later ones, under new keys"
+    "step: it runs again with all later ones, under new keys"
 )
 SUCCEEDED = (
     "the step {0!r} of this job has succeeded, so the job was not retried. Leave out from_step to continue it. Only "
@@ -153,9 +153,9 @@ def _chosen(steps: SavedSteps, job: FailedJob, from_step: str | None, repeat: bo
         _check_compensations(steps, causes, reaction)
         return set(), causes
     first = steps.known(from_step)
+    if first == reaction and first not in causes:
+        return set(), causes
     if not repeat and first not in causes:
-        if first == reaction:
-            return set(), causes
         if not steps.has_failed(first):
             raise UsageError(SUCCEEDED.format(first))
         if steps.after({first}) & steps.done.keys():

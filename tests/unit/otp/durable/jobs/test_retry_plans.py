@@ -9,7 +9,12 @@ import zmqcluster as zc
 from tests.unit.otp.durable.jobs import test_waits_and_repairs as base
 from tests.unit.otp.durable.jobs.test_waits_and_repairs import BODIES, DOWN, ENDED, RAN, begin, effect, ran, refunds
 from zmqcluster.otp.durable.jobs import server_jobs
+from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
+from zmqcluster.otp.durable.jobs.listing import job_rows
 from zmqcluster.otp.durable.jobs.own_methods import REPAIR
+from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
+from zmqcluster.otp.durable.rows.server_rows import reader_of
+from zmqcluster.otp.durable.state_writer import current_writer
 
 pay = base.pay
 
@@ -101,7 +106,7 @@ async def test_repeated_retries_refund_each_charge_once(pay, from_step, count):
     job_id = await fail(pay, checkout, "ship")
     DOWN.add("ship")
     for _ in range(7):
-        await pay.retry(job_id, from_step=from_step, repeat=from_step == "charge")
+        await pay.retry(job_id, from_step=from_step)
         await fails(pay, job_id)
     assert [sum(name == each for each, _ in set(RAN)) for name in ("charge", "refund", "ship")] == [count, count, 1]
     await asyncio.sleep(1)
@@ -110,7 +115,7 @@ async def test_repeated_retries_refund_each_charge_once(pay, from_step, count):
 
 async def test_no_step_before_from_step_runs(pay):
     job_id = await fail(pay, checkout, "ship")
-    await pay.retry(job_id, from_step="refund", repeat=True)
+    await pay.retry(job_id, from_step="refund")
     await fails(pay, job_id)
     assert ran() == ["charge", "ship", "refund", "refund"]
 
@@ -185,7 +190,7 @@ async def test_an_accept_does_not_cover_the_steps_of_a_later_retry(pay):
     await asyncio.sleep(110)
     assert await pay.accept()
     await fails(pay, job_id)
-    await pay.retry(job_id, from_step="charge", repeat=True)
+    await pay.retry(job_id, from_step="charge")
     await asyncio.sleep(1)
     BODIES.append(lambda: body(3))
     await asyncio.sleep(110)
@@ -194,7 +199,7 @@ async def test_an_accept_does_not_cover_the_steps_of_a_later_retry(pay):
 
 async def test_bad_and_stale_repairs_change_nothing(pay):
     job_id, repair = await fail(pay, lambda: step("charge"), "charge"), getattr(refunds["a"], REPAIR)
-    for options in ({"from_step": ["charge"]}, {"force": "no"}, {"from_step": "chrage"}, {"repeat": True}, {"x": 1}):
+    for options in ({"from_step": ["charge"]}, {"force": "no"}, {"from_step": "chrage"}, {"x": 1}):
         with pytest.raises((zc.ConfigError, zc.UsageError)):
             await repair("retry", job_id, **options)
     with pytest.raises(zc.ConfigError):
@@ -212,8 +217,11 @@ async def test_a_from_step_that_was_meant_for_another_failure_charges_nothing(pa
         await step("ship")
 
     job_id = await fail(pay, body, *down)
+    (state,) = current_writer().awake()
+    job = await find_failed(state, job_id)
+    rows = {name: row async for name, row in job_rows(reader_of(state), job_id, job.record)}
     with pytest.raises(zc.UsageError, match="with repeat"):
-        await pay.retry(job_id, from_step="card", force=True)
+        plan_retry(job, rows, "card", 0, None, repeat=False)  # as the command does for many jobs
     assert await retried(pay, job_id) == ["ship"]
 
 
@@ -233,7 +241,7 @@ async def test_a_compensation_for_a_typo_is_noticed_after_the_rollback(pay, is_u
     job_id = await fail(pay, body, "the release")
     with pytest.raises(zc.UsageError, match=r"its own code.* name 'refund'"):
         await pay.retry(job_id)
-    steps = await retried(pay, job_id, from_step="charge" if is_undone else "refund", repeat=is_undone)
+    steps = await retried(pay, job_id, from_step="charge" if is_undone else "refund")
     assert steps == ["charge"] * is_undone + ["ship"]
 
 

@@ -121,7 +121,7 @@ async def test_a_retry_after_a_compensation_needs_its_first_step(pay):
     DOWN.clear()
     with pytest.raises(zc.UsageError, match=r"'release'.*from_step"):
         await pay.retry(job_id)
-    await pay.retry(job_id, from_step="hold", repeat=True)
+    await pay.retry(job_id, from_step="hold")
     await pay.result(job_id)
     assert ran() == ["hold", "charge", "release", "hold", "charge"]
     assert (RAN[0] == RAN[3], RAN[1] == RAN[4]) == (False, True)
