@@ -40,8 +40,9 @@ class OpenWork:
         if not hosts:
             return {"kind": kind, "problem": "its nodes run zmqcluster 0.2, or have no store"}
         host = min(hosts, key=lambda name: (bool(hosts[name]["trouble"]), not hosts[name]["allows_values"], name))
+        incidents = sum(each["surveyed"][kind] for each in hosts.values())
         try:
-            return {"kind": kind, **await inspect.ask_about_workers(host, (request, kind), timeout_s)}
+            return {"kind": kind, **await inspect.ask_about_workers(host, (request, kind, incidents), timeout_s)}
         except ClusterError:
             return {"kind": kind, "problem": f"{host} does not answer"}
 

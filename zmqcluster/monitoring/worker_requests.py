@@ -3,7 +3,7 @@
     ("store",)                      the node's commits and backlog, and its KindCounts: see worker_counts.py
     ("instance", kind, key)         whether the worker runs here, its shard, and its last crash here
     ("saved", kind, key)            see saved_worker.py
-    ("work counts", kind)           its jobs and parked mail, also as "work lists": see open_work/answers.py
+    ("work counts", kind, ...)      its jobs and parked mail, also as "work lists": see open_work/answers.py
     ("find", text)                  the saved workers with this key, or KIND/KEY
     ("call", kind, key, ...)        calls the worker, as a handle of ``Workers`` does
 
@@ -30,7 +30,7 @@ from zmqcluster.cluster.workers.waker import WAKERS
 from zmqcluster.core import STATE_WRITER, CallMethod, CastMethod, current_scheduler
 from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError
 from zmqcluster.monitoring.masking import masked_text
-from zmqcluster.monitoring.open_work.answers import work_counts, work_lists
+from zmqcluster.monitoring.open_work.answers import incidents_count, work_counts, work_lists
 from zmqcluster.monitoring.open_work.surveys import surveys_of
 from zmqcluster.monitoring.recent_events import RECENT_EVENTS
 from zmqcluster.monitoring.saved_worker import load_saved, saved_worker
@@ -58,10 +58,10 @@ async def answer(request: tuple[Any, ...]) -> Fields:
             return _instance(Key(kind, key))
         case ("saved", str(kind), str(key)):
             return await _read(lambda: _saved(Key(kind, key)))
-        case ("work counts", str(kind)):
-            return await work_counts(kind)
-        case ("work lists", str(kind)):
-            return await _read(lambda: work_lists(kind))
+        case ("work counts", str(kind), int(incidents)):
+            return await work_counts(kind, incidents)
+        case ("work lists", str(kind), int(incidents)):
+            return await _read(lambda: work_lists(kind, incidents))
         case ("find", str(text)):
             return await _read(lambda: _find(text)) if _starters() else {"found": []}
         case (
@@ -103,7 +103,7 @@ def _store() -> Fields:
         "kinds": kinds,
         "store": repr(store) if is_ours else type(store).__name__,  # the repr of another may have a password
         "trouble": sendable(masked_text(writer.problem())),
-        "surveyed": list(surveys_of(current_scheduler())),
+        "surveyed": {kind: incidents_count(kind) for kind in surveys_of(current_scheduler())},
         "allows_values": node().inspect_values,
         "backlog": writer.backlog_count,
         **_recent_commits(writer),

@@ -12,7 +12,7 @@ from tests.unit.dashboard.test_workers import ask, view_of
 from zmqcluster.dashboard.open_work import OpenWork
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.metrics import METRICS
-from zmqcluster.monitoring.open_work import survey
+from zmqcluster.monitoring.open_work import survey, surveys
 from zmqcluster.monitoring.open_work.repair_commands import job_commands
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation
@@ -60,6 +60,14 @@ def test_the_headline_names_what_needs_a_person(cluster, monkeypatch, old_nodes)
     fill(cluster)
     expected = ["2 jobs have failed", "One job is held", "One message is parked", "One job is retrying a step"]
     assert headline(cluster)[:4] == expected
+
+
+def test_a_failure_outdates_a_count_that_has_found_nothing(cluster, monkeypatch):
+    monkeypatch.setattr(surveys, "PAUSE_S_MIN", 50)
+    assert headline(cluster) == ["All is well:"]
+    cluster.run_on("a", lambda: start("failed"))
+    cluster.run_ms(100)
+    assert headline(cluster) == ["One job has failed"]
 
 
 @pytest.mark.parametrize("fault", ["raises", "hangs"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+from zmqcluster.cluster.workers.waker import WAKERS
 from zmqcluster.core import current_scheduler
 from zmqcluster.monitoring.open_work.repair_commands import commands_for_all
 from zmqcluster.monitoring.open_work.survey import Survey, first_parked
@@ -11,28 +12,37 @@ from zmqcluster.monitoring.open_work.surveys import surveys_of
 from zmqcluster.monitoring.saved_worker import shown_job, shown_letter
 from zmqcluster.monitoring.shown_values import ShownValues
 from zmqcluster.otp.durable.indexes.hosts import hosted_classes
+from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 
-__all__ = ["work_counts", "work_lists"]
+__all__ = ["incidents_count", "work_counts", "work_lists"]
 
 Fields = dict[str, Any]
 COUNTS_WAIT_S, LISTS_WAIT_S = 0.3, 2.0
 
 
-async def work_counts(kind: str) -> Fields:
+def incidents_count(kind: str) -> int:
+    """Return how often a job of this node has failed or was held, or a letter was parked."""
+    node_local = current_scheduler().node_local
+    jobs, waker = node_local.get(NODE_JOBS), node_local.get(WAKERS, {}).get(kind)
+    of_jobs = 0 if jobs is None else jobs.events[kind, "failed"] + jobs.events[kind, "waiting"]
+    return of_jobs + (0 if waker is None else waker.parked_count)
+
+
+async def work_counts(kind: str, incidents: int) -> Fields:
     """``tries`` is the highest number among the first retrying jobs."""
-    survey, fields = await _last(kind, COUNTS_WAIT_S)
+    survey, fields = await _last(kind, incidents, COUNTS_WAIT_S)
     if survey is not None:
         fields |= {"counts": survey.counts, "tries": max((job.tries for _, job in survey.jobs["retrying"]), default=0)}
     return fields
 
 
-async def work_lists(kind: str) -> Fields:
+async def work_lists(kind: str, incidents: int) -> Fields:
     """Return a group for each status that occurs, with its first jobs or letters."""
-    survey, fields = await _last(kind, LISTS_WAIT_S)
+    survey, fields = await _last(kind, incidents, LISTS_WAIT_S)
     if survey is None:
         return fields
     values = ShownValues(hosted_classes()[kind][-1].cls, is_allowed=node().inspect_values)
@@ -50,10 +60,11 @@ async def work_lists(kind: str) -> Fields:
     return {**fields, "groups": groups, "hidden_by": values.hidden_by}
 
 
-async def _last(kind: str, wait_s: float) -> tuple[Survey | None, Fields]:
+async def _last(kind: str, incidents: int, wait_s: float) -> tuple[Survey | None, Fields]:
     if (surveys := surveys_of(current_scheduler()).get(kind)) is None:
         return None, {"problem": f"{node().name} no longer runs this kind"}
+    surveys.on_incidents(incidents)
     await surveys.refresh(wait_s)
-    if surveys.last is None:
+    if surveys.last is None or surveys.is_outdated:
         return None, {"problem": surveys.problem or "they are being counted"}
     return surveys.last, {"age_s": surveys.age_s}

@@ -25,6 +25,7 @@ log = logging.getLogger("zmqcluster.node")
 SURVEYS: NodeKey[dict[str, Surveys]] = NodeKey("monitoring.surveys")
 PAUSE_FACTOR = 50  # times the duration of a survey, after it
 PAUSE_S_MIN, PAUSE_S_MAX, SCAN_PAUSE_S_MAX = 2.0, 30.0, 600.0
+NEED_REPAIR = ("failed", "held", "parked")
 FAILED = "the jobs and the parked mail of %r cannot be counted"
 
 
@@ -44,10 +45,23 @@ class Surveys:
         self._scheduler, self._kind = scheduler, kind
         self._read_s = self._next_s = -math.inf
         self._running: asyncio.Event | None = None
+        self._incidents = self._surveyed_incidents = 0
 
     @property
     def age_s(self) -> float:
         return self._scheduler.loop.time() - self._read_s
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the last survey has found nothing to repair, and there was an incident after it began."""
+        is_clean = self.last is not None and not any(self.last.counts.get(each) for each in NEED_REPAIR)
+        return is_clean and self._incidents != self._surveyed_incidents
+
+    def on_incidents(self, count: int) -> None:
+        """Take the sum of ``incidents_count`` over all nodes."""
+        self._incidents = count
+        if self.is_outdated:
+            self._next_s = -math.inf
 
     def refresh_soon(self) -> None:
         """Begin the next survey if it is due. Any thread may call it."""
@@ -77,7 +91,7 @@ class Surveys:
 
     async def _survey(self) -> None:
         writer, now_s = current_writer(), self._scheduler.loop.time
-        began_s, survey = now_s(), Survey(self._kind, writer.clock.unix_ms())
+        began_s, incidents, survey = now_s(), self._incidents, Survey(self._kind, writer.clock.unix_ms())
         try:
             await survey.read(writer.store)
         except Exception as error:
@@ -87,5 +101,6 @@ class Surveys:
                 log.exception(FAILED, self._kind)  # commits report an outage
         else:
             self.last, self.problem, self._read_s = survey, "", now_s()
+            self._surveyed_incidents = incidents
             pause_s = min(PAUSE_FACTOR * (now_s() - began_s), SCAN_PAUSE_S_MAX if survey.has_scanned else PAUSE_S_MAX)
             self._next_s = now_s() + max(PAUSE_S_MIN, pause_s)
