@@ -151,13 +151,17 @@ def test_a_held_step_backs_off_cannot_be_caught_and_lets_the_others_finish():
 
     async def reserve():
         tried_s.append(zc.now().timestamp())
+        await is_paying.wait()  # a step that has not begun does not begin in a held job
         try:
             await ledgers["x"].reserve()
         except Exception:
             events.append("compensated")
 
+    is_paying = asyncio.Event()
+
     async def pay():
         events.append("paid")
+        is_paying.set()
         await asyncio.sleep(3)
 
     class Order(zc.GenServer, durable="held orders"):

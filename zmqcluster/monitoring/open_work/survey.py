@@ -33,7 +33,7 @@ class Survey:
 
     def __init__(self, kind: str, now_ms: int) -> None:
         self.kind, self.at_ms = kind, now_ms
-        self.counts = dict.fromkeys((*COUNTED, "parked"), 0)
+        self.counts: dict[str, int] = dict.fromkeys((*COUNTED, "parked"), 0)
         self.jobs: dict[str, list[tuple[str, JobInfo]]] = {status: [] for status in COUNTED}
         self.inboxes: list[str] = []
         self.has_scanned = False

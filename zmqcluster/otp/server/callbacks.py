@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from zmqcluster.otp.durable.jobs.own_methods import is_repair
 from zmqcluster.core import (
     Behaviour,
     Call,
@@ -51,6 +52,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
     """The table of handlers of a server class."""
     calls, casts = _typed_methods(cls)
     once = {} if cls._durable is None else {"@once": partial(call_once, calls)}
+    declared = [function for name, function in calls.items() if not is_repair(name)]
     return Behaviour(
         cls.__qualname__,
         {**calls, **SYSTEM_CALLS, **once},
@@ -64,7 +66,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
         # A server that awaits needs context variables of its own.
         isolated=any(
             inspect.iscoroutinefunction(function)
-            for function in (*calls.values(), *casts.values(), *(getattr(cls, name) for name in CALLBACKS))
+            for function in (*declared, *casts.values(), *(getattr(cls, name) for name in CALLBACKS))
         ),
         bound=cls.mailbox_bound,
         policy=cls.mailbox_policy,

@@ -23,7 +23,7 @@ from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.once import call_once, refuse_misfit
 from zmqcluster.otp.durable.saved_state import SavedState
 
-__all__ = ["CANCEL", "LIST", "OWN_METHODS", "REPAIR", "WAIT", "add_durable_methods", "methods_of"]
+__all__ = ["CANCEL", "LIST", "OWN_METHODS", "REPAIR", "WAIT", "add_durable_methods", "is_repair", "methods_of"]
 
 CANCEL, LIST, REPAIR, WAIT = "@job cancel", "@job list", "@job repair", "@job wait"
 REPAIRS = ("accept", "cancel", "discard", "retry", "signal")
@@ -140,6 +140,11 @@ OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
 )
 REPAIR_METHOD: CallMethod[..., Any] = CallMethod(_named(REPAIR, _repair), raises=REFUSED)
 END_METHOD: CallMethod[..., Any] = CallMethod(_named(TELL_END, _ended))
+
+
+def is_repair(name: str) -> bool:
+    """Whether a call is one of our async ones. They run no code of the program, and so need no context of their own."""
+    return name == REPAIR or name.endswith((".retry", ".discard"))
 
 
 def add_durable_methods(cls: type[Any]) -> None:
