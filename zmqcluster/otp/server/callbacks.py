@@ -18,7 +18,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from zmqcluster.otp.durable.jobs.own_methods import is_repair
 from zmqcluster.core import (
     Behaviour,
     Call,
@@ -36,6 +35,7 @@ from zmqcluster.core import (
 from zmqcluster.errors import AlreadyReplied, ProcessExit
 from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
+from zmqcluster.otp.durable.jobs.own_methods import is_repair
 from zmqcluster.otp.durable.once import call_once
 from zmqcluster.otp.durable.server_state import begin_to_end, handle_info, wait_until_saved
 from zmqcluster.otp.server.crash_report import report_crash

@@ -30,7 +30,7 @@ from zmqcluster.transport.fork_cleanup import on_fork
 __all__ = ["YOUNG_OBJECTS_MAX", "frozen_objects", "paced_collections"]
 
 DEFAULT_THRESHOLDS = (700, 2_000)  # of the garbage collector, before and since Python 3.13
-YOUNG_OBJECTS_MAX = 50_000  # more than a thousand jobs and their commit hold at once: collecting those frees nothing
+YOUNG_OBJECTS_MAX = 75_000  # more than a thousand jobs and their commit hold at once: collecting those frees nothing
 GROWTH_MAX = 1.2  # of the memory that is known to be in use
 GROWTH_LEFT_MAX = 1.1  # after a young collection; more needs a full one
 BUSY_POLL_S = 0.005  # Python's switch interval

@@ -103,7 +103,7 @@ class Attempt(UndroppableMessage):
     ) -> None:
         self.places = places
         self.signals: dict[str, StepRecord] = {}
-        self.received: set[str] = set()
+        self.received: dict[str, None] = {}
         self.function = job
         self.id = job_id
         self.number = number

@@ -9,23 +9,20 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Callable
-from contextvars import ContextVar
 from dis import opname
 from types import FrameType
 from typing import Any
 
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.jobs.lost_signals import warn_if_not_taken
+from zmqcluster.otp.durable.jobs.steps import STEPS
 
-__all__ = ["UNAWAITED", "HandleCommand", "check_all_awaited", "check_awaited", "is_result_dropped"]
+__all__ = ["HandleCommand", "check_all_awaited", "check_awaited", "is_result_dropped"]
 
 NOT_AWAITED = "{0}(...) has done nothing, because it is not awaited: write await before it"
 DROPS_OR_TESTS = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")  # how such instructions begin
 BEGIN_TURNS = 8  # of the event loop, within which a new task begins its command, also through wait_for
 AWAIT = ("GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND")
-
-# In a job: the coroutines of its commands that may not have begun, with their names.
-UNAWAITED: ContextVar[dict[Any, str] | None] = ContextVar("zmqcluster.unawaited", default=None)
 
 
 def check_awaited(name: str) -> None:
@@ -106,7 +103,8 @@ class HandleCommand:
             signal = arguments[0] if arguments else keywords.get("name")
             call = getattr(self._call, "_method", self._call)  # a WorkerCall wraps the BoundCall
             return warn_if_not_taken(reply, getattr(call, "dest", "a job's own worker"), self._name, signal)
-        if (unawaited := UNAWAITED.get()) is not None and inspect.iscoroutine(reply):
+        if (steps := STEPS.get()) is not None and inspect.iscoroutine(reply):
+            unawaited = steps.unawaited
             while unawaited and _has_begun(next(reversed(unawaited))):
                 unawaited.popitem()
             unawaited[reply] = self._name

@@ -41,9 +41,9 @@ def warn_of_unreceived(state: SavedState, job_id: str, entry: Entry, status: str
     """Log when the end of a job is committed. Its attempt knows what it has received since its last save."""
     steps = set((entry[DETAILS] or {}).get(UNRECEIVED, ()))
     if attempt is not None:
-        steps -= attempt.received
+        steps -= attempt.received.keys()
         if status == "done":  # it may have cancelled a wait while the end of that was being saved
-            steps.update(attempt.signals.keys() - attempt.received)
+            steps.update(attempt.signals.keys() - attempt.received.keys())
     for step in sorted(steps):
         about = (*state.store_key, entry[NAME], job_id, signal_of(step)[0], ENDS[status])
         state.pending_rows().writes().callbacks.append(partial(log.warning, NOT_RECEIVED, *about))

@@ -19,7 +19,7 @@ from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.attempt import Attempt, Failure, JobFunction, held
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.handle import JobHandle
-from zmqcluster.otp.durable.jobs.handle_command import UNAWAITED, check_all_awaited
+from zmqcluster.otp.durable.jobs.handle_command import check_all_awaited
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.otp.durable.jobs.own_methods import OWN_METHODS, methods_of
@@ -98,11 +98,19 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         steps = Steps(attempt, history, {} if isinstance(origin, bytes) else origin.details or {})
         del origin, encoded, rows  # the job may run for long
         STEPS.set(steps)
-        UNAWAITED.set({})
         if STEP.get() is not None:
             STEP.set(None)
         try:
-            ending = await self._outcome(steps, arguments, keywords)
+            try:
+                result = await self.function(JobHandle(attempt), *arguments, **keywords)
+                if steps.unawaited:
+                    await check_all_awaited(steps.unawaited)
+                encoded = encode_bounded(f"the result of the job {self.name}", result)
+                ending: Outcome | Failure = tuple.__new__(Outcome, (self.name, "done", encoded))
+            except BaseException as error:
+                if (failure := self._failure_of(steps, error)) is None:
+                    raise
+                ending = failure
             if steps.order.ending is not None:
                 steps.order.on_job_ended()
             attempt.end(ending, history.unsaved if type(ending) is Failure else None)
@@ -110,24 +118,17 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             attempt.is_over = True
             steps.order.close()
 
-    async def _outcome(self, steps: Steps, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Outcome | Failure:
-        attempt = steps.attempt
-        try:
-            result = await self.function(JobHandle(attempt), *arguments, **keywords)
-            if commands := UNAWAITED.get():
-                await check_all_awaited(commands)
-            encoded = encode_bounded(f"the result of the job {self.name}", result)
-            return tuple.__new__(Outcome, (self.name, "done", encoded))
-        except (SystemExit, KeyboardInterrupt, GeneratorExit):
-            raise
-        except BaseException as error:
-            attempt.check()
-            if (end := find_process_exit(error)) is None:
-                attempt.check_failure()
-                return self._failed(steps, error, type(error).__name__, text_of(error))
-            if isinstance(end.reason, Crashed):  # of a linked process; any other exit signal is a loss
-                attempt.end(self._failed(steps, error, end.reason.kind, end.reason.text))
-            raise
+    def _failure_of(self, steps: Steps, error: BaseException) -> Failure | None:
+        """Return None if the error must unwind the process."""
+        if isinstance(error, SystemExit | KeyboardInterrupt | GeneratorExit):
+            return None
+        steps.attempt.check()
+        if (end := find_process_exit(error)) is None:
+            steps.attempt.check_failure()
+            return self._failed(steps, error, type(error).__name__, text_of(error))
+        if isinstance(end.reason, Crashed):  # of a linked process; any other exit signal is a loss
+            steps.attempt.end(self._failed(steps, error, end.reason.kind, end.reason.text))
+        return None
 
     def _failed(self, steps: Steps, error: BaseException, error_type: str, text: str) -> Failure:
         attempt, names = steps.attempt, steps.failed_steps(error)

@@ -54,7 +54,7 @@ class Sequencer:
         self.process: Any = asyncio.current_task(self.loop)
         self.began_s = self.answered_s = self.delivered_s = self.loop.time()
         self.open: dict[str, OpenStep] = {}
-        self.names: set[str] = set()
+        self.names: dict[str, None] = {}  # unlike a set, it is not tracked by the garbage collector
         self.working: set[OpenStep] = set()
         self.attempt, self.history, self.details = attempt, history, details
         self.turns = Turns(history, self.open, self.names)
@@ -108,7 +108,7 @@ class Sequencer:
                 step.lag_ms = int((step.asked_s - min(oldest.asked_s, self.delivered_s)) * 1000)
             self.last_asked = step
         step.seen = self.delivered_number
-        self.names.add(name)
+        self.names[name] = None
         self.open[name] = step
         if saved is not None:
             step.is_replayed = name in self.turns.pending

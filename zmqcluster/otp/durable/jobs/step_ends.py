@@ -6,6 +6,7 @@ A step that the job cancels is saved as cancelled before the next one begins, an
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from typing import Any
 
 from zmqcluster.core import encode
@@ -21,7 +22,7 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     row_name,
 )
 
-__all__ = ["on_cancelled", "record_cleanups", "replay", "save_end"]
+__all__ = ["needs_turn", "on_cancelled", "record_cleanups", "replay", "save_end"]
 
 COMPARED_MAX = 100  # open steps among which a new one looks for those that are being cancelled
 OTHER_ARGUMENTS = (
@@ -63,23 +64,24 @@ async def _take_saved_turn(order: Sequencer, step: OpenStep, is_cancelled: bool)
             order.overdue |= {step.task}
 
 
-async def save_end(order: Sequencer, step: OpenStep, status: str, value: bytes) -> None:
-    """Commit the end of a step, and wait for its turn."""
+def save_end(order: Sequencer, step: OpenStep, status: str, value: bytes) -> Awaitable[None]:
+    """Commit the end of a step. Then call ``needs_turn``."""
     history, has_function = order.history, step.fingerprint >= 0
-    is_alone = step.is_alone
-    fields = () if is_alone and has_function else _order_fields(order, step)
+    fields = () if step.is_alone and has_function else _order_fields(order, step)
     row = history.new_row(status, step.fingerprint, value, fields)
-    number = step.number = history.number
+    step.number = history.number
     order.working.add(step)
-    if not is_alone:
+    if not step.is_alone:
         order.turns.reserve(step)
-    await (history.save_result(step.name, row) if has_function else history.save({step.name: row}))
+    return history.save_result(step.name, row) if has_function else history.save({step.name: row})
+
+
+def needs_turn(order: Sequencer, step: OpenStep) -> bool:
+    """The end of a step is committed. Return False if it is alone, so that the job gets it at once."""
+    order.answered_s = order.loop.time()
     if step.is_alone:
-        order.on_delivered(number)
-        order.answered_s = order.delivered_s
-    else:
-        order.answered_s = order.loop.time()
-        await order.take_turn(step)
+        order.delivered_number, order.delivered_s = step.number, order.answered_s
+    return not step.is_alone
 
 
 def _order_fields(order: Sequencer, step: OpenStep) -> tuple[Any, ...]:

@@ -12,7 +12,7 @@ from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
-from zmqcluster.otp.durable.jobs.step_ends import on_cancelled, record_cleanups, replay, save_end
+from zmqcluster.otp.durable.jobs.step_ends import needs_turn, on_cancelled, record_cleanups, replay, save_end
 from zmqcluster.otp.durable.jobs.step_function import StepFunction
 from zmqcluster.otp.durable.jobs.stored_format import (
     NEVER_MS,
@@ -136,6 +136,8 @@ async def _end_rest(order: Sequencer, step: OpenStep, status: str, value: bytes)
     """The end of a lone one needs no commit of its own, unless it is a timeout, which a signal may still beat."""
     if not step.is_alone or (status == "wait" and step.name not in order.attempt.signals):
         await save_end(order, step, status, value)
+        if needs_turn(order, step):
+            await order.take_turn(step)
         return
     if _may_be_stale(order):
         await order.attempt.confirm()

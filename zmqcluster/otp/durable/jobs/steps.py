@@ -23,7 +23,7 @@ from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
-from zmqcluster.otp.durable.jobs.step_ends import on_cancelled, replay, save_end
+from zmqcluster.otp.durable.jobs.step_ends import needs_turn, on_cancelled, replay, save_end
 from zmqcluster.otp.durable.jobs.step_function import StepFunction
 from zmqcluster.otp.durable.jobs.step_runs import check_failure, run_function, run_rest
 from zmqcluster.otp.durable.jobs.stored_format import (
@@ -49,12 +49,13 @@ STEPS: ContextVar[Steps | None] = ContextVar("zmqcluster.steps", default=None)
 class Steps:
     """It is made in the attempt's process. ``details`` are those of the job's record."""
 
-    __slots__ = ("_waits", "attempt", "history", "order")
+    __slots__ = ("_waits", "attempt", "history", "order", "unawaited")
 
     def __init__(self, attempt: Attempt, history: History, details: dict[str, Any]) -> None:
         self.attempt, self.history = attempt, history
         self.order = attempt.order = Sequencer(attempt, history, details)
         self._waits: dict[str, int] = {}  # how many there were of each signal
+        self.unawaited: dict[Any, str] = {}  # the coroutines of commands that may not have begun: handle_command.py
 
     async def step(self, name: str, call: StepFunction) -> Any:
         step, trace = self._open(_checked(name), fingerprint(call.arguments)), None
@@ -70,6 +71,8 @@ class Steps:
                     status, value, trace = "failed", encode_error(error, self.attempt.cls), error.__traceback__
                 step.has_result = trace is None
                 await save_end(self.order, step, status, value)
+                if needs_turn(self.order, step):
+                    await self.order.take_turn(step)
             if status == "failed":
                 raise _raised_by(name, decode_error(value)).with_traceback(trace)
         except asyncio.CancelledError as error:
@@ -103,7 +106,7 @@ class Steps:
             value = decode(taken.value)
         except DecodeError as error:
             await self.hold(f"the value of its signal {signal!r} cannot be read: {error}")
-        self.attempt.received.add(step.name)
+        self.attempt.received[step.name] = None
         return value
 
     async def hold(self, problem: str) -> NoReturn:

@@ -7,6 +7,7 @@ the job cancels it again.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from heapq import heappop, heappush
 from typing import Any
 
@@ -31,7 +32,7 @@ class Turns:
     _removed: frozenset[str] = frozenset()  # steps that the job was expected to ask for, in vain
     _stalled_since_s = float("-inf")
 
-    def __init__(self, history: History, open_steps: dict[str, OpenStep], names: set[str]) -> None:
+    def __init__(self, history: History, open_steps: dict[str, OpenStep], names: Container[str]) -> None:
         self._open, self._names = open_steps, names
         self.pending: dict[str, Turn] = {}
         self.replayed: dict[str, StepRecord] = {}
