@@ -299,6 +299,7 @@ FLOORS: dict[tuple[str, str], float] = {
     ("index.backfill_rate_sqlite", "queue_calls"): 0.09,
     ("index.backfill_rate_postgres", "queue_calls"): 0.09,
     ("jobs.three_steps_postgres", "dbos"): 25,
+    ("jobs.repair", "queue_calls"): 0.005,
     ("jobs.signal_ms", "dbos"): 1,
     ("jobs.takeover_ms", "durable"): 2,
     ("detect.kill9_ms", "beam"): 4,
