@@ -101,7 +101,15 @@ def catalogs(database: sqlite3.Connection, kinds: list[str] | None) -> dict[str,
 def read_index(database: sqlite3.Connection, wanted: IndexRange) -> tuple[str | None, Page[Hit]]:
     """See ``IndexStore.read_index``. Without large states it is one statement, which needs no transaction."""
     catalog, found = database.execute(FIND_REVERSED if wanted.is_reversed else FIND, _values_of(wanted)).fetchone()
-    rows, may_have_more = _page_of(json.loads(found), wanted.count_max)
+    rows = json.loads(found)
+    small = [
+        _new(Hit, (unhexlify(key), name, _new(Saved, (revision, version, unhexlify(state)))))
+        for name, revision, version, _, state, key in rows
+        if state is not None
+    ]
+    if len(small) == len(rows) and len(found) <= PAGE_BYTES_MAX:  # as nearly always
+        return _text_of(catalog), Page(small, len(rows) == wanted.count_max)
+    rows, may_have_more = _page_of(rows, wanted.count_max)
     large = _large_keys(wanted.kind, rows)
     if large and not database.in_transaction:
         with database:

@@ -26,7 +26,6 @@ class Hits:
         self._is_reversed, self._left_count = bool(reverse), limit
         self._read_to = self._yielded_to = None if after in (None, "") else query.position_of(after)
         self._page: list[tuple[bytes, str, dict[str, Any]]] = []  # the next is the last
-        self._compared = index.names[: len(query.equal_values or ())]
         self._has_more, self._has_read = True, False
 
     @property
@@ -61,12 +60,20 @@ class Hits:
         self._has_read = True
         if found:
             self._read_to = found[-1][:2]
-        self._page = [(key, name, state) for key, name, state in found[::-1] if state is not None and self._fits(state)]
+        page: list[Any] = [hit for hit in reversed(found) if hit[2] is not None]
+        self._page = page if self._are_equal(page) else [hit for hit in page if self._fits(hit[2])]
+
+    def _are_equal(self, page: list[Any]) -> bool:
+        """Whether all have the values of a query without bounds. That is far quicker than to encode their keys."""
+        if (values := self._query.equal_values) is None:
+            return False
+        for name, value in zip(self._index.names, values, strict=False):
+            if [state.get(name) for _, _, state in page].count(value) < len(page):
+                return False
+        return True
 
     def _fits(self, state: dict[str, Any]) -> bool:
         """An entry is wrong only if its state was written behind the catalog's back, as by release 0.2."""
-        if [*map(state.get, self._compared)] == self._query.equal_values:  # far quicker than the key
-            return True
         try:
             return self._query.range.start <= self._index.key_of(state) < self._query.range.end
         except StateNotEncodable:

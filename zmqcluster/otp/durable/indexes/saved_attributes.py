@@ -52,6 +52,8 @@ async def read_attributes(fields: Any, writer: Committer, states: Sequence[tuple
     Raises:
         Exception: a state cannot be decoded, or ``code_change`` raises or hangs. The error's last note names its key.
     """
+    if (plain := _plain_states(fields, states)) is not None:
+        return plain
     found = [_as_saved(fields, name, saved) for name, saved in states]
     if None not in found:
         return found  # type: ignore[return-value]
@@ -60,16 +62,23 @@ async def read_attributes(fields: Any, writer: Committer, states: Sequence[tuple
     return await done
 
 
+def _plain_states(fields: Any, states: Sequence[tuple[str, Saved]]) -> list[Attributes] | None:
+    """Return None unless all have this version and each attribute, and need no notes, as on nearly every page."""
+    version, names = fields.version, fields.names_set
+    try:
+        found: list[Any] = [decode(saved.state or b"") for _, saved in states if saved.version >= version]
+    except DecodeError:
+        return None  # it is raised again with the key, or belongs to an attribute that the class does not know
+    plain = [each for each in found if type(each) is dict and NOTES not in each and each.keys() >= names]
+    if len(plain) < len(states):
+        return None
+    return [each if len(each) == len(names) else _without_internal(each) for each in plain]
+
+
 def _as_saved(fields: Any, name: str, saved: Saved) -> Attributes | None:
     """Return None if the state needs code of the program."""
     if saved.version < fields.version:
         return None
-    try:
-        plain: Any = decode(saved.state or b"")
-        if type(plain) is dict and NOTES not in plain and fields.names_set.issubset(plain):  # as nearly always
-            return plain if len(plain) == len(fields.names) else _without_internal(plain)
-    except DecodeError:
-        pass  # it is raised again below, or belongs to an attribute that the class does not know
     try:
         entries = decode_entries(saved.state or b"")
         if Undecoded not in map(type, entries.values()) and entries.keys() >= fields.names_set:
