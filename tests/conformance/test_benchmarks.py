@@ -162,9 +162,10 @@ print(*sorted(f"{name} {units[name, 'goal']}" for name in GOALS if units[name, "
 
 
 def test_no_floor_is_an_absolute_speed() -> None:
-    """What an idle node sends a second depends on its timers alone."""
+    """What an idle node sends a second depends on its timers alone, and its CPU is far below the goal."""
     ended = python("-c", PLAN)
-    assert ended.stdout == "names.idle_bytes bytes/s strong.idle_messages messages/s\n", ended.stderr
+    idle = "jobs.waiting_cpu % of a core names.idle_bytes bytes/s strong.idle_messages messages/s\n"
+    assert ended.stdout == idle, ended.stderr
 
 
 @on_linux
