@@ -274,7 +274,7 @@ def test_call_that_fails_then_the_reason(
 
 @pytest.mark.parametrize("options", [(), ("--cast",)])
 def test_call_of_a_stopped_node_ends_at_its_timeout(options: tuple[str, ...], host: CommandHost) -> None:
-    node = host.node("a@127.0.0.1")
+    node = host.node("a@127.0.0.1", "--local")
     assert node.ready
     with node.paused():
         ran = host.run("call", "a/accounts", "add", "--timeout", "0.3", *options)
