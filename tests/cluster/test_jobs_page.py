@@ -29,7 +29,7 @@ async def main():
     print("ready", flush=True)
     await zc.forever()
 
-zc.run(main, name="a@127.0.0.1", inspect_values=True)
+zc.run(main, name="a@127.0.0.1", topologies=[zc.Local()], inspect_values=True)
 """
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import CommandHost, command_host
-from tests.support.node_process import WITHIN_S
+from tests.support.node_process import WITHIN_S, free_name
 
 pytestmark = pytest.mark.cluster
 
@@ -65,5 +65,5 @@ def test_nothing_found_then_the_commands_name_the_directory(host: CommandHost) -
     ls, ping = host.run("ls"), host.run("ping", "orders")
     assert (ls.code, ping.code) == (0, 2)
     assert str(host.run_dir) in ls.err and str(host.run_dir) in ping.err
-    doctor = host.run("doctor", "orders@127.0.0.1")
+    doctor = host.run("doctor", free_name("orders"))
     assert f"no running node orders has an entry in {host.run_dir}" in doctor.out

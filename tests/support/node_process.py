@@ -47,7 +47,7 @@ files: list[IO[str]] = []  # opened by ``exhaust_descriptors``
 stream_end = asyncio.Event()
 WITHIN_S = 30.0  # generous for a busy machine
 
-PORTS = own_share(range(12_000, 19_900))  # below the ephemeral range
+PORTS = own_share(range(12_000, 19_900, 2))  # below the ephemeral range; --processes 2 also takes the next port
 _recent_ports: deque[int] = deque(maxlen=min(500, len(PORTS) // 2))
 
 

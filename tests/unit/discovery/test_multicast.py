@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
+from tests.support.node_process import free_port
 from zmqcluster.discovery.multicast import Multicast
 from zmqcluster.errors import ConfigError
 
@@ -22,7 +23,7 @@ class Host:
 @pytest.mark.parametrize(("sender", "count"), [("127.0.0.1", 1), ("10.0.0.9", 0)])
 def test_datagram_without_a_signature_then_it_counts_only_from_this_host(sender: str, count: int) -> None:
     async def main() -> None:
-        topology = Multicast()
+        topology = Multicast(port=free_port())
         await topology.announce(Host())
         topology.on_datagram(topology._heartbeat, sender)
         assert len(topology._heard) == count
