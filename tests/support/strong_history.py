@@ -9,6 +9,7 @@ A history is right if it is linearizable, and later holders have greater tokens.
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import signal
 import sys
@@ -25,7 +26,7 @@ from tests.support.node_process import free_name
 from zmqcluster.chaos.faults import CUT, FREEZE, KILL
 from zmqcluster.chaos.node_process import NodeProcess, Unresponsive
 
-__all__ = ["operations_of", "problems_of", "record"]
+__all__ = ["operations_of", "problems_of", "record", "report"]
 
 Line = dict[str, Any]
 VOTERS_COUNT, NODES_COUNT = 3, 4
@@ -69,7 +70,7 @@ async def revive(node: NodeProcess) -> None:
 
 async def harm(kind: str, victim: NodeProcess, nodes: Sequence[NodeProcess], for_s: float) -> None:
     """Kill ``victim``, or freeze it or cut it off for ``for_s``."""
-    print(f"{kind} {victim.name} for {for_s:.1f} s", flush=True)
+    print(f"{kind} {victim.name} for {for_s:.1f} s at {time.monotonic():.4f}", flush=True)
     if kind == KILL:
         await victim.end(signal.SIGKILL)
         return
@@ -91,15 +92,15 @@ async def harm(kind: str, victim: NodeProcess, nodes: Sequence[NodeProcess], for
 def operations_of(lines: Iterable[Line]) -> list[Operation]:
     """Return the history that the journals tell.
 
-    The holders of a node that has ended ran at least until its last line.
+    A holder that was stopped had its name at least as long as its own lines say. Other lines of its node prove nothing:
+    after a freeze, the node may write them when the lease has expired.
     """
     history: list[Operation] = []
     registered: dict[str, Operation] = {}  # by pid, while it may hold its name
-    ran_s: dict[str, float] = {}  # by node and incarnation
+    held_s: dict[str, float] = {}  # by pid
     ends: dict[str, Operation] = {}  # by pid, an ``unregister`` under way
     for line in lines:
         pid, at_s = line["pid"], line["at"]
-        ran_s[pid.rpartition(" ")[0]] = at_s
         match line["step"]:
             case "located":
                 history.append(Operation(pid, "locate", (line["key"],), line["since"], at_s, line["answer"]))
@@ -115,16 +116,15 @@ def operations_of(lines: Iterable[Line]) -> list[Operation]:
                 registered[pid].end, registered[pid].answer = at_s, line["answer"]
                 if not line["answer"]:
                     del registered[pid]
-            case "lost":
-                history.append(Operation(pid, "free", registered.pop(pid).argument, line["since"]))
+            case "held":
+                held_s[pid] = line["until"]
             case "free":
                 ends[pid] = Operation(pid, "free", registered.pop(pid).argument, line["since"])
                 history.append(ends[pid])
             case "freed":
                 ends[pid].end, ends[pid].answer = at_s, True
     for pid, operation in registered.items():
-        since_s = operation.start if operation.end is None else ran_s[pid.rpartition(" ")[0]]
-        history.append(Operation(pid, "free", operation.argument, since_s))
+        history.append(Operation(pid, "free", operation.argument, held_s.get(pid, operation.start)))
     return history
 
 
@@ -145,11 +145,17 @@ def problems_of(lines: Sequence[Line]) -> list[str]:
     return problems
 
 
+def report(lines: Sequence[Line], folder: Path) -> str:
+    """Return the log of the nodes, and the journal as JSON lines that ``problems_of`` can check again."""
+    return "\n".join([(folder / "log").read_text(), *map(json.dumps, lines)])
+
+
 def main(seed: int, span_s: float) -> int:
     with tempfile.TemporaryDirectory() as folder:
         lines = asyncio.run(record(seed, span_s, Path(folder)))
+        if problems := problems_of(lines):
+            print(report(lines, Path(folder)))
     print(f"{len(operations_of(lines))} operations, {sum('token' in line for line in lines)} names held")
-    problems = problems_of(lines)
     print("\n".join(problems) or "linearizable")
     return bool(problems)
 

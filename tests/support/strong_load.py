@@ -74,20 +74,16 @@ async def register(key: str) -> None:
 async def hold(key: str, me: zc.Pid) -> None:
     """Hold the name for a moment, and give it back, unless the lease ends before.
 
-    A node that is frozen may run on for a moment after the end of its lease, so the end of the hold is dated from the
-    last moment at which it surely ran.
+    A process that is frozen within a step finishes it, maybe after its lease, but begins no further step. A time
+    therefore counts as held only once the next step has begun.
     """
     until_s = time.monotonic() + random.uniform(0, HELD_S)
-    ran_s = looked_s = time.monotonic()  # a look counts when the next one shows that the process was still to run
-    is_lost = True
-    try:
-        while looked_s < until_s:
-            await asyncio.sleep(LOOK_S)
-            ran_s, looked_s = looked_s, time.monotonic()
-        is_lost = False
-    finally:
-        if is_lost:
-            note("lost", me, since=ran_s)
+    while True:
+        ran_s = time.monotonic()
+        await asyncio.sleep(LOOK_S)
+        if time.monotonic() >= until_s:
+            break
+        note("held", me, until=ran_s)
     note("free", me, since=ran_s)
     try:
         await names.unregister(key)
