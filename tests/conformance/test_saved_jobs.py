@@ -15,6 +15,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.running import run
 from zmqcluster.__main__ import main as command
+from zmqcluster.commands.export_edits import check_unedited
 
 EXPORT = Path(__file__).with_name("saved_formats") / "format_2_repaired_jobs.jsonl"
 INFO_0_2 = "c7230b99ab64757261626c652e6a6f62a161a3706179a772756e6e696e670102c0a0c7010190"
@@ -96,3 +97,12 @@ def test_a_job_info_has_the_bytes_of_0_2_and_keeps_its_later_fields() -> None:
     assert (zc.encode(job).hex(), zc.decode(bytes.fromhex(INFO_0_2))) == (INFO_0_2, job)
     failed = replace(job, signals=("paid",), tries=3, earlier_errors=((1, "KeyError", "é"),))
     assert zc.decode(zc.encode(failed)) == failed
+
+
+def test_a_job_info_as_0_2_exports_it_is_no_edit() -> None:
+    job = zc.JobInfo("a", "pay", "running", 1, 2)
+    text = "JobInfo(id='a', name='pay', status='running', attempt=1, started_ms=2, wake_ms=None, problem='', steps=())"
+    check_unedited("row", text, job, "")
+    for other in (replace(job, attempt=2), replace(job, tries=1)):
+        with pytest.raises(ValueError, match="was edited"):
+            check_unedited("row", text, other, "")

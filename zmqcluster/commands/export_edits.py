@@ -14,6 +14,7 @@ from typing import Any
 from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import encode
 from zmqcluster.monitoring.readable_state import KeyText, is_internal, readable_state, shown
+from zmqcluster.otp.durable.jobs.job_info import LATER
 from zmqcluster.otp.durable.state_entries import with_entries
 from zmqcluster.otp.durable.state_format import noted_entries
 
@@ -81,7 +82,15 @@ def _is_same(found: Any, exported: Any) -> bool:
     if repr(found) == repr(text):
         return True
     # Only a ``repr`` can have a set in it: that of the set itself, or of one of our own classes.
-    return type(found) is str and text == repr(exported) and _sorted_sets(found) == _sorted_sets(text)
+    return type(found) is str and text == repr(exported) and _sorted_sets(found) in map(_sorted_sets, _forms_of(text))
+
+
+def _forms_of(text: str) -> list[str]:
+    """Return a ``repr`` as this release and earlier ones write it: their JobInfo lacks its last fields."""
+    forms = [text]
+    for name, default in reversed(LATER.items()) if "JobInfo(" in text else ():
+        forms.append(forms[-1].replace(f", {name}={default!r})", ")"))
+    return forms
 
 
 def _sorted_sets(text: str) -> str:

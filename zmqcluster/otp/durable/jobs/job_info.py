@@ -14,7 +14,7 @@ from zmqcluster.core import message
 from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.otp.durable.jobs.stored_format import Status
 
-__all__ = ["JobInfo", "StepInfo"]
+__all__ = ["LATER", "JobInfo", "StepInfo"]
 
 DETAILS = "details"  # the status of that step
 
