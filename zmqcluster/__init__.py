@@ -43,6 +43,7 @@ NAMES_OF_MODULES = {
     "cluster.supervisor.singleton": "Singleton",
     "cluster.strong_registry.handle": "StrongRegistry",
     "cluster.supervisor.handle": "ChildState ClusterSupervisor",
+    "cluster.limits.handle": "Limit",
     "cluster.workers": "Workers",
     "discovery.discovery": "Discovery",
     "discovery.dns": "DNS DNSSRV KubernetesDNS KubernetesDNSSRV",

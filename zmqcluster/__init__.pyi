@@ -9,6 +9,7 @@ from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Tracked
 from zmqcluster.cluster.groups.pubsub import PubSub
+from zmqcluster.cluster.limits.handle import Limit
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.supervisor.handle import ChildState, ClusterSupervisor
@@ -207,6 +208,7 @@ __all__ = [
     "Lagged",
     "LeastLoaded",
     "Left",
+    "Limit",
     "Local",
     "Log",
     "Member",

@@ -157,7 +157,7 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.jobs.failed_jobs.ERRORS_MAX"),
         ],
         "suspended jobs that wait": [of("otp.durable.jobs.waiters.WAITERS_MAX")],
-        "wake-ups of such jobs": [of("cluster.workers.job_wakeups.IN_FLIGHT_MAX")],
+        "wake-ups of such jobs": [of("cluster.workers.job_calls.IN_FLIGHT_MAX")],
         "outcomes of ended jobs": [of("otp.durable.jobs.outcomes.KEPT_MS") / 1000],
         "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],
         "replies that a server keeps": [

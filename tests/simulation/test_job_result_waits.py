@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.cluster.workers import job_wakeups
+from zmqcluster.cluster.workers import job_calls
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.jobs import result_waits, waiters
 from zmqcluster.testing import Simulation
@@ -137,7 +137,7 @@ def test_a_sleep_beside_the_wait_ends_on_time(simulation):
 
 def test_a_lost_wake_up_only_delays_the_parent(simulation, monkeypatch):
     begin(simulation)
-    monkeypatch.setattr(job_wakeups, "IN_FLIGHT_MAX", 0)
+    monkeypatch.setattr(job_calls, "IN_FLIGHT_MAX", 0)
     end_child(simulation)
     assert "result" not in EVENTS
     simulation.eventually(lambda: "result" in EVENTS, 305_000, step_ms=5_000)
@@ -163,8 +163,8 @@ def test_a_child_that_ends_as_its_node_stops_wakes_its_parent(simulation, monkey
         await asyncio.sleep(0.5)
         await wake(*waiter)
 
-    wake = job_wakeups._wake
-    monkeypatch.setattr(job_wakeups, "_wake", wake_slowly)
+    wake = job_calls._wake
+    monkeypatch.setattr(job_calls, "_wake", wake_slowly)
     begin(simulation)
     simulation.run_on("a", lambda: children["c"].work.signal("go", "slowly"))
     if not is_last:

@@ -18,6 +18,7 @@ from typing import Any, Self, Unpack
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.pubsub import PubSub
+from zmqcluster.cluster.limits.handle import Limit
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.workers import Workers
@@ -33,8 +34,8 @@ from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["Client", "client"]
 
-Part = Workers[Any] | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry
-PARTS = (Workers, PubSub, Presence, Groups, ClusterRegistry, StrongRegistry)
+Part = Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry
+PARTS = (Workers, Limit, PubSub, Presence, Groups, ClusterRegistry, StrongRegistry)
 Application = Callable[[Any, Any, Any], Awaitable[None]]  # of ASGI
 JOIN_S_MAX = 1.0  # the start waits this long for a first peer
 
@@ -112,7 +113,7 @@ class Client(Background):
 
     @asynccontextmanager
     async def _joined(self, node: Node, shutdown_s: float) -> AsyncIterator[Node]:
-        specs = [part.client_spec() if isinstance(part, Workers) else part.child_spec() for part in self._parts]
+        specs = [part.client_spec() if isinstance(part, Workers | Limit) else part.child_spec() for part in self._parts]
         async with running_node(node, Supervisor, (specs,), shutdown_s):
             await wait_until(lambda: bool(node.nodes_without_clients()), JOIN_S_MAX)
             with suppress(TimeoutError):
@@ -136,7 +137,7 @@ def client(*parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOpt
     It also starts while no other node is up; calls then raise NoMember.
 
     Args:
-        parts: the ``Workers``, ``PubSub``, ``Presence``, ``Groups`` and registries that this process uses.
+        parts: the ``Workers``, limits, ``PubSub``, ``Presence``, ``Groups`` and registries that this process uses.
         shutdown_s, node: as for ``zc.run``, with the same settings. Without topologies it uses ``Local``. It makes up
             a unique name, and takes only the host from ``name``.
     Raises:

@@ -7,21 +7,26 @@ crashes, the attempt waits without one, and the next instance adopts it: see ser
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
 from zmqcluster.errors import MailboxFull, NoProcessError, NotSaved, Overloaded, ProcessExit, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.jobs.permits.terms import Pace, Terms
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, Status, StepRecord
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import process_info, send, spawn
 
-__all__ = ["CALL", "CAST", "SAVE", "SAVE_ALL", "Attempt", "Failure", "JobFunction", "Pause", "held"]
+__all__ = [
+    "ASK", "CALL", "CAST", "RELEASE", "SAVE", "SAVE_ALL", "Attempt", "Failure", "Grant", "JobFunction", "Pause", "held",
+]
 
 # Typed methods that ``@job`` adds to its class. Their first arguments are the job's id and the attempt's number.
 CALL, CAST, SAVE, SAVE_ALL = "@job call", "@job cast", "@job save", "@job save all"
+ASK, RELEASE = "@job ask", "@job release"  # for permits
 OVER = Shutdown("the attempt of the job is over")
 RETRY_S = 0.05  # between two tries of a call that the server has not taken
 HELD_CASTS_MAX = 10_000  # while its server restarts
@@ -46,6 +51,8 @@ class Order(Protocol):
 
     def poke(self) -> None: ...
 
+    def on_granted(self, name: str) -> None: ...
+
     def end_after_steps(self, ending: Pause) -> None: ...
 
     def end_attempt(self, pause: Pause) -> None: ...
@@ -59,6 +66,16 @@ class Pause(NamedTuple):
     problem: str = ""
     awaited: tuple[str, ...] = ()  # the signals for which it waits
     number: int = 0  # the highest of its steps
+    permits: tuple[str, ...] = ()  # the steps whose permits it awaits
+
+
+@dataclass(slots=True)
+class Grant:
+    """The permission of a limit for one try."""
+
+    limit: str
+    pace: Pace
+    is_committed: bool = False
 
 
 class Failure(NamedTuple):
@@ -80,6 +97,11 @@ class JobFunction:
     """Base class of the descriptor of a job."""
 
     name: str
+    limit: Any = None
+
+    def terms_for(self, encoded: bytes) -> Terms:
+        """Return what a job with these arguments asks of its ``limit``."""
+        raise NotImplementedError
 
     async def run(self, attempt: Attempt) -> None:
         """The body of the attempt's process."""
@@ -96,6 +118,7 @@ class Attempt(UndroppableMessage):
         is_over: it was stopped, or has set its ending. It runs no further step, and sends nothing.
         last_rows: of steps, to commit with its ending.
         signals: those that are committed, by the step that waits for them. It moves them to ``received``.
+        grants: those whose tries have not begun, by step.
     """
 
     def __init__(
@@ -104,6 +127,7 @@ class Attempt(UndroppableMessage):
         self.places = places
         self.signals: dict[str, StepRecord] = {}
         self.received: dict[str, None] = {}
+        self.grants: dict[str, Grant] = {}
         self.function = job
         self.id = job_id
         self.number = number
@@ -155,6 +179,11 @@ class Attempt(UndroppableMessage):
             self.ending = self.interruption()
         elif self.result_waits is not None:
             self.result_waits.has_changed = True
+
+    def on_granted(self, step: str, grant: Grant) -> None:
+        grant.is_committed = True
+        if self.order is not None:
+            self.order.on_granted(step)
 
     def _exit(self) -> None:
         if self._pid is not None and not self.has_exited:
@@ -246,7 +275,7 @@ class Attempt(UndroppableMessage):
                         raise
                 except (NoProcessError, NotSaved, ServerExited) as error:
                     is_not_taken = isinstance(error, NoProcessError) and error.dest == server
-                    if method not in (SAVE, SAVE_ALL) and not is_not_taken:
+                    if method not in (SAVE, SAVE_ALL, ASK, RELEASE) and not is_not_taken:
                         self.check()
                         raise
             await asyncio.sleep(RETRY_S)

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar, TypeVarTuple, overload
 
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.signals import checked_signal
 from zmqcluster.otp.durable.jobs.step_function import RetryOn, StepFunction
@@ -48,6 +49,7 @@ async def step(
     retries: int = 0,
     retry_on: RetryOn = Exception,
     timeout_s: float | None = None,
+    limit: HasTerms | Terms | None = None,
 ) -> R: ...
 @overload
 async def step(
@@ -58,6 +60,7 @@ async def step(
     retries: int = 0,
     retry_on: RetryOn = Exception,
     timeout_s: float | None = None,
+    limit: HasTerms | Terms | None = None,
 ) -> R: ...
 async def step(
     name: str,
@@ -67,6 +70,7 @@ async def step(
     retries: int = 0,
     retry_on: RetryOn = Exception,
     timeout_s: float | None = None,
+    limit: HasTerms | Terms | None = None,
 ) -> Any:
     """Run ``function(*arguments)`` at least once, and return when its result or its exception is committed.
 
@@ -77,6 +81,7 @@ async def step(
         retries: how often an exception is retried: at once, then after 2 s, 4 s, and so on up to 5 minutes.
         retry_on: which exceptions are retried: a class, a tuple of classes, or a function that gets the exception.
         timeout_s: of each try, which then raises TimeoutError. A thread cannot be interrupted, and keeps running.
+        limit: a ``Limit``, or ``limit(group=..., priority=..., cost=...)``. Each try first waits for a permit.
     Raises:
         UsageError: this is no job, or it has used the name already.
         EncodeError: the function has run, and its result cannot be stored.
@@ -93,7 +98,8 @@ async def step(
         _check_retry_on(retry_on)
     if timeout_s is not None and not is_duration(timeout_s):
         raise ConfigError(f"timeout_s= is None or a number of seconds, not {timeout_s!r}")
-    return await steps.step(name, tuple.__new__(StepFunction, (function, arguments, retries, retry_on, timeout_s)))
+    fields = function, arguments, retries, retry_on, timeout_s, None if limit is None else terms_of(limit)
+    return await steps.step(name, tuple.__new__(StepFunction, fields))
 
 
 def _check_retry_on(retry_on: Any) -> None:

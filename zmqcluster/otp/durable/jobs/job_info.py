@@ -40,7 +40,7 @@ class JobInfo:
             loss or a shutdown; "waiting" for a release that can run it, and ``problem`` says why; "failed"; or,
             for ``handle_job_ended``, "cancelled".
         wake_ms: when its next attempt or try is due; None while it runs, and without such a time.
-        signals: the names for which it waits.
+        signals: the names for which it waits. ``limits`` are those for which it is "suspended" too.
         step: the one that is retried or has failed the job, which has failed ``tries`` times.
         error_type, error: the class and the text of the last exception of that step, or of the job.
         earlier_errors: the time, the class and the text of its failures before a ``retry``.
@@ -62,6 +62,7 @@ class JobInfo:
     error: str = ""
     failed_ms: int | None = None
     earlier_errors: tuple[tuple[int, str, str], ...] = ()
+    limits: tuple[str, ...] = ()
 
     @property
     def _sent_steps(self) -> tuple[StepInfo, ...]:

@@ -7,11 +7,13 @@ from dataclasses import replace
 from typing import Any
 
 from zmqcluster.otp.durable.jobs.job_info import JobInfo, StepInfo
+from zmqcluster.otp.durable.jobs.permits.records import awaited_limits, only_waits
 from zmqcluster.otp.durable.jobs.signals import Signals
 from zmqcluster.otp.durable.jobs.stored_format import (
     ERRORS,
     JOBS,
     NEVER_MS,
+    PERMITS,
     RETRYING,
     FailedJob,
     JobRecord,
@@ -54,7 +56,8 @@ def status_of(saved: Status, wake_ms: int, details: dict[str, Any] | None) -> tu
     if RETRYING in details and saved != "waiting":
         is_left_over = saved == "sleeping" and wake_ms > _tries_of(details).retry_ms  # the step has succeeded on 0.2
         return saved if is_left_over else "retrying", signals
-    return "suspended" if signals and saved == "running" else saved, signals
+    is_waiting = signals or (PERMITS in details and only_waits(details))
+    return "suspended" if is_waiting and saved == "running" else saved, signals
 
 
 def _tries_of(details: dict[str, Any]) -> Tries:
@@ -69,7 +72,7 @@ def info_of(job_id: str, record: JobRecord) -> JobInfo:
         return job
     errors = tuple(map(tuple, details.get(ERRORS, ())))
     status, signals = status_of(record.status, record.wake_ms, details)
-    job = replace(job, status=status, signals=tuple(signals), earlier_errors=errors)
+    job = replace(job, status=status, signals=tuple(signals), earlier_errors=errors, limits=awaited_limits(details))
     if RETRYING in details and status != "sleeping":
         step, tries = details[RETRYING][0], _tries_of(details)
         job = replace(job, step=step, tries=tries.failed_count, error_type=tries.error_type, error=tries.text)

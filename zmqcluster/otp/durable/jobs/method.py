@@ -7,7 +7,7 @@ import logging
 import traceback
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Protocol, TypeVar, overload
 
 from zmqcluster import telemetry
 from zmqcluster.core import decode
@@ -16,13 +16,16 @@ from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.functions import OWN_KEY
-from zmqcluster.otp.durable.jobs.attempt import Attempt, Failure, JobFunction, held
+from zmqcluster.otp.durable.jobs.attempt import RELEASE, Attempt, Failure, JobFunction, held
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.handle import JobHandle
 from zmqcluster.otp.durable.jobs.handle_command import check_all_awaited
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.otp.durable.jobs.own_methods import OWN_METHODS, methods_of
+from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits, begin_whole_job
+from zmqcluster.otp.durable.jobs.permits.records import permit_in
+from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, HasTerms, Terms, terms_of
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
@@ -41,13 +44,16 @@ FAILED = "%s %r: the job %s (%s) has failed, and is kept for a retry. Such error
 P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
+JobLimit = HasTerms | Terms | Callable[..., HasTerms | Terms] | None
 
 
 class JobMethod(JobFunction, Generic[P, R_co]):
     """The descriptor that ``@job`` creates; ``function`` is the decorated function."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[..., Any], limit: JobLimit = None) -> None:
         _check(function)
+        is_function = callable(limit) and not isinstance(limit, HasTerms)
+        self.limit = limit if limit is None or is_function else terms_of(limit)
         self.function = function
         self.name = function.__name__
         self.names: list[str] = []  # more than one after ``former_name = job``
@@ -79,7 +85,30 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             raise UsageError(f"{self.function.__qualname__}: {problem}. No job was started")
         return encode_bounded(f"the arguments of the job {self.name}", (arguments, keywords))
 
+    def terms_for(self, encoded: bytes) -> Terms:
+        """A function gets all arguments that can be positional as such, with the defaults. Raises ConfigError."""
+        if isinstance(self.limit, Terms):
+            return self.limit
+        decoded: Any = decode(encoded)
+        bound = inspect.signature(self.function).bind(None, *decoded[0], **decoded[1])
+        bound.apply_defaults()
+        try:
+            return terms_of(self.limit(*bound.args[1:], **bound.kwargs))
+        except Exception as error:
+            raise ConfigError(f"limit= of {self.function.__qualname__} fails for its arguments: {error!r}") from error
+
     # --- the process of an attempt
+
+    async def _take_permit(self, attempt: Attempt, encoded: bytes) -> Terms | None:
+        if self.limit is None:  # a release has removed it
+            await attempt.call(RELEASE, ([WHOLE_JOB],))
+            return None
+        try:
+            terms = self.terms_for(encoded)
+        except ConfigError as error:
+            attempt.pause(held(str(error)))
+        await begin_whole_job(attempt, terms)
+        return terms
 
     async def run(self, attempt: Attempt) -> None:
         set_label(f"the job {attempt.cls.__qualname__}.{self.name}")
@@ -95,7 +124,12 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         if problem := misfit(self.function, len(arguments), *keywords):
             attempt.end(held(f"its saved arguments do not fit: {problem}"))
             return
-        steps = Steps(attempt, history, {} if isinstance(origin, bytes) else origin.details or {})
+        details = {} if isinstance(origin, bytes) else origin.details or {}
+        is_limited = self.limit is not None or (details and permit_in(details, WHOLE_JOB))
+        terms = await self._take_permit(attempt, encoded) if is_limited else None
+        steps = Steps(attempt, history, details)
+        if terms is not None:
+            steps.permits = AttemptPermits(steps.order, terms)
         del origin, encoded, rows  # the job may run for long
         STEPS.set(steps)
         if STEP.get() is not None:
@@ -153,6 +187,8 @@ async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, b
 
 
 def _check(function: Any) -> None:
+    if isinstance(function, HasTerms | Terms):
+        raise ConfigError("the limit of a job is a keyword: @zc.job(limit=...)")
     if isinstance(function, type) or not callable(function):
         raise ConfigError(f"@job decorates a method, not {function!r}")
     if not inspect.iscoroutinefunction(function):
@@ -164,10 +200,22 @@ def _check(function: Any) -> None:
         raise ConfigError(f"{function.__qualname__} cannot be a job: every server has a {name!r} of its own")
 
 
-def job(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /) -> JobMethod[P, R]:
+class JobDecorator(Protocol):
+    def __call__(self, function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /) -> JobMethod[P, R]: ...
+
+
+@overload
+def job(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /) -> JobMethod[P, R]: ...
+@overload
+def job(*, limit: JobLimit = None) -> JobDecorator: ...
+def job(function: Any = ..., /, *, limit: JobLimit = None) -> Any:
     """Make an async method of a durable class a job: work beside the mailbox, which resumes after any loss.
 
     A handler begins it with ``self.method.start(...)``. Its first argument is a handle to the server, not the state.
     After a loss it runs again from its top, and each ``step`` that has finished returns its saved result.
+
+    Args:
+        limit: the whole job runs under a permit of this ``Limit``. For a group, a priority or a cost, pass a function
+            of the job's arguments: ``limit=lambda tenant, *_: exports(group=tenant)``.
     """
-    return JobMethod(function)
+    return partial(JobMethod, limit=limit) if function is ... else JobMethod(function, limit)

@@ -29,6 +29,8 @@ class OpenStep:
         self.is_reopened = False  # it was cancelled then, and an operator has accepted that the job waits for it now
         self.function: Any = None
         self.status = "sleeping"  # of a job that only waits for it
+        self.permit: str | None = None  # the one that it awaits: its own, or its job's
+        self.tries_count = 0  # that have failed in this attempt
 
     def cancel_again(self) -> None:
         """Repeat a cancellation that its task has not seen, unless the task has left the block of that timeout."""

@@ -10,11 +10,13 @@ from typing import Any
 from zmqcluster.core import CallMethod, CastMethod
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError
 from zmqcluster.otp.durable.jobs import commands
-from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, SAVE_ALL
+from zmqcluster.otp.durable.jobs.attempt import ASK, CALL, CAST, RELEASE, SAVE, SAVE_ALL
 from zmqcluster.otp.durable.jobs.end_letters import TELL_END
 from zmqcluster.otp.durable.jobs.entry import details_of
 from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
+from zmqcluster.otp.durable.jobs.permits.grants import take_grant
+from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request, Terms
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.signals import Signals, checked_signal
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord
@@ -58,6 +60,26 @@ def _save(server: Any, job_id: str, number: int, name: bytes, row: bytes) -> Non
 
 def _save_all(server: Any, job_id: str, number: int, rows: dict[bytes, bytes], retrying: list[Any] | None) -> None:
     server._saved.feature(ServerJobs).save_rows(job_id, number, rows, retrying)
+
+
+def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...]) -> int:
+    jobs: ServerJobs = server._saved.feature(ServerJobs)
+    jobs.check_current(job_id, number)
+    recheck_ms = jobs.permits(job_id).ask(step, Terms(*terms))
+    jobs.on_change()
+    return recheck_ms
+
+
+def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
+    jobs: ServerJobs = server._saved.feature(ServerJobs)
+    jobs.check_current(job_id, number)
+    for step in steps:
+        jobs.permits(job_id).release(step)
+    jobs.on_change()
+
+
+def _grant(server: Any, request: tuple[Any, ...], pace: tuple[float, float]) -> str:
+    return take_grant(server._saved, Request(*request), Pace(*pace))
 
 
 def _ended(server: Any, job: JobInfo) -> Any:
@@ -132,6 +154,8 @@ OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     CastMethod(_named(CAST, _cast)),
     CallMethod(_named(SAVE, _save)),
     CallMethod(_named(SAVE_ALL, _save_all)),
+    CallMethod(_named(ASK, _ask)),
+    CallMethod(_named(RELEASE, _release)),
     CallMethod(_named(CANCEL, _cancel)),
     CallMethod(_named(LIST, _list), read_only=True),
     CallMethod(_named(WAIT, _wait), read_only=True),
@@ -139,6 +163,7 @@ OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     CallMethod(_named(WAKE, _wake)),
 )
 REPAIR_METHOD: CallMethod[..., Any] = CallMethod(_named(REPAIR, _repair), raises=REFUSED)
+GRANT_METHOD: CallMethod[..., Any] = CallMethod(_named(GRANT, _grant))
 END_METHOD: CallMethod[..., Any] = CallMethod(_named(TELL_END, _ended))
 
 
@@ -153,6 +178,7 @@ def add_durable_methods(cls: type[Any]) -> None:
     A release without ``handle_job_ended`` lacks the method of its letters, and so holds them.
     """
     setattr(cls, REPAIR, REPAIR_METHOD)
+    setattr(cls, GRANT, GRANT_METHOD)
     if cls._handles_job_ends():
         setattr(cls, TELL_END, END_METHOD)
 

@@ -7,6 +7,7 @@ import logging
 from zmqcluster.otp.durable.jobs.attempt import Pause
 from zmqcluster.otp.durable.jobs.entry import HOLDS, LOSSES, NAME, PROBLEM, STATUS, WAKE_MS, Entry, details_of
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits, has_permits
 from zmqcluster.otp.durable.jobs.signals import Signals
 from zmqcluster.otp.durable.jobs.stored_format import HELD_AT
 from zmqcluster.otp.durable.retry_rules import backoff_ms, spread_backoff_ms
@@ -31,9 +32,11 @@ def pause_after_loss(state: SavedState, job_id: str, entry: Entry, now_ms: int, 
 
 def pause_job(state: SavedState, job_id: str, entry: Entry, pause: Pause) -> None:
     entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = pause[:3]
+    is_granted = has_permits(entry) and ServerPermits(state, job_id, entry).on_pause(pause)
     if pause.status in ("sleeping", "suspended") and len(entry) > HOLDS:
-        details_of(entry).pop(HELD_AT, None)
-        if not {*pause.awaited} <= {*Signals(details_of(entry)).awaited()}:  # one came as the attempt ended
+        if pause.number or not pause.permits:  # else its code has not run
+            details_of(entry).pop(HELD_AT, None)
+        if is_granted or not {*pause.awaited} <= {*Signals(details_of(entry)).awaited()}:  # as the attempt ended
             entry[STATUS], entry[WAKE_MS] = "interrupted", state.writer.clock.unix_ms()
     elif pause.status == "waiting":
         details_of(entry)[HELD_AT] = pause.number

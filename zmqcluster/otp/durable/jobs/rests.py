@@ -1,4 +1,4 @@
-"""Rests: the steps of an attempt that wait for a Unix time or a signal: sleeps, waits, and pauses before retries."""
+"""Rests: the steps of an attempt that wait for a Unix time, a signal or a permit."""
 
 from __future__ import annotations
 
@@ -49,6 +49,13 @@ class Rests:
         while self.first_ms() <= now_ms:
             heappop(self._heap)[2].set_result(None)
         return is_due
+
+    def wake(self, name: str) -> None:
+        if name in self._steps and not (waiter := self._steps[name][1]).done():
+            waiter.set_result(None)
+
+    def permits(self) -> tuple[str, ...]:
+        return tuple(each.permit for each in self if each.permit is not None)
 
     def is_only_a_sleep_of(self, task: object) -> bool:
         """That of the job's own process ends the attempt whatever its timeouts and other tasks do, as in 0.2."""

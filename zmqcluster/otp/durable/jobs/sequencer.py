@@ -159,6 +159,17 @@ class Sequencer:
         self.poke()
         await self._rests.wait(step, due_ms, self.loop.create_future())
 
+    def wake(self, name: str) -> None:
+        """End the rest of a step."""
+        self._rests.wake(name)
+        self.poke()
+
+    def on_granted(self, name: str) -> None:
+        """A grant is committed. Another process calls this."""
+        self.answered_s = self.loop.time()
+        for each in [name] if name else [step.name for step in self._rests if step.permit == name]:
+            self.wake(each)
+
     def idle_until_ms(self, tasks: Iterable[object]) -> int | None:
         """Return when the first rest is due, if the job awaits only rests and these tasks."""
         idle = {*tasks, *(each.task for each in self._rests)}
@@ -282,7 +293,7 @@ class Sequencer:
         return AWAKE_S_MAX
 
     def end_attempt(self, pause: Pause) -> None:
-        pause = pause._replace(awaited=self._rests.awaited(), number=self.history.number)
+        pause = pause._replace(awaited=self._rests.awaited(), number=self.history.number, permits=self._rests.permits())
         self.attempt.interrupt(pause, self.history.unsaved)
 
 

@@ -42,6 +42,9 @@ from zmqcluster.otp.durable.jobs.lost_signals import warn_of_unreceived
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes
 from zmqcluster.otp.durable.jobs.pauses import pause_after_loss, pause_job
+from zmqcluster.otp.durable.jobs.permits.node_limits import why_unusable
+from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits, has_permits
+from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB
 from zmqcluster.otp.durable.jobs.stored_format import (
     COUNT,
     FAILED,
@@ -56,6 +59,7 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     StepRecord,
     encode_name,
     row_range,
+    step_name,
 )
 from zmqcluster.otp.durable.jobs.waiters import wake_waiters
 from zmqcluster.otp.durable.saved_state import SavedState
@@ -130,6 +134,7 @@ class ServerJobs(Feature):
         state = self._state
         fields, now_ms = state.extra_fields, state.writer.clock.unix_ms()
         self.check_room()
+        terms = None if function.limit is None else function.terms_for(arguments)
         rows = state.pending_rows()
         rows.reserve(JOB_BYTES + len(arguments), "a start of the job", function.name)
         count = fields[COUNT] = fields.get(COUNT, 0) + 1
@@ -137,9 +142,17 @@ class ServerJobs(Feature):
         table = fields.setdefault(JOBS, {})
         entry = table[job_id] = [function.name, "running", 1, now_ms, now_ms, 0, "", {}, INLINE_BYTES_MAX]
         put_row(self._state, job_id, entry, b"", arguments)
-        self._begin_attempt(function, job_id, 1, arguments)
+        if terms is None or why_unusable(terms.limit, state.store_key.kind):  # which holds it
+            self._begin_attempt(function, job_id, 1, arguments)
+        else:
+            entry[STATUS], entry[ATTEMPT] = "suspended", 0
+            entry[WAKE_MS] = self.permits(job_id).ask(WHOLE_JOB, terms)
+            state.agenda.plan(entry[WAKE_MS])
         self.on_change()
         return job_id
+
+    def permits(self, job_id: str) -> ServerPermits:
+        return ServerPermits(self._state, job_id, self.table[job_id], self._attempts.get(job_id))
 
     def resume_soon(self, job_id: str, entry: Entry) -> None:
         """Resume a job that has no attempt: with this commit, unless the server is ending."""
@@ -184,6 +197,7 @@ class ServerJobs(Feature):
             raise _over(job_id, number)
         entry[LOSSES] = 0
         if len(entry) > HOLDS:
+            self._release_ended(job_id, entry, {name: row})
             self._on_progress(entry, None)
         put_row(self._state, job_id, entry, name, row)
 
@@ -192,7 +206,13 @@ class ServerJobs(Feature):
         self.check_current(job_id, number)
         entry = self.table[job_id]
         put_rows(self._state, job_id, entry, rows)
+        self._release_ended(job_id, entry, rows)
         self._on_progress(entry, retrying)
+
+    def _release_ended(self, job_id: str, entry: Entry, rows: dict[bytes, bytes]) -> None:
+        for name, row in rows.items() if has_permits(entry) else ():
+            if (record := StepRecord.of(row)).phase != "open":
+                self.permits(job_id).release(step_name(name.decode("utf-8", "surrogatepass"), record))
 
     def _on_progress(self, entry: Entry, retrying: list[Any] | None) -> None:
         entry[LOSSES] = 0
@@ -265,6 +285,8 @@ class ServerJobs(Feature):
         entry[ATTEMPT] += 1
         inline = dict(entry[INLINE] or {})  # a later handler may add a signal, and then raise
         self._begin_attempt(function, job_id, entry[ATTEMPT], JobRecord.of(entry)._replace(inline=inline))
+        if has_permits(entry):
+            self.permits(job_id).on_resume()
 
     # --- changes of a job
 
@@ -280,6 +302,7 @@ class ServerJobs(Feature):
         entry, writes = state.extra_fields[JOBS][job_id], state.pending_rows().writes()
         state.put(JOBS, job_id, None)
         if len(entry) > DETAILS:
+            ServerPermits(state, job_id, entry, attempt).release_all()
             wake_waiters(writes, entry[DETAILS])
             status = "failed" if isinstance(ending, Failure) else ending.status
             warn_of_unreceived(state, job_id, entry, status, attempt)

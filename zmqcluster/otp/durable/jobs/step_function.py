@@ -10,6 +10,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from zmqcluster.core import BoundCall
+from zmqcluster.otp.durable.jobs.permits.terms import Terms
 
 __all__ = ["RetryOn", "StepFunction"]
 
@@ -24,6 +25,7 @@ class StepFunction(NamedTuple):
     retries: int
     retry_on: RetryOn
     timeout_s: float | None
+    terms: Terms | None = None
 
     def try_once(self, name: str) -> Awaitable[Any]:
         function = self.function

@@ -9,6 +9,7 @@ from typing import Any
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import find_process_exit
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
+from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits
 from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
@@ -32,18 +33,24 @@ ANSWERED_S, ASKED_S = 0.01, 1.0
 RETRIED = "%s %r: the step %r of the job %s (%s) has failed at try %d of %d, and is retried in %d s: %s: %r"
 
 
-async def run_function(order: Sequencer, step: OpenStep, call: StepFunction) -> Any:
+async def run_function(order: Sequencer, step: OpenStep, call: StepFunction, permits: AttemptPermits | None) -> Any:
     attempt, history = order.attempt, order.history
     tries = Tries.of(history.tries[step.name]) if step.name in history.tries else None
     repeat = order.details[REPEATS].get(encode_name(step.name), 0) if REPEATS in order.details else 0
     step.function = call.function
     while True:
         if tries is not None:
+            if permits is not None:
+                await permits.before_retry(step, tries.retry_ms)
             await order.rest(step, tries.retry_ms)
+        if permits is not None:
+            await permits.take(step, call.terms)
         is_plain = step.is_alone and not (order.turns.replayed or order.ending or history.unsaved)
         if not is_plain or not attempt.has_place or _may_be_stale(order):
             await _prepare(order, step)
         attempt.check()
+        if permits is not None:
+            permits.on_begun(step)
         order.working.add(step)
         running = RunningStep(attempt.key, attempt.id, step.name, tries.failed_count if tries else 0, repeat)
         token = STEP.set(running)
@@ -89,6 +96,7 @@ def _count_try(order: Sequencer, step: OpenStep, call: StepFunction, before: Tri
     attempt, now_ms = order.attempt, order.attempt.writer.clock.unix_ms()
     count, first_ms = (1, now_ms) if before is None else (before.failed_count + 1, before.first_ms)
     tries = Tries(count, now_ms + backoff_ms(count), first_ms, type(error).__name__, text_of(error))
+    step.tries_count += 1
     attempt.places.count(attempt.kind, "step_retried")
     if attempt.writer.may_log((attempt.kind, attempt.function.name, tries.error_type, RETRIED)):
         about = (*attempt.key, step.name, attempt.function.name, attempt.id)

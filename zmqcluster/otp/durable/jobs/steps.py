@@ -20,6 +20,7 @@ from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
+from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
@@ -49,22 +50,25 @@ STEPS: ContextVar[Steps | None] = ContextVar("zmqcluster.steps", default=None)
 class Steps:
     """It is made in the attempt's process. ``details`` are those of the job's record."""
 
-    __slots__ = ("_waits", "attempt", "history", "order", "unawaited")
+    __slots__ = ("_waits", "attempt", "history", "order", "permits", "unawaited")
 
     def __init__(self, attempt: Attempt, history: History, details: dict[str, Any]) -> None:
         self.attempt, self.history = attempt, history
         self.order = attempt.order = Sequencer(attempt, history, details)
+        self.permits: AttemptPermits | None = None  # from its first limit on
         self._waits: dict[str, int] = {}  # how many there were of each signal
         self.unawaited: dict[Any, str] = {}  # the coroutines of commands that may not have begun: handle_command.py
 
     async def step(self, name: str, call: StepFunction) -> Any:
         step, trace = self._open(_checked(name), fingerprint(call.arguments)), None
+        if call.terms is not None and self.permits is None:
+            self.permits = AttemptPermits(self.order)
         try:
             if step.saved is not None and (saved := await replay(self.order, step, step.saved)) is not None:
                 status, value = saved.status, saved.value
             else:
                 try:
-                    result = await run_function(self.order, step, call)
+                    result = await run_function(self.order, step, call, self.permits)
                     status, value = "done", encode_bounded(f"the result of the step {name!r}", result)
                 except Exception as error:
                     await check_failure(self.order, step, error)
@@ -76,6 +80,8 @@ class Steps:
             if status == "failed":
                 raise _raised_by(name, decode_error(value)).with_traceback(trace)
         except asyncio.CancelledError as error:
+            if call.terms is not None and self.permits is not None and not step.is_replayed:
+                self.permits.on_cancelled(step)
             await on_cancelled(self.order, step, error)
             raise
         finally:

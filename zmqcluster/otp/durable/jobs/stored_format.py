@@ -44,6 +44,7 @@ __all__ = [
     "JOBS",
     "NAME_LENGTH_MAX",
     "NEVER_MS",
+    "PERMITS",
     "REPEATS",
     "RETRYING",
     "SIGNALS",
@@ -81,6 +82,7 @@ INLINE_JOBS_MAX = 4  # a server with more unfinished jobs adds none
 
 # The details of a job.
 SIGNALS = "signals"  # see signals.py
+PERMITS = "permits"  # see permits/records.py
 UNRECEIVED = "unreceived"  # [the waits that have a signal, and whose end is not saved]
 RETRYING = "retrying"  # [the step that has failed last, *its Tries]
 HELD_AT = "held_at"  # its highest number when it was held, until it makes progress

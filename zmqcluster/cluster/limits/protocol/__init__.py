@@ -1,0 +1,1 @@
+"""The rules of a limit that need no I/O."""

@@ -1,0 +1,39 @@
+"""The handler of a limit's call that delivers a grant. The limit repeats the call until the grant is spent."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from zmqcluster.otp.durable.jobs.entry import DETAILS, STATUS
+from zmqcluster.otp.durable.jobs.permits.records import permit_in
+from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits, has_permits
+from zmqcluster.otp.durable.jobs.permits.terms import Pace, Request
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.saved_state import SavedState
+
+__all__ = ["Answer", "take_grant"]
+
+# "unknown": this instance has no such request. "later": the job cannot take it now. "taken": its try has not begun yet.
+# "spent": it has begun, or never will.
+Answer = Literal["unknown", "later", "taken", "spent"]
+
+
+def take_grant(state: SavedState, request: Request, pace: Pace) -> Answer:
+    job_id, step = request.job_id, request.step
+    entry = state.extra_fields.get(JOBS, {}).get(job_id)
+    permit = permit_in(entry[DETAILS], step) if entry is not None and has_permits(entry) else None
+    if permit is None or permit.ticket != request.ticket:
+        return "unknown"
+    jobs = state.feature(ServerJobs)
+    attempt = jobs.attempts.get(job_id)
+    if permit.number > request.number or permit.status != "asked":
+        return "taken" if attempt is not None and step in attempt.grants else "spent"
+    if entry[STATUS] == "suspended":
+        jobs.resume_soon(job_id, entry)
+        attempt = jobs.attempts.get(job_id)
+    is_ready = attempt is not None and not attempt.is_over and not attempt.is_draining
+    if is_ready:
+        ServerPermits(state, job_id, entry, attempt).grant(step, permit._replace(number=request.number), pace)
+    jobs.on_change()
+    return "taken" if is_ready else "later"

@@ -1,0 +1,67 @@
+"""What a job asks of a limit, and the messages between the two. Letters and calls carry them as plain tuples."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from zmqcluster.errors import ConfigError
+from zmqcluster.stores.store import Key
+
+__all__ = ["GRANT", "KIND_PREFIX", "WHOLE_JOB", "HasTerms", "Pace", "Request", "Terms", "key_of_limit", "terms_of"]
+
+KIND_PREFIX = "zmqcluster.limit:"
+GRANT = "@job grant"  # the call with which a limit delivers a grant
+WHOLE_JOB = ""  # in place of the name of a step
+
+
+class Terms(NamedTuple):
+    """What ``limit(group=..., priority=..., cost=...)`` returns."""
+
+    limit: str
+    group: str = ""
+    priority: int = 0
+    cost: float = 1
+
+
+class HasTerms:
+    """Base class of ``Limit``."""
+
+    name: str
+
+
+class Request(NamedTuple):
+    """A job's request for a permit.
+
+    ``ticket`` is unique, and sorts by the time of arrival. ``number`` grows when the holder of a permit needs another
+    grant for it, because its try was lost.
+    """
+
+    ticket: str
+    number: int
+    kind: str
+    key: str
+    job_id: str
+    step: str
+    group: str
+    priority: int
+    cost: float
+
+
+class Pace(NamedTuple):
+    """The share of a rate's period that a grant takes, and how far grants may be ahead of an even pace."""
+
+    interval_ms: float = 0.0
+    burst_ms: float = 0.0
+
+
+def key_of_limit(name: str) -> Key:
+    return Key(KIND_PREFIX + name, "limit")
+
+
+def terms_of(limit: object) -> Terms:
+    """Return the terms of the argument ``limit=``. Raises ConfigError."""
+    if isinstance(limit, HasTerms):
+        return Terms(limit.name)
+    if not isinstance(limit, Terms):
+        raise ConfigError(f"limit= is a zc.Limit, or the result of calling one with group=..., not {limit!r:.80}")
+    return limit
