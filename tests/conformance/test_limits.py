@@ -127,6 +127,11 @@ def figures() -> dict[str, list[float]]:
             of("cluster.workers.follow.follower.PUSHED_BYTES_MAX") / MIB,
         ],
         "senders whose first message": [of("otp.durable.letters.inbox.HELD_SENDERS_MAX")],
+        "keys in `start=`": [of("cluster.workers.START_KEYS_MAX")],
+        "workers whose failed starts": [
+            of("cluster.workers.start_backoff.FAILING_MAX"),
+            of("cluster.workers.due_scan.SCAN_S"),
+        ],
         "hints that an inbox": [
             of("cluster.workers.waker.HINTS_MAX"),
             of("cluster.workers.WOKEN_MAX"),

@@ -14,11 +14,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 from inspect import signature
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
 
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
-from zmqcluster.cluster.supervisor.make_spec import ChildSettings
+from zmqcluster.cluster.supervisor.make_spec import ChildSettings, checked_id
 from zmqcluster.cluster.supervisor.protocol.placement import Affinity, OnLabels
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.workers.follow.publisher import PUBLISHER, Publisher, names_of_logs
 from zmqcluster.cluster.workers.handle import handle_template
 from zmqcluster.cluster.workers.mail.relay import PREFIX
@@ -42,6 +44,7 @@ S = TypeVar("S", bound=GenServer)
 
 SHARDS_MAX = 65_536  # every node has a record and a name of each shard
 WOKEN_MAX = 1_000  # workers that the waker starts at the same time
+START_KEYS_MAX = 1_000  # each scan looks them all up
 CLASS_SETTINGS = (
     *("sleep_after_s", "forget_after_s", "once_window_s", "keep_failed_jobs_s", "version"),
     *("mailbox_bound", "mailbox_policy", "hibernate_after_s"),
@@ -53,6 +56,8 @@ class Workers(HandleSource, Generic[S]):
 
     Args:
         server: the class. It is started without arguments, because a worker may start at any time, on any node.
+        start: keys whose workers start without a call, such as ``["nightly"]`` for a schedule that ``init`` sets.
+            They never sleep, and start again after they have stopped or were forgotten.
         shards: for very many workers, the number of groups in which they are placed, such as 1024. A node then knows
             only its own workers. ``names`` and ``supervisor`` list the shards.
         max_awake: how many workers each node keeps in memory. Above it, those that have been idle longest sleep.
@@ -64,6 +69,7 @@ class Workers(HandleSource, Generic[S]):
         self,
         server: type[S],
         *,
+        start: Iterable[str] = (),
         shards: int | None = None,
         max_awake: int | None = None,
         supervisor: ClusterSupervisor | None = None,
@@ -89,7 +95,7 @@ class Workers(HandleSource, Generic[S]):
         self.names = WorkerNames(server._durable.kind)
         self.supervisor = supervisor or ClusterSupervisor(server._durable.kind)
         self.shards = shards
-        self._starter = WorkerStarter(server, self.supervisor, options, max_awake)
+        self._starter = WorkerStarter(server, self.supervisor, options, max_awake, _checked_keys(start))
         if shards is not None:
             _check_shards(shards, self._starter)
         super().__init__(handle_template(self._starter))
@@ -162,6 +168,22 @@ class Workers(HandleSource, Generic[S]):
         return f"Workers({self.server.__name__})"
 
 
+def _checked_keys(start: object) -> tuple[str, ...]:
+    """Return the keys of ``start=``, sorted. No caller would see the error of a bad one later."""
+    if isinstance(start, str | bytes) or not isinstance(start, Iterable):
+        example = start if isinstance(start, str) else "nightly"
+        raise ConfigError(f"start is a list of keys, such as start=[{example!r:.100}]; not {start!r:.100}")
+    keys = list(islice(start, START_KEYS_MAX + 1))
+    if len(keys) > START_KEYS_MAX:
+        raise ConfigError(f"start has at most {START_KEYS_MAX} keys. Start more with `await workers.start_many(keys)`")
+    for key in keys:
+        if not isinstance(key, str) or not key:
+            raise ConfigError(f"each key in start is a non-empty string, not {key!r:.100}")
+        if key.startswith(SHARD_PREFIX):
+            raise ConfigError(f"keys that begin with {SHARD_PREFIX!r} are reserved for shards: {key!r:.100}")
+    return tuple(sorted(set(map(checked_id, keys))))
+
+
 def _check_shards(shards: object, starter: WorkerStarter) -> None:
     """Raise ConfigError unless these workers can run in shards. ``ensure`` never sees their options."""
     if type(shards) is not int or not 1 <= shards <= SHARDS_MAX:
@@ -185,7 +207,7 @@ def _unknown_option(server: type[GenServer], kind: str, option: str) -> str:
     elif option in signature(ClusterSupervisor).parameters:
         advice = f"Write Workers({server.__name__}, supervisor=zc.ClusterSupervisor({kind!r}, {option}=...))"
     else:
-        advice = f"Its options are shards, max_awake, supervisor, {', '.join(ManyOptions.__annotations__)}"
+        advice = f"Its options are start, shards, max_awake, supervisor, {', '.join(ManyOptions.__annotations__)}"
     return f"Workers has no option {option}. {advice}"
 
 

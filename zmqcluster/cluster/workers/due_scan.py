@@ -17,7 +17,7 @@ from contextlib import suppress
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.other_clusters import OtherClusters
 from zmqcluster.cluster.workers.waker import Waker
-from zmqcluster.core import LocalMessage, current_scheduler
+from zmqcluster.core import LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.awake_servers import awake_servers
@@ -40,7 +40,7 @@ class NewKeys(LocalMessage):
 
 
 class StoreChanged(LocalMessage):
-    """The store of a test has committed a transaction."""
+    """The store of a test has committed a transaction, or a worker of ``start=`` has ended there."""
 
 
 class DueScan:
@@ -55,6 +55,7 @@ class DueScan:
         self._is_watching = False  # whether a StoreChanged will come
         self._draining: set[Pid] = set()  # due workers of this node's shards that still run on their former node
         self._awake: list[str] = []  # the workers in this node's shards that were awake and due at the last scan
+        self._start_keys = () if waker.starter is None else waker.starter.start_keys
         self._deadlines: DeadlineBackfill | None = None
         if waker.starter is not None and (fields := waker.starter.server._durable).forget_after_s is not None:
             self._deadlines = DeadlineBackfill(fields, self._own_sleepers)
@@ -91,11 +92,22 @@ class DueScan:
             self._is_watching = True
             next_commit().add_done_callback(lambda _: self._scheduler.deliver(me, StoreChanged()))
 
+    def _watch_listed(self) -> bool:
+        """Return whether all workers of ``start=`` run on this node. The end of one then causes a scan."""
+        scheduler, me = self._scheduler, current_pid()
+
+        def on_end(_: Pid) -> None:
+            if scheduler.is_alive(me):
+                scheduler.deliver(me, StoreChanged())
+
+        states = map(awake_servers(self._waker.kind).find, self._start_keys)
+        return all(state is not None and at_end(state.pid, DueScan, on_end) for state in states)
+
     def _next_s(self, now_s: float) -> float:
         if self._clusters.is_busy and not self._is_store_lost:
             return now_s + PROBE_S
         first_due_ms = getattr(self._writer.store, "first_due_ms", None)
-        if self._is_store_lost or not self._is_watching or first_due_ms is None:
+        if self._is_store_lost or not self._is_watching or first_due_ms is None or not self._watch_listed():
             return now_s + SCAN_S
         if (due_ms := first_due_ms(self._waker.kind)) is None:
             return math.inf
@@ -123,7 +135,7 @@ class DueScan:
 
     async def _wake_due(self, until_ms: int) -> None:
         waker, servers, me = self._waker, awake_servers(self._waker.kind), self._scheduler.node
-        is_own, awake = waker.ownership(), []
+        is_own, awake = waker.ownership(), [] if servers.is_checked_periodically else list(self._start_keys)
         async for key in self._writer.store.due(waker.kind, until_ms):
             pid = self._directory.layout.find(key)
             if pid is None and is_own(key):
@@ -136,7 +148,7 @@ class DueScan:
                 self._draining.add(pid)
                 monitor(pid)
         # A stale instance knows neither the work of a later one, nor that its job has ended. The check stops it.
-        checked, self._awake = [*self._awake, *awake], awake
+        checked, self._awake = dict.fromkeys([*self._awake, *awake]), awake
         for state in filter(None, map(servers.find, checked)):
             if self._writer.now_s() - state.used_s >= SCAN_S:
                 state.check_now()

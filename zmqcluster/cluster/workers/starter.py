@@ -32,7 +32,12 @@ class WorkerStarter:
     """``options`` are those of ``ClusterSupervisor.ensure``. The nodes of a simulation share this object."""
 
     def __init__(
-        self, server: type[Any], supervisor: ClusterSupervisor, options: ManyOptions, max_awake: int | None
+        self,
+        server: type[Any],
+        supervisor: ClusterSupervisor,
+        options: ManyOptions,
+        max_awake: int | None,
+        start_keys: tuple[str, ...] = (),
     ) -> None:
         self.server = server
         self.kind: str = server._durable.kind
@@ -42,6 +47,7 @@ class WorkerStarter:
         self.restart_limit = options.get("max_restarts", MAX_RESTARTS), options.get("max_seconds", MAX_SECONDS)
         self.shutdown_s = options.get("shutdown_s", SHUTDOWN_S)
         self.max_awake = max_awake
+        self.start_keys = start_keys  # the waker keeps these running
         self.named = NamedLayout(self)
         self.directory_key = DIRECTORIES[self.kind]
 

@@ -7,6 +7,7 @@
        └──> this node cannot start it ──> a peer that can, see mail/relay.py
 
 A hint is a name and a time, never the message, so it may be lost or repeated: due_scan.py finds all that is due.
+The keys in ``start=`` of the ``Workers`` are due at every scan.
 """
 
 from __future__ import annotations
@@ -20,15 +21,18 @@ from functools import partial
 from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
 from zmqcluster.cluster.workers.mail.relay import PREFIX, Relay, is_connected
 from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S
+from zmqcluster.cluster.workers.start_backoff import StartBackoff
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.core import at_end, current_scheduler, hash64
-from zmqcluster.errors import LinkBusy, NoQuorum, Overloaded, UsageError
+from zmqcluster.errors import LinkBusy, NoQuorum, Overloaded, StartFailed, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.letters.inbox import AT_EXIT, Inbox, MailHint
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange
@@ -47,6 +51,7 @@ DETOUR_PAUSE_S = 0.01  # before a hint follows a worker that has left: the regis
 ROOM_PAUSE_S = 0.005
 NO_HINT = -1  # in place of the time of a hint: the worker is started for its agenda
 NOT_STARTED = "Workers of %r: alarms ring late and letters wait in the store, because %r does not start: %s"
+OLD_MEMBERS = "Workers of %r: start= starts no worker until these nodes are upgraded from release 0.2: %s"
 
 
 def waker_of(kind: str) -> Waker:
@@ -96,6 +101,7 @@ class Waker:
         self._starting: dict[str, int] = {}
         self._failed: set[str] = set()  # not started again before the next scan
         self._is_overloaded = False  # one of them has failed for that reason
+        self._backoff = StartBackoff(self._scheduler.loop.time)
         self._passed: set[str] = set()  # left to another member since the last periodic scan
         self._passed_before: set[str] = set()
 
@@ -118,8 +124,25 @@ class Waker:
         """Scan the inboxes, and try again to start the workers that have failed to."""
         if is_periodic:
             self._passed_before, self._passed = self._passed, set()
+            self._backoff.prune(self._servers.find)
+        else:  # a worker may now be placed on another node, with another release
+            self._backoff.clear()
         self._failed, self._is_overloaded = set(), False
         self.inboxes.start()
+        if self.starter is not None and self.starter.start_keys and node().store is not None:
+            self._start_listed(self.starter.start_keys)
+
+    def _start_listed(self, keys: tuple[str, ...]) -> None:
+        """Each node asks for a key that has no node, because the release of the others may not list it."""
+        if old := members_of_0_2(node()):
+            if current_writer().may_log((self.kind, OLD_MEMBERS)):
+                log.warning(OLD_MEMBERS, self.kind, ", ".join(old))
+            return
+        for name in filter(self._backoff.allows, keys):
+            home, pid = self._whereis(name)
+            if pid is None and home in (None, self._scheduler.node):
+                self._queue_start(name, NO_HINT)
+        self._start_next()
 
     def ownership(self) -> Callable[[str], bool]:
         """Return the test of whether this node is to wake a key that a scan has found.
@@ -133,7 +156,7 @@ class Waker:
                 peers = list(filter(is_connected, self.starter.supervisor.members()))
 
         def is_own(name: str) -> bool:
-            if peers is None:
+            if peers is None or not self._backoff.allows(name):
                 return False
             if (home := self._whereis(name)[0]) == me or home in peers:
                 return home == me
@@ -270,7 +293,11 @@ class Waker:
             problem = await self._try_to_start(name)
         except Exception as error:
             problem = error
-        if problem is not None and self.starter is not None and not is_stopping():
+        if problem is None:
+            self._backoff.on_started(name)
+        elif self.starter is not None and not is_stopping():
+            if isinstance(problem, StartFailed):
+                self._backoff.on_failed(name)
             self._failed.add(name)
             self._is_overloaded |= isinstance(problem, Overloaded)
             if current_writer().may_log((self.kind, NOT_STARTED)):

@@ -27,7 +27,7 @@ class Joined(LocalMessage):
 
 
 class WakerServer(GenServer):
-    """Scans the inboxes at its start and after each NodeDown, because a node takes its hints with it.
+    """Has the waker scan at its start and after each NodeDown, because a node takes its hints with it.
 
     A node that expects peers joins them first: alone, it would start a second instance of each worker that is busy with
     a letter. If it finds none, the periodic scan is its first.
@@ -36,6 +36,7 @@ class WakerServer(GenServer):
     def init(self, starter: WorkerStarter, starts_max: int) -> None:
         waker = self._waker = waker_of(starter.kind)
         waker.starter, waker.starts_max = starter, starts_max
+        awake_servers(starter.kind).kept_awake = frozenset(starter.start_keys)
         at_end(current_pid(), WakerServer, lambda _: setattr(waker, "starter", None))
         if node().store is not None:
             writer = current_writer()  # which compares the stores of the nodes, before any worker saves something

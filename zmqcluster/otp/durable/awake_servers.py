@@ -39,6 +39,7 @@ class AwakeServers(UseOrder):
         self.has_workers = False  # whether ``Workers`` of the kind run on this node, or ever did
         self.classes: dict[Any, None] = {}  # their DurableFields: several after ``sys.change_code``
         self.on_added: Callable[[], None] | None = None
+        self.kept_awake: frozenset[str] = frozenset()  # the keys in ``start=`` of the ``Workers``
         self.falling_asleep: dict[Pid, None] = {}
         self.evicted_count = 0  # by ``max_awake``
         self.with_garbage: dict[SavedState, None] = {}

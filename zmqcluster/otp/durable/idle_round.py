@@ -82,7 +82,7 @@ class IdleRound:
             return False
         if not is_server_private(pid) and id(scheduler.server_of(pid)) in self._used_by_tasks:
             return False
-        if not scheduler.server_of(pid)._may_sleep():
+        if state.store_key.name in self._servers.kept_awake or not scheduler.server_of(pid)._may_sleep():
             return False
         if self._warns_of_sleep and FALLS_ASLEEP not in self._servers.warned and (ended := self._ended_by_sleep(pid)):
             self._servers.warned.add(FALLS_ASLEEP)
