@@ -1,0 +1,180 @@
+"""The code of docs/guides/recipes.md keeps its promises under faults. Only ``post`` is replaced."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+import sqlite3
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from datetime import datetime
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import psycopg
+import pytest
+
+import zmqcluster as zc
+from tests.support.postgres_server import new_database
+from tests.support.readme import ROOT
+from zmqcluster.testing import check_faults, check_jobs
+
+PAGE = (ROOT / "docs/guides/recipes.md").read_text(encoding="utf-8")
+SEEDS = 4
+posted: dict[str, Any] = {}  # the bodies that a service has accepted, by their idempotency keys
+
+
+def code_of(language: str) -> str:
+    return "\n".join(re.findall(rf"^```{language}\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE))
+
+
+async def post(path: str, body: object) -> None:
+    if body == "poison":
+        raise ValueError(body)
+    assert posted.setdefault(zc.step_key(), body) == body
+    await asyncio.sleep(0.5)
+
+
+@pytest.fixture
+def recipes(monkeypatch: pytest.MonkeyPatch) -> Any:
+    module = ModuleType("__main__")  # as in test_docs.py, which defines the same kinds
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    exec(compile(code_of("python runnable"), "recipes.md", "exec", dont_inherit=True), vars(module))
+    monkeypatch.setattr(module, "post", post)
+    posted.clear()
+    return module
+
+
+def check(scenario: Callable[[], Any], workers: Any, invariant: Callable[..., Any], **options: Any) -> Any:
+    return check_faults(scenario, workers, invariant=invariant, seeds=SEEDS, setup=lambda: posted.clear(), **options)
+
+
+@pytest.mark.zmqcluster(within_s=math.inf)
+@pytest.mark.parametrize(
+    "expected",
+    [
+        ["2027-03-27T02:30:00+01:00", "2027-03-28T03:00:00+02:00", "2027-03-29T02:30:00+02:00"],
+        ["2026-10-24T02:30:00+02:00", "2026-10-25T02:30:00+02:00", "2026-10-26T02:30:00+01:00"],
+    ],
+    ids=["spring", "autumn"],
+)
+async def test_cron_runs_once_a_day_when_the_clocks_change(recipes: Any, expected: list[str]) -> None:
+    """The workers restart 40 minutes after the second run. In autumn, that is before the second 2:30."""
+    first, second, _ = map(datetime.fromisoformat, expected)
+    await asyncio.sleep((first - zc.now()).total_seconds() - 60)
+    tree = await zc.Supervisor.start_link([recipes.crons])
+    await asyncio.sleep((second - zc.now()).total_seconds() + 2_400)
+    await zc.stop(tree)
+    await zc.Supervisor.start_link([recipes.crons])
+    await asyncio.sleep(30 * 3_600)
+    assert list(posted.values()) == expected
+
+
+def test_cron_runs_once_under_faults(recipes: Any) -> None:
+    recipes.CRONTAB["backup"] = "40 0 1 * * *"  # 40 s after virtual time begins
+
+    def invariant() -> None:
+        assert list(posted.values()) == ["1970-01-01T01:00:40+01:00"]
+
+    check(lambda: asyncio.sleep(60), recipes.crons, invariant, ignore_alarms=["run"])
+
+
+async def test_debounce_waits_for_quiet_or_a_minute(recipes: Any, node: Any) -> None:
+    await zc.Supervisor.start_link([recipes.documents])
+    for _ in range(12):
+        await recipes.documents["a"].edit("text")
+        await asyncio.sleep(7)
+    await asyncio.sleep(100)
+    assert [body["version"] for body in posted.values()] == [9, 12]
+
+
+def test_debounce_sends_the_last_edit_once(recipes: Any) -> None:
+    async def scenario() -> None:
+        for text in "ab":
+            await recipes.documents["a"].edit(text)
+
+    check(scenario, recipes.documents, lambda: list(posted.values()).count({"version": 2, "text": "b"}) == 1)
+
+
+def test_each_item_is_in_one_batch(recipes: Any) -> None:
+    items = [f"{number:03}" for number in range(103)]
+
+    async def scenario() -> list[int]:
+        await asyncio.gather(*map(recipes.batches["a"].add, items))
+        await asyncio.sleep(6)
+        return [len(batch) for batch in posted.values()]
+
+    def invariant() -> None:
+        assert sorted(item for batch in posted.values() for item in batch) == items
+
+    assert check(scenario, recipes.batches, invariant) == [100, 3]
+
+
+def test_requests_during_a_run_share_it(recipes: Any) -> None:
+    mailbox = recipes.mailboxes["ada"]
+
+    async def scenario() -> int:
+        ids = await asyncio.gather(mailbox.refresh(), mailbox.refresh())
+        assert len(await mailbox.sync.list()) <= 1
+        await mailbox.sync.result(ids[1])
+        return len({*ids, await mailbox.refresh()})
+
+    assert check(scenario, recipes.mailboxes, lambda runs_count: len(posted) == runs_count) == 2
+
+
+def test_failing_event_is_kept_and_delays_no_other(recipes: Any) -> None:
+    async def scenario() -> list[str]:
+        for body in ("poison", "good", "good"):
+            await recipes.events[body].receive(body)
+        await asyncio.sleep(1)
+        return list(posted.values())
+
+    async def invariant() -> None:
+        assert list(posted.values()) == ["good"]
+        assert [key async for key, _ in recipes.events.jobs(status="failed")] == ["poison"]
+
+    assert check(scenario, recipes.events, invariant) == ["good"]
+
+
+def check_sql(recipes: Any, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DATABASE_URL", url)
+    with psycopg.connect(url) as db:
+        for statement in code_of("sql").splitlines():
+            db.execute(statement)
+
+    async def scenario() -> list[Any]:
+        with psycopg.connect(url) as db:
+            db.execute("DELETE FROM ledger")
+            db.execute("DELETE FROM done_steps")
+        settle = recipes.payments["a"].settle
+        for _ in range(2):
+            await settle.result(await settle.start("ada", 5))
+        with psycopg.connect(url) as db:
+            return db.execute("SELECT * FROM ledger").fetchall()
+
+    assert check_faults(scenario, recipes.payments, invariant=lambda rows: rows == [("ada", 5)] * 2, seeds=SEEDS)
+    keys = map(str, range(1_000))
+    monkeypatch.setattr(zc, "step_key", lambda: next(keys))  # a planted bug: a repetition has a new key
+    with pytest.raises(AssertionError, match="changes the outcome"):
+        check_jobs(scenario, recipes.payments)
+
+
+def test_sql_runs_once_on_postgresql(recipes: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    check_sql(recipes, new_database(), monkeypatch)
+
+
+def test_sql_runs_once_on_sqlite(recipes: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Connection(sqlite3.Connection):
+        def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+            return super().execute(sql.replace("%s", "?"), parameters)
+
+    @contextmanager
+    def connect(path: str) -> Iterator[Connection]:
+        with closing(Connection(path)) as db, db:
+            yield db
+
+    monkeypatch.setattr(psycopg, "connect", connect)
+    check_sql(recipes, str(tmp_path / "shop.db"), monkeypatch)
