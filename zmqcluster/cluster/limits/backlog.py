@@ -25,6 +25,7 @@ __all__ = ["PRIORITY_MAX", "Backlog", "request_of"]
 
 PRIORITY_MAX = 1_000_000
 RANK_LENGTH = 6
+PREFETCHED_GROUPS = 64
 CURSORS_MAX = 256  # priorities that remember whose turn it is
 
 
@@ -73,7 +74,10 @@ class Backlog:
         while (first := await self._ready.first()) is not None:
             rank = first[0][:RANK_LENGTH]
             key, _ = await self._ready.first(rank, key_after(rank + self._cursors.get(rank, ""))) or first
-            head = await self._head_of(group := key[RANK_LENGTH:])
+            if not self._waiting.has_head(group := key[RANK_LENGTH:]):
+                following = self._ready.cached_keys(key, PREFETCHED_GROUPS)
+                await self._waiting.prefetch([each[RANK_LENGTH:] for each in following])
+            head = await self._head_of(group)
             if not self._correct(rank, group, None if head is None or is_full(head.group) else head):
                 return head
         return None

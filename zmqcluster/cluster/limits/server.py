@@ -1,4 +1,4 @@
-"""LimitServer: the durable worker of one limit. Each handler ends by granting all that may run.
+"""LimitServer: the durable worker of one limit. After each page of letters it grants all that may run.
 
 A grant leaves only after its holder is committed, so a stale instance grants nothing.
 """
@@ -22,6 +22,7 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, Pace, Request
+from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.rows.table import Table
 from zmqcluster.otp.gen_server import GenServer, call, cast
@@ -32,10 +33,11 @@ __all__ = ["DECLARED", "LimitServer"]
 DECLARED: NodeKey[dict[str, dict[str, Any]]] = NodeKey("limits.declared")  # the settings in this node's code, by name
 AUDIT, AUDIT_S = "zc.audit", 10.0  # the alarm also starts a limit that has work
 GRANTS_AT_ONCE = 256
+PAGE_S = 0.05  # grants wait this long for the last letter of a page, which may be skipped
 
 
 class GrantsDue(UndroppableMessage):
-    """The rate may allow another grant."""
+    """Another grant may be possible."""
 
 
 class LimitServer(GenServer, durable="zmqcluster.limit"):
@@ -67,7 +69,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         self._has_alarm = get_alarm(AUDIT) is not None
         await self._holders.load()
         self._apply(self.declared, self.overrides)
-        self._is_new = True
+        self._is_new, self._awaits_page = True, False
 
     # --- letters of jobs
 
@@ -79,7 +81,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
             self.backlog_count += 1
         elif request.number > holder.request.number:
             self._renew(holder, request)
-        await self._grant_all()
+        await self._grant_after_page()
 
     @cast
     async def ask_again(self, fields: Any) -> None:
@@ -95,7 +97,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         else:
             self._spend(holder)
             self._free(holder)
-        await self._grant_all()
+        await self._grant_after_page()
 
     # --- calls
 
@@ -126,22 +128,37 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
 
     # --- granting
 
+    async def _grant_after_page(self) -> None:
+        """Letters of one millisecond are in no order, so the first must not take a free slot."""
+        if (inbox := self._state.find(Inbox)) is None or not inbox.is_mid_page:
+            await self._grant_all()
+        elif not self._awaits_page:
+            self._awaits_page = True
+            self._set_timer(PAGE_S)
+            self._set_alarm(True)
+
     async def _grant_all(self) -> None:
         if self._is_new:
             self._take_over()
-        if self._timer is not None:
-            cancel_timer(self._timer)
+        self._awaits_page = False
         delay_ms = await self._grant_some()
-        self._timer = None if delay_ms is None else send_after(delay_ms / 1000, self._state.pid, GrantsDue())
+        self._set_timer(None if delay_ms is None else delay_ms / 1000)
         self.holders_count, self.oldest_ms = len(self._holders.by_ticket), await self._backlog.oldest_ms()
         if self.oldest_ms is None:
             self.backlog_count = 0
-        if self._has_alarm != bool(self.holders_count or self.oldest_ms):
-            self._has_alarm = not self._has_alarm
-            if self._has_alarm:
-                set_alarm(AUDIT, every_s=AUDIT_S)
-            else:
-                cancel_alarm(AUDIT)
+        self._set_alarm(bool(self.holders_count) or self.oldest_ms is not None)
+
+    def _set_timer(self, delay_s: float | None) -> None:
+        if self._timer is not None:
+            cancel_timer(self._timer)
+        self._timer = None if delay_s is None else send_after(delay_s, self._state.pid, GrantsDue())
+
+    def _set_alarm(self, has_work: bool) -> None:
+        if has_work and not self._has_alarm:
+            set_alarm(AUDIT, every_s=AUDIT_S)
+        elif self._has_alarm and not has_work:
+            cancel_alarm(AUDIT)
+        self._has_alarm = has_work
 
     async def _grant_some(self) -> float | None:
         """Return the time in ms after which more can be granted, if that needs no message."""

@@ -94,6 +94,11 @@ class Inbox(Feature):
         """Whether letters are being read or handled."""
         return self._is_hinted or self._is_waiting or bool(self._letters or self._prepared or self.running)
 
+    @property
+    def is_mid_page(self) -> bool:
+        """Whether more letters have been read. Their handlers may never run."""
+        return bool(self._letters)
+
     # --- messages
 
     def on_hint(self) -> None:
