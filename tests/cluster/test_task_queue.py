@@ -32,7 +32,8 @@ def test_readme_has_the_same_queue() -> None:
 def test_script_gets_its_result_from_real_nodes(tmp_path: Path) -> None:
     (tmp_path / "tasks.py").write_text(TASKS, encoding="utf-8")
     (tmp_path / "send.py").write_text(SEND, encoding="utf-8")
-    settings = {"PYTHONPATH": str(ROOT), "ZMQCLUSTER_RUN_DIR": str(tmp_path), "ZMQCLUSTER_STORE": "tasks.db"}
+    settings = {"PYTHONPATH": str(ROOT), "ZMQCLUSTER_RUN_DIR": str(tmp_path)}
+    settings.update(re.findall(r"(ZMQCLUSTER_\w+)=(\S+)", PAGE))
     options: Any = {"cwd": tmp_path, "env": os.environ | settings, "text": True}
     with ExitStack() as stack:
         for line in re.findall(r"^\$ python (.*) &$", PAGE, re.MULTILINE):

@@ -1,6 +1,7 @@
 """Backoff of the scans for workers that fail to start, as when ``init`` raises.
 
-Such a worker commits nothing, so each node counts in its memory. Calls and new letters still try at once.
+Such a worker commits nothing, so each node counts in its memory. Calls and letters have no backoff: an inbox that
+stays full refuses its senders.
 """
 
 from __future__ import annotations

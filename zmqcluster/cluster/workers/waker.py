@@ -156,7 +156,7 @@ class Waker:
                 peers = list(filter(is_connected, self.starter.supervisor.members()))
 
         def is_own(name: str) -> bool:
-            if peers is None or not self._backoff.allows(name):
+            if peers is None:
                 return False
             if (home := self._whereis(name)[0]) == me or home in peers:
                 return home == me
@@ -271,7 +271,8 @@ class Waker:
 
     async def start(self, name: str) -> bool:
         """Have a worker started; after each batch, wait for its turn. Return False if the node is overloaded."""
-        self._queue_start(name, NO_HINT)
+        if self._backoff.allows(name):
+            self._queue_start(name, NO_HINT)
         self._start_next()
         self._due_count += 1
         while not self._due_count % self.starts_max and name in self._unstarted:  # hints may keep the queue full
