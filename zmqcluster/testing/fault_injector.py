@@ -13,6 +13,9 @@ from typing import TypeVar
 
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
 from zmqcluster.otp.durable.expiry.sweep_record import SWEEPS
+from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX
+from zmqcluster.stores.row_store import RowChange
+from zmqcluster.stores.store import Change
 from zmqcluster.testing.fault_plan import Fault
 from zmqcluster.testing.scenario_run import ScenarioRun
 from zmqcluster.testing.simulated_store import Commit, CommitFault, Failure
@@ -304,4 +307,9 @@ class FaultInjector:
 
 def _is_of_idle_node(commit: Commit) -> bool:
     """During a long wait there are so many of these that hardly a fault would hit the program's own commits."""
-    return {change.key.kind for change in commit.changes} == {SWEEPS}
+    return bool(commit.changes) and all(each.key.kind == SWEEPS or _is_of_idle_limit(each) for each in commit.changes)
+
+
+def _is_of_idle_limit(change: Change) -> bool:
+    """It changes no holder and no request, as when its alarm has rung."""
+    return change.key.kind.startswith(KIND_PREFIX) and not (isinstance(change, RowChange) and change.rows.written)

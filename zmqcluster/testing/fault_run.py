@@ -20,6 +20,7 @@ from zmqcluster import errors
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.exits import Crashed
+from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX
 from zmqcluster.otp.durable.state_entries import is_placeholder
 from zmqcluster.otp.durable.state_format import decode_state
 from zmqcluster.protocol.timing import Timing
@@ -167,6 +168,8 @@ class FaultRun(ScenarioRun):
 
     def _read_states(self, commit: Commit) -> None:
         for key in (change.key for change in commit.changes if change.key in self.store.rows):
+            if key.kind.startswith(KIND_PREFIX):
+                continue
             state, states = self.store.rows[key][1].state, self._states.setdefault(key.kind, {})
             if state is None or is_placeholder(state):
                 states.pop(key.name, None)

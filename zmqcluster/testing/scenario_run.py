@@ -11,9 +11,11 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
+from zmqcluster.cluster.limits.handle import Limit
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.workers import Workers
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
 from zmqcluster.otp.durable.kept_replies import STEP_KEY
 from zmqcluster.otp.supervisor import Supervisor
@@ -63,7 +65,8 @@ class ScenarioRun:
         self._leaves = list(leaves_of(children))
         self._kinds = [each.names.scope for each in self._leaves if isinstance(each, Workers)]
         self._loop = simulation.loop
-        self._work = StoredWork(self.store, self._kinds, self._latest_clock_ms)
+        limits = [key_of_limit(each.name).kind for each in self._leaves if isinstance(each, Limit)]
+        self._work = StoredWork(self.store, self._kinds + limits, self._latest_clock_ms)
         self._step = ScenarioStep(Key(CALLER, ""), "", "", 0)
         self._within_s = self._deadline_s = within_s
         self._starting: set[str] = set()
@@ -193,14 +196,16 @@ def check_scenario(check: str, scenario: object, children: Sequence[Any], within
 
 
 def leaves_of(children: Iterable[Any]) -> Iterator[Any]:
-    """Yield the children, and in place of a Supervisor class that has ``Workers`` its own children."""
+    """Yield the children, and in place of a Supervisor class that has ``Workers`` or limits its own children."""
     for child in children:
         listed = getattr(child, "children", None) if getattr(child, "is_supervisor", False) else None
         leaves = list(leaves_of(listed)) if isinstance(listed, list | tuple) else []
-        yield from leaves if any(isinstance(each, Workers) for each in leaves) else [child]
+        yield from leaves if any(isinstance(each, Workers | Limit) for each in leaves) else [child]
 
 
 def _for_caller(child: Any, is_client: bool) -> Any:
+    if isinstance(child, Limit):
+        return child.client_spec() if is_client else _for_caller(child._workers, is_client)
     if not isinstance(child, Workers):
         return child
     if is_client:

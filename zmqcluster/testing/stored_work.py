@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, TIMEOUTS
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, records_in
+from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord
 from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.stores.store import Key
@@ -47,10 +48,14 @@ class StoredWork:
     def due_times_ms(self) -> Iterator[int]:
         """Yield the times that must not be skipped. A running job has one that has passed."""
         for key, timers in self._timers.items():
-            yield from (each.due_ms for each in timers if self._rings[key, each.name] < RINGS_MAX)
+            yield from (each.due_ms for each in timers if self._is_on_time(key, each))
         for letter in self._store.mail_table.letters():
             if letter.due_ms is not None and letter.to.kind in self._kinds:
                 yield letter.due_ms
+
+    def _is_on_time(self, key: Key, timer: Timer) -> bool:
+        """The alarm of a limit is housekeeping, which may ring late."""
+        return self._rings[key, timer.name] < RINGS_MAX and not key.kind.startswith(KIND_PREFIX)
 
     def jobs(self) -> dict[object, str]:
         """Return a description of each unfinished job, by its id."""
@@ -103,13 +108,15 @@ class StoredWork:
         due = {each.name for each in before if each.is_alarm and each.due_ms <= self._now_ms() + 1}
         self.changes_count += not any(each.name in due for each in after)
         for each in after:
-            if each.name in due and each not in before and self._rings[key, each.name] < RINGS_MAX:
+            if each.name in due and each not in before and self._is_on_time(key, each):
                 self._rings[key, each.name] += 1
                 self.rings_count += 1
 
 
 def _describe(key: Key, job: JobInfo) -> str:
-    if job.status == "retrying":
+    if job.limits:
+        doing = f"waits for the limit {' and '.join(map(repr, job.limits))}"
+    elif job.status == "retrying":
         doing = f"retries its step {job.step!r} after {job.error_type}: {job.error}"
     elif job.signals:
         doing = f"waits for the signal {' or '.join(map(repr, job.signals))}"

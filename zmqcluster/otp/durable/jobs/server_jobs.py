@@ -146,8 +146,8 @@ class ServerJobs(Feature):
             self._begin_attempt(function, job_id, 1, arguments)
         else:
             entry[STATUS], entry[ATTEMPT] = "suspended", 0
-            entry[WAKE_MS] = self.permits(job_id).ask(WHOLE_JOB, terms)
-            state.agenda.plan(entry[WAKE_MS])
+            entry[WAKE_MS] = recheck_ms = self.permits(job_id).ask(WHOLE_JOB, terms)
+            state.agenda.plan(recheck_ms)
         self.on_change()
         return job_id
 
