@@ -6,7 +6,7 @@ import inspect
 import logging
 import traceback
 from collections.abc import Callable, Coroutine
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Protocol, TypeVar, overload
 
 from zmqcluster import telemetry
@@ -85,12 +85,16 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             raise UsageError(f"{self.function.__qualname__}: {problem}. No job was started")
         return encode_bounded(f"the arguments of the job {self.name}", (arguments, keywords))
 
+    @cached_property
+    def _signature(self) -> inspect.Signature:
+        return inspect.signature(self.function)
+
     def terms_for(self, encoded: bytes) -> Terms:
         """A function gets all arguments that can be positional as such, with the defaults. Raises ConfigError."""
         if isinstance(self.limit, Terms):
             return self.limit
         decoded: Any = decode(encoded)
-        bound = inspect.signature(self.function).bind(None, *decoded[0], **decoded[1])
+        bound = self._signature.bind(None, *decoded[0], **decoded[1])
         bound.apply_defaults()
         try:
             return terms_of(self.limit(*bound.args[1:], **bound.kwargs))

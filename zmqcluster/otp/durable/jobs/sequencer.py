@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import Any, NoReturn
 
@@ -31,6 +31,8 @@ __all__ = ["AWAKE_S_MAX", "Sequencer"]
 REACTION_TURNS = 12  # an end passes through a task that awaits another in two or three
 REACTION_S = 0.1  # a later request was caused by something else, such as a timer
 AWAKE_S_MAX = 60.0  # a longer sleep ends the attempt
+# So does a longer wait for a permit. It grows with the job, which would otherwise replay all its steps for each grant.
+LINGER_S_MIN, LINGER_S_PER_STEP = 1.0, 0.1
 CLOCK_CHECK_S = 5.0  # a short sleep notices a jump of the wall clock as soon as an alarm does
 NO_TASKS: frozenset[object] = frozenset()
 
@@ -47,7 +49,11 @@ class Sequencer:
         answered_s: when the store last answered. ``replayed_ms`` is the Unix time that the replay has reached.
         overdue: the tasks that a timer has cancelled too early in the replay. It counts after their saved results.
         ending: with which the attempt ends when no step works any more. No step begins meanwhile.
+        on_removed: is called when a step has ended, and others are open.
     """
+
+    permit_asked_s = -math.inf
+    on_removed: Callable[[], None] | None = None
 
     def __init__(self, attempt: Attempt, history: History, details: dict[str, Any]) -> None:
         self.loop = current_scheduler().loop  # asyncio asks the kernel for the process id to find it
@@ -92,6 +98,8 @@ class Sequencer:
             self._poke_after(None)
         if self.timeouts or self.overdue:
             self.timeouts, self.overdue = None, frozenset()
+        if self.on_removed is not None:
+            self.on_removed = None
         self.process = self.last_asked = self.attempt.order = None  # its context refers to this object
 
     # --- called by steps
@@ -126,6 +134,8 @@ class Sequencer:
             self.turns.drop(step.name)
         if self.open or self.ending is not None:
             self.poke()
+            if self.on_removed is not None:
+                self.on_removed()
 
     def running_step(self) -> OpenStep | None:
         return None if (running := STEP.get()) is None else self.open.get(running.name)
@@ -287,10 +297,18 @@ class Sequencer:
             return None
         if (left_s := (rests.first_ms() - now_ms) / 1000) <= AWAKE_S_MAX:
             return min(left_s, CLOCK_CHECK_S)
+        if (left_s := self._linger_s()) > 0:
+            return min(left_s, AWAKE_S_MAX)
         if len(rests) == len(self.open) and (rests.is_only_a_sleep_of(self.process) or self.idle_until_ms(())):
             self.end_attempt(Pause(rests.status(), rests.first_ms()))
             return None
         return AWAKE_S_MAX
+
+    def _linger_s(self) -> float:
+        if self.permit_asked_s < self.began_s or all(each.permit is None for each in self._rests):
+            return 0.0
+        since_s = max(self.permit_asked_s, self.answered_s)
+        return since_s + max(LINGER_S_MIN, LINGER_S_PER_STEP * len(self.names)) - self.loop.time()
 
     def end_attempt(self, pause: Pause) -> None:
         pause = pause._replace(awaited=self._rests.awaited(), number=self.history.number, permits=self._rests.permits())

@@ -262,6 +262,7 @@ class ServerJobs(Feature):
             if attempt.last_rows:
                 rows = {encode_name(name): row for name, row in attempt.last_rows.items()}
                 put_rows(self._state, attempt.id, self.table[attempt.id], rows)
+                self._release_ended(attempt.id, self.table[attempt.id], rows)
             if isinstance(attempt.ending, (Outcome, Failure)):
                 self.end(attempt.id, attempt.ending, attempt)
             else:

@@ -40,17 +40,15 @@ async def run_function(order: Sequencer, step: OpenStep, call: StepFunction, per
     step.function = call.function
     while True:
         if tries is not None:
-            if permits is not None:
-                await permits.before_retry(step, tries.retry_ms)
-            await order.rest(step, tries.retry_ms)
+            await (order.rest if permits is None else permits.wait_for_retry)(step, tries.retry_ms)
         if permits is not None:
             await permits.take(step, call.terms)
         is_plain = step.is_alone and not (order.turns.replayed or order.ending or history.unsaved)
         if not is_plain or not attempt.has_place or _may_be_stale(order):
             await _prepare(order, step)
         attempt.check()
-        if permits is not None:
-            permits.on_begun(step)
+        if permits is not None and not permits.begin(step, call.terms):
+            continue
         order.working.add(step)
         running = RunningStep(attempt.key, attempt.id, step.name, tries.failed_count if tries else 0, repeat)
         token = STEP.set(running)
