@@ -29,7 +29,7 @@ HEADLINES = {  # name: its text, the format of a figure, and the baseline of the
     "local.memory_server": ("memory of an idle server", "{} bytes", "asyncio_queue"),
     "overload.goodput_10x": ("goodput in 10 s of tenfold overload, as a share of capacity", "{} %", None),
 }
-DETAILS = ("workers.", "commit.", "index.", "jobs.", "follow.")
+DETAILS = ("workers.", "commit.", "index.", "jobs.", "limits.", "follow.")
 VERDICTS = {"": "", "ok": "holds", "BELOW ITS FLOOR": "**missed**"}
 
 

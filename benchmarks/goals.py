@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from benchmarks.contender import serve
-from benchmarks.plan import GROWTH, MEASURES, STORES
+from benchmarks.plan import BACKLOGS, GROWTH, MEASURES, STORES
 
 INDEX_GOALS = {
     "backfill_memory": 1.5,
@@ -17,6 +17,7 @@ INDEX_GOALS = {
 GOALS = {
     **{f"index.{name}_{store}": goal for name, goal in INDEX_GOALS.items() for store in STORES},
     **{name: 1.5 for names in GROWTH.values() for name in names},
+    **{name: 1.25 for names in BACKLOGS.values() for name in names},  # noise, and caches that fill
     "collector.cpu": 1.1,
     "collector.memory": 1.5,
     "commit.lone_send_postgres": 1.0,
@@ -28,6 +29,9 @@ GOALS = {
     "index.find_thread_sqlite": INDEX_GOALS["find_plain"],
     "jobs.signal_commits": 4.0,
     "jobs.waiting_cpu": 1.0,
+    "limits.busy_jobs": 0.9,
+    "limits.busy_steps": 0.9,
+    "limits.small_tenant": 2.0,
     "names.idle_bytes": 1_000.0,
     "otp.memory_100k_servers_mb": 60.0,
     "otp.reply_among_200k": 10.0,

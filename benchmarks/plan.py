@@ -214,6 +214,17 @@ MEASURES += [  # durable: the row durable.takeover_ms, measured again beside thi
     Measure("jobs.repair", RATE, "jobs/s", MACHINE, needs="initdb"),
 ]
 
+QUEUES = ("limits.queue_jobs", "limits.queue_steps")
+BUSY = ("limits.busy_jobs", "limits.busy_steps")
+BACKLOGS = {name: (f"{name}_grant", f"{name}_memory") for name in ("limits.one_group", "limits.many_groups")}
+
+MEASURES += [
+    Measure("limits.queue", RATE, "jobs/s", ("dbos",), names=QUEUES, needs="initdb"),
+    Measure("limits.busy", RATE, "x", ("goal",), names=BUSY, needs="initdb"),
+    *(Measure(name, SIZE, "x", ("goal",), names=names, needs="initdb", fresh=True) for name, names in BACKLOGS.items()),
+    Measure("limits.small_tenant", TIME, "grants", ("goal",), needs="initdb"),
+]
+
 MEASURES += [
     Measure("follow.latency_calls", TIME, "x", ("goal",)),  # from the commit to the reader, over a remote call
     Measure("follow.one_log_mb", SIZE, "MB", ("goal",), fresh=True),
@@ -302,6 +313,8 @@ FLOORS: dict[tuple[str, str], float] = {
     ("jobs.repair", "queue_calls"): 0.005,
     ("jobs.signal_ms", "dbos"): 1,
     ("jobs.takeover_ms", "durable"): 2,
+    ("limits.queue_jobs", "dbos"): 5,
+    ("limits.queue_steps", "dbos"): 5,
     ("detect.kill9_ms", "beam"): 4,
     ("mesh.20_ms", "beam"): 1.5,
     ("strong.register_p50_ms", "beam"): 1,

@@ -42,7 +42,7 @@ OTHER = "other_checkout"
 ROUNDS_COUNT = 5
 ROW_S = 4.0
 ANSWER_S_MAX = 60.0
-TIMEOUT_FACTORS = {"index": 5, "jobs": 5}  # by family: one of its answers fills a large store
+TIMEOUT_FACTORS = {"index": 5, "jobs": 5, "limits": 10}  # by family: one of its answers fills a large store
 OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = ("pyzmq", "msgpack", "uvloop")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
@@ -86,6 +86,8 @@ MODULES = {
     ("jobs", OURS): "benchmarks.jobs_ours",
     ("jobs", "dbos"): "benchmarks.jobs_dbos",
     ("jobs", "durable"): "benchmarks.durable_ours",
+    ("limits", OURS): "benchmarks.limits_ours",
+    ("limits", "dbos"): "benchmarks.limits_dbos",
     ("collector", OURS): "benchmarks.collector_ours",
     ("follow", OURS): "benchmarks.follow_ours",
     ("copies", OURS): "benchmarks.copies_ours",

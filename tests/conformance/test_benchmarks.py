@@ -157,7 +157,8 @@ units = {(name, baseline): each.unit for each in MEASURES for name in each.figur
 assert FLOORS.keys() <= units.keys(), FLOORS.keys() - units.keys()
 assert {pair for pair in units if pair[1] == "queue_calls"} <= FLOORS.keys()
 assert {name for name, baseline in units if baseline == "goal"} == GOALS.keys()
-print(*sorted(f"{name} {units[name, 'goal']}" for name in GOALS if units[name, "goal"] not in ("x", "leases", "MB")))
+timeless = ("x", "leases", "grants", "MB")
+print(*sorted(f"{name} {units[name, 'goal']}" for name in GOALS if units[name, "goal"] not in timeless))
 """
 
 
