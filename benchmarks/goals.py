@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from benchmarks.contender import serve
-from benchmarks.plan import BACKLOGS, GROWTH, MEASURES, STORES
+from benchmarks.plan import BACKLOGS, BUSY, GROWTH, MEASURES, STORES
 
 INDEX_GOALS = {
     "backfill_memory": 1.5,
@@ -29,8 +29,7 @@ GOALS = {
     "index.find_thread_sqlite": INDEX_GOALS["find_plain"],
     "jobs.signal_commits": 4.0,
     "jobs.waiting_cpu": 1.0,
-    "limits.busy_jobs": 0.9,
-    "limits.busy_steps": 0.9,
+    **dict.fromkeys(BUSY, 0.9),
     "limits.small_tenant": 2.0,
     "names.idle_bytes": 1_000.0,
     "otp.memory_100k_servers_mb": 60.0,

@@ -10,34 +10,45 @@ from itertools import cycle, islice, repeat
 import zmqcluster as zc
 from benchmarks.contender import Figures, resident_bytes, scaled, serve
 from benchmarks.jobs_waiting import until
-from benchmarks.limits_tasks import KIND, SLOTS_COUNT, Steps, drain_s, enqueue, slots, start_tree, tasks, until_waiting
+from benchmarks.limits_tasks import (
+    KIND,
+    SLOTS_COUNT,
+    Steps,
+    asleep,
+    awake,
+    drain_s,
+    enqueue,
+    slots,
+    start_tree,
+    until_waiting,
+)
 from benchmarks.plan import BACKLOGS, BUSY, QUEUES
 from tests.support.postgres_server import new_database
 from zmqcluster.cluster.limits.backlog import _hash_of
 from zmqcluster.otp.durable.jobs.permits.node_limits import node_limits
 from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, Request
 
-JOBS = ("limited_job", "limited_step")
+JOBS = [(tasks, job) for tasks in (awake, asleep) for job in ("limited_job", "limited_step")]
 EMPTY_COUNT, SLOW_COUNT, STEP_S = 3_000, 400, 0.1
 BACKLOG_COUNT, GROUPS_COUNT, BATCH_COUNT = 1_000_000, 100_000, 1_000
 LARGE_TENANT_COUNT, SMALL_TENANTS_COUNT = 100_000, 10
 
 
-async def jobs_per_s(job: str, count: int, duration_s: float) -> float:
+async def jobs_per_s(tasks: zc.Workers, job: str, count: int, duration_s: float) -> float:
     await start_tree()
-    await enqueue(job, repeat("", count), duration_s)
+    await enqueue(tasks, job, repeat("", count), duration_s)
     await until_waiting(count)
     return count / await drain_s(count)
 
 
 def queue() -> Figures:
-    rates = [zc.run(jobs_per_s, job, scaled(EMPTY_COUNT), 0, store=new_database()) for job in JOBS]
+    rates = [zc.run(jobs_per_s, *job, scaled(EMPTY_COUNT), 0, store=new_database()) for job in JOBS]
     return dict(zip(QUEUES, rates, strict=True))
 
 
 def busy() -> Figures:
     """A step counts as 100 ms, however late the event loop ends it."""
-    rates = [zc.run(jobs_per_s, job, scaled(SLOW_COUNT), STEP_S, store=new_database()) for job in JOBS]
+    rates = [zc.run(jobs_per_s, *job, scaled(SLOW_COUNT), STEP_S, store=new_database()) for job in JOBS]
     return {name: rate * STEP_S / SLOTS_COUNT for name, rate in zip(BUSY, rates, strict=True)}
 
 
@@ -45,7 +56,7 @@ async def with_backlog(groups: list[str], backlog_count: int) -> tuple[float, in
     """Return the time for the first grants, and the memory. Only their requests have jobs; the others are casts."""
     await start_tree()
     jobs_count, tenants, server = scaled(EMPTY_COUNT), cycle(groups), slots._workers[slots._key]
-    await enqueue("limited_job", islice(tenants, jobs_count), 0)
+    await enqueue(asleep, "limited_job", islice(tenants, jobs_count), 0)
     await until_waiting(jobs_count)
     for number in range(jobs_count, backlog_count):
         ticket = node_limits().new_ticket(time.time_ns() // 1_000_000, job_id := f"{number:016x}", 0)
@@ -64,7 +75,7 @@ def backlog(request: str, groups_count: int) -> Figures:
 
 async def grants_until_start(tenant: str) -> int:
     """Return how many steps begin after its job is committed, up to and with its own."""
-    await tasks[tenant].limited_job.start(tenant, STEP_S)
+    await asleep[tenant].limited_job.start(tenant, STEP_S)
     before_count = len(Steps.tenants)
     await until(lambda: tenant in Steps.tenants)
     return Steps.tenants.index(tenant) + 1 - before_count
@@ -73,7 +84,7 @@ async def grants_until_start(tenant: str) -> int:
 async def small_tenant() -> Figures:
     """With one slot, steps begin in the order of their grants."""
     await start_tree()
-    await enqueue("limited_job", repeat("large", scaled(LARGE_TENANT_COUNT)), STEP_S)
+    await enqueue(asleep, "limited_job", repeat("large", scaled(LARGE_TENANT_COUNT)), STEP_S)
     await slots.set(running=1)
     counts = []
     for number in range(SMALL_TENANTS_COUNT):

@@ -12,8 +12,9 @@ import zmqcluster as zc
 from benchmarks.commit_ours import WAIT_S, call_from_all
 from benchmarks.jobs_waiting import PAUSE_S, until
 from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 
-KIND = "benchmark tasks"
+KIND = "benchmark sleeping tasks"
 SLOTS_COUNT = 10
 
 slots = zc.Limit("benchmark", running=0)
@@ -36,9 +37,7 @@ async def work(tenant: str, duration_s: float) -> None:
     Steps.spans_s.append((began_s, time.perf_counter()))
 
 
-class Task(zc.GenServer, durable=KIND):
-    sleep_after_s: ClassVar = 1.0
-
+class Task(zc.GenServer, durable="benchmark tasks"):
     @zc.job(limit=lambda tenant, _: slots(group=tenant))
     async def limited_job(task: Task, tenant: str, duration_s: float) -> None:
         await zc.step("work", work, tenant, duration_s)
@@ -48,15 +47,19 @@ class Task(zc.GenServer, durable=KIND):
         await zc.step("work", work, tenant, duration_s, limit=slots(group=tenant))
 
 
-tasks = zc.Workers(Task, shards=16)
+class SleepingTask(Task, durable=KIND):
+    sleep_after_s: ClassVar = 1.0
+
+
+awake, asleep = zc.Workers(Task), zc.Workers(SleepingTask, shards=16)
 
 
 async def start_tree() -> None:
     Steps.tenants, Steps.spans_s = [], []
-    await zc.Supervisor.start_link([slots, tasks])
+    await zc.Supervisor.start_link([slots, awake, asleep])
 
 
-async def enqueue(job: str, tenants: Iterable[str], duration_s: float) -> None:
+async def enqueue(tasks: zc.Workers, job: str, tenants: Iterable[str], duration_s: float) -> None:
     """Start a job for each of ``tenants``, from 1,000 callers."""
     left = iter(tenants)
 
@@ -68,11 +71,12 @@ async def enqueue(job: str, tenants: Iterable[str], duration_s: float) -> None:
 
 
 async def until_waiting(backlog_count: int) -> None:
-    """Wait until the limit has all requests, and the workers sleep."""
+    """Wait until the limit has all requests, their attempts have ended, and the workers that can sleep do."""
     async with asyncio.timeout(WAIT_S):
         while (await slots.status()).backlog < backlog_count:
             await asyncio.sleep(PAUSE_S)
-    await until(lambda: not awake_servers(KIND).count)
+    states = list(awake_servers("benchmark tasks").states())
+    await until(lambda: not awake_servers(KIND).count and not any(each.find(ServerJobs).is_busy for each in states))
 
 
 async def drain_s(jobs_count: int) -> float:

@@ -214,8 +214,8 @@ MEASURES += [  # durable: the row durable.takeover_ms, measured again beside thi
     Measure("jobs.repair", RATE, "jobs/s", MACHINE, needs="initdb"),
 ]
 
-QUEUES = ("limits.queue_jobs", "limits.queue_steps")
-BUSY = ("limits.busy_jobs", "limits.busy_steps")
+LIMITED = ("jobs", "steps", "jobs_asleep", "steps_asleep")
+QUEUES, BUSY = (tuple(f"limits.{row}_{each}" for each in LIMITED) for row in ("queue", "busy"))
 BACKLOGS = {name: (f"{name}_grant", f"{name}_memory") for name in ("limits.one_group", "limits.many_groups")}
 
 MEASURES += [
@@ -313,8 +313,7 @@ FLOORS: dict[tuple[str, str], float] = {
     ("jobs.repair", "queue_calls"): 0.005,
     ("jobs.signal_ms", "dbos"): 1,
     ("jobs.takeover_ms", "durable"): 2,
-    ("limits.queue_jobs", "dbos"): 5,
-    ("limits.queue_steps", "dbos"): 5,
+    **{(name, "dbos"): 5 for name in QUEUES},
     ("detect.kill9_ms", "beam"): 4,
     ("mesh.20_ms", "beam"): 1.5,
     ("strong.register_p50_ms", "beam"): 1,

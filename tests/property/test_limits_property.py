@@ -94,13 +94,15 @@ def test_backlog_serves_by_priority_turn_and_arrival(random, sizes):
                 waiting.append(request(number, group, random.choice([0, 0, 0, 1, PRIORITY_MAX, -PRIORITY_MAX])))
                 backlog.add(waiting[-1])
             elif action == "take":
-                assert (first := await backlog.peek(full.__contains__)) == next_of(waiting, full, turns)
+                first = await backlog.peek(full.__contains__)
+                assert first == next_of(waiting, full, turns)
                 if first is not None:
                     await backlog.take(first)
                     waiting.remove(first)
                     turns[first.priority] = _hash_of(first.group)
             elif action == "withdraw" and waiting:
-                assert await backlog.contains(gone := waiting.pop(random.randrange(len(waiting))))
+                gone = waiting.pop(random.randrange(len(waiting)))
+                assert await backlog.contains(gone)
                 await backlog.remove(gone)
                 assert not await backlog.contains(gone)
             elif action == "fill":

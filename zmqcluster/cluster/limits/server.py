@@ -133,7 +133,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         if (inbox := self._state.find(Inbox)) is None or not inbox.is_mid_page:
             await self._grant_all()
         elif not self._awaits_page:
-            self._awaits_page = True
+            self._awaits_page = inbox.is_bulk = True
             self._set_timer(PAGE_S)
             self._set_alarm(True)
 

@@ -53,6 +53,8 @@ __all__ = ["ROWS_MAX", "Committer", "Wake"]
 log = logging.getLogger("zmqcluster.durable")
 
 COMMITS_MAX = 200  # that the dashboard sums up
+DEFER_TURNS_MAX = 8  # of the event loop, see ``defers_commit``
+FEW_STARTS = 32  # their first changes are committed together; more of them overlap with their commits
 END_PAUSE_S = 0.002
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
 SAVED_BYTES_MAX = 16 * 1024 * 1024  # per transaction, plus one state, so that it fits the store's timeout
@@ -78,6 +80,7 @@ class Committer(ChangeQueue):
     Attributes:
         row_store: the same store, for use unless ``stage`` is NO_ROWS.
         on_mail, followed: subscribers. They get the committed changes that have letters, and the rows of one key.
+        defers_commit: the next commit waits a few turns of the event loop while this is true, which saves a second one.
     """
 
     pid: Pid  # of that process
@@ -108,6 +111,7 @@ class Committer(ChangeQueue):
         self.kinds_with_rows: set[str] = set()
         self.catalogs: dict[str, Catalog] = {}  # of the hosted kinds, as last read or written
         self.on_mail: Callable[[list[RowChange]], None] | None = None
+        self.defers_commit: Callable[[], bool] | None = None
         self.followed: dict[Key, Callable[[Any, WriteSet], None]] = {}
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
@@ -203,6 +207,8 @@ class Committer(ChangeQueue):
 
     async def save_and_load(self) -> None:
         """Process the current queue only. Under load it never empties, so later work waits behind other messages."""
+        if self.defers_commit is not None:
+            await self._defer(self.defers_commit)
         loads, self._loads = self._loads, []  # first: changes that were made before them are saved below
         self._is_loading = bool(loads)
         self.queries.take()
@@ -217,6 +223,13 @@ class Committer(ChangeQueue):
             await self._answer_queries()
         if self.queued_count or self._loads or self.queries.has_waiting:
             self.wake()
+
+    async def _defer(self, is_early: Callable[[], bool]) -> None:
+        self.defers_commit = None
+        for _ in range(DEFER_TURNS_MAX):
+            if not is_early():
+                return
+            await asyncio.sleep(0)
 
     async def _answer_queries(self) -> None:
         try:
@@ -350,3 +363,5 @@ class Committer(ChangeQueue):
                 await asyncio.sleep(0)
                 left_bytes = STARTED_BYTES_MAX
         self.load_s = self.now_s() - began_s
+        if 1 < (started_count := len(part)) <= FEW_STARTS:
+            self.defers_commit = lambda: 0 < self.queued_count < started_count

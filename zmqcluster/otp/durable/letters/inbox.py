@@ -50,6 +50,7 @@ __all__ = ["AT_EXIT", "Inbox", "InboxTurn", "MailHint", "pause_inbox"]
 log = logging.getLogger("zmqcluster.durable")
 
 PAGE_LETTERS_MAX = 256
+BULK_LETTERS_MAX = 4_096  # more than a node commits between two reads
 HELD_SENDERS_MAX = 10_000  # with more senders whose letters wait, the inbox is not read until the first retry
 NEW_MS = 1_000  # an older letter may have killed a node already
 CONFIRMED_S = 1.0  # an instance that may be stale reads a page without a check for this long after its last one
@@ -76,6 +77,7 @@ class Inbox(Feature):
     def __init__(self, state: SavedState) -> None:
         self._state = state
         self.is_open = True  # until its server stops gracefully
+        self.is_bulk = False  # it reads large pages, and handles many letters as one message
         self._letters: deque[Letter] = deque()
         self._held: dict[Key, int] = {}  # senders whose first letter waits, and until when
         self._misfits: dict[Key, int] = {}  # by sender: how often this release could not handle that letter
@@ -129,6 +131,8 @@ class Inbox(Feature):
         if delivery is None and not self._letters:
             return self._read() if self._is_hinted else self._rest()
         result = self._deliver(server, delivery or self._take())
+        if self.is_bulk and isinstance(result, CoroutineType):
+            result = self._deliver_more(server, result)
         if self._letters or self._is_hinted or self.running or self._held or DELIVERING in state.extra_fields:
             self._ask_for_turns()
         elif state.rows is not None and state.rows.unsettled is not None:  # ``_rest`` would do no more than this
@@ -161,7 +165,8 @@ class Inbox(Feature):
         if state.may_be_stale() and writer.now_s() - state.confirmed_s > CONFIRMED_S:
             state.check_now()  # its answer comes before the page
         self._is_waiting = True
-        wanted = InboxRange(state.store_key, now_ms, PAGE_LETTERS_MAX, skipped=[*self._held])
+        count_max = BULK_LETTERS_MAX if self.is_bulk and not self._suspects_count else PAGE_LETTERS_MAX
+        wanted = InboxRange(state.store_key, now_ms, count_max, skipped=[*self._held])
         writer.queries.add(writer.row_store.read_mail, wanted, self)
 
     def done(self) -> bool:
@@ -172,6 +177,8 @@ class Inbox(Feature):
         if self._paused_until_s is None or self._state.writer.now_s() >= self._paused_until_s:
             self._letters.extend(page.items)
             self._is_hinted |= page.may_have_more
+            if self.is_bulk:
+                self._state.writer.defers_commit = lambda: self.is_mid_page
         self._resume()
 
     def set_exception(self, _: BaseException) -> None:
@@ -245,6 +252,15 @@ class Inbox(Feature):
         if isinstance(result, CoroutineType):
             return self._finish_later(server, delivery, result)
         return self._finish(server, delivery, result)
+
+    async def _deliver_more(self, server: Any, first: Coroutine[Any, Any, Any]) -> None:
+        """A turn for each letter would not keep up with many senders. If one fails, the others are rolled back too."""
+        await first
+        for _ in range(PAGE_LETTERS_MAX - 1):
+            if self._is_waiting or self._state.is_leaving or not self._letters:
+                return
+            if isinstance(result := self._deliver(server, self._take()), CoroutineType):
+                await result
 
     def _may_run(self, delivery: Delivery, attempts_max: int) -> bool:
         """Return whether the handler may run now; otherwise write what must be committed before, or instead."""
