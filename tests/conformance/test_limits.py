@@ -117,6 +117,10 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.letters.inbox.PAGE_LETTERS_MAX"),
             of("stores.row_store.PAGE_BYTES_MAX") / MIB,
         ],
+        "requests and releases that a `Limit`": [
+            of("otp.durable.letters.inbox.BULK_LETTERS_MAX"),
+            of("stores.row_store.PAGE_BYTES_MAX") / MIB,
+        ],
         "arguments of one message": [of("constants.STATE_BYTES_MAX") / MIB],
         "items that a [reader": [
             of("otp.durable.rows.reader.PAGE_ROWS"),

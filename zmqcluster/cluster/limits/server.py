@@ -193,8 +193,8 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
     def _deliver_after_commit(self, request: Request, *, is_new: bool) -> None:
         window, state = self._window, self._state
         pace = Pace() if window is None else Pace(window.interval_ms(request.cost), window.burst_ms)
-        courier = partial(spawn, deliver, state.pid, self._name, request, pace, is_new, self._is_unspent)
-        state.pending_rows().writes().callbacks.append(courier)
+        courier = partial(deliver, state.pid, self._name, request, pace, is_new, self._is_unspent)
+        state.pending_rows().writes().callbacks.append(lambda: spawn(courier))
 
     def _is_unspent(self, request: Request) -> bool:
         holder = self._holders.by_ticket.get(request.ticket)
