@@ -18,6 +18,7 @@ from zmqcluster.testing.simulated_store import Commit, SimulatedStore
 __all__ = ["StoredWork"]
 
 RINGS_MAX = 50  # of one alarm; after that, time is skipped over it, and it misses rings as in a downtime
+LIMIT_RINGS_MAX = 2  # of a limit since the last change: its alarm restarts it, and frees the permits of forgotten jobs
 HOLDS_MAX = 6  # tries of a held job, which take a minute; a rolling restart of a run is over by then
 
 
@@ -54,8 +55,7 @@ class StoredWork:
                 yield letter.due_ms
 
     def _is_on_time(self, key: Key, timer: Timer) -> bool:
-        """The alarm of a limit is housekeeping, which may ring late."""
-        return self._rings[key, timer.name] < RINGS_MAX and not key.kind.startswith(KIND_PREFIX)
+        return self._rings[key, timer.name] < (LIMIT_RINGS_MAX if key.kind.startswith(KIND_PREFIX) else RINGS_MAX)
 
     def jobs(self) -> dict[object, str]:
         """Return a description of each unfinished job, by its id."""
@@ -106,7 +106,10 @@ class StoredWork:
         if key in self._store.alarms and key.kind in self._kinds and (state := self._store.rows[key][1].state):
             after = self._timers[key] = _timers_in(state)
         due = {each.name for each in before if each.is_alarm and each.due_ms <= self._now_ms() + 1}
-        self.changes_count += not any(each.name in due for each in after)
+        if not any(each.name in due for each in after):
+            self.changes_count += 1
+            for ring in [each for each in self._rings if each[0].kind.startswith(KIND_PREFIX)]:
+                del self._rings[ring]
         for each in after:
             if each.name in due and each not in before and self._is_on_time(key, each):
                 self._rings[key, each.name] += 1

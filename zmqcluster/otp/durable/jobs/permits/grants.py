@@ -23,7 +23,7 @@ def take_grant(state: SavedState, request: Request, pace: Pace) -> Answer:
     job_id, step = request.job_id, request.step
     entry = state.extra_fields.get(JOBS, {}).get(job_id)
     permit = permit_in(entry[DETAILS], step) if entry is not None and has_permits(entry) else None
-    if permit is None or permit.ticket != request.ticket:
+    if entry is None or permit is None or permit.ticket != request.ticket:
         return "unknown"
     jobs = state.feature(ServerJobs)
     attempt = jobs.attempts.get(job_id)
