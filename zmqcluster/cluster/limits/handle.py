@@ -51,7 +51,7 @@ class Limit(HasTerms):
             raise ConfigError(f"a limit has a name of 1 to 100 letters, digits and _ . : / -, not {name!r:.120}")
         self.name = str.__str__(name)
         self._declared = checked_settings({"running": running, "running_per_group": running_per_group, "rate": rate})
-        self._workers = Workers(_server_class(self.name))
+        self._workers = Workers(_server_class(self.name), start=[key_of_limit(self.name).name])
         self._key = key_of_limit(self.name).name
 
     def __call__(self, *, group: str | int | UUID = "", priority: int = 0, cost: float = 1) -> Terms:
