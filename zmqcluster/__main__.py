@@ -28,6 +28,7 @@ from zmqcluster.commands.forget import FORGET
 from zmqcluster.commands.indexes import INDEXES
 from zmqcluster.commands.jobs import JOBS
 from zmqcluster.commands.lab import LAB
+from zmqcluster.commands.limits import LIMITS
 from zmqcluster.commands.ls import LS
 from zmqcluster.commands.mail import MAIL
 from zmqcluster.commands.node import NODE
@@ -57,6 +58,7 @@ COMMANDS: Mapping[str, Command] = {
     "indexes": INDEXES,
     "forget": FORGET,
     "jobs": JOBS,
+    "limits": LIMITS,
     "mail": MAIL,
     "backup": BACKUP,
     "restore": RESTORE,

@@ -96,6 +96,12 @@ groups:
         annotations:
           summary: "{{ $labels.kind }} has {{ $value }} parked messages"
           runbook_url: docs/reference/metrics.md#zmqclustermailparked
+      - alert: ZmqclusterLimitBacklog
+        expr: max by (job, limit) (max_over_time(zmqcluster_limit_oldest_wait_seconds[5m])) > 900
+        labels: {severity: warning}
+        annotations:
+          summary: "a job has waited {{ $value | humanizeDuration }} for the limit {{ $labels.limit }}"
+          runbook_url: docs/reference/metrics.md#zmqclusterlimitbacklog
       - alert: ZmqclusterRegistryBehind
         expr: zmqcluster_registry_missing_changes > 0
         for: 2m

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
 from zmqcluster.commands.command import DONE, FAILED, Options, print_remark, print_text, to_json
-from zmqcluster.commands.repair_letters import RepairLetters
+from zmqcluster.commands.repair_letters import POLL_S, RepairLetters
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.otp.durable.job_search.saved_job import SavedJob
 from zmqcluster.otp.durable.jobs.listing import records_in
@@ -33,7 +33,6 @@ from zmqcluster.stores.store import Key
 __all__ = ["JobRepairs"]
 
 BATCH_MAX = 500
-POLL_S = 0.5
 OUTCOMES = {
     "delivered": "the workers have applied it to each job that had not moved on. List the jobs to see how they fare",
     "queued": "not applied yet. It is stored, and applied when a node runs the worker: see the command mail",

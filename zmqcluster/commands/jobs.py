@@ -27,6 +27,7 @@ from zmqcluster.commands.command import (
 )
 from zmqcluster.commands.job_repairs import JobRepairs
 from zmqcluster.commands.readable_jobs import job_lines
+from zmqcluster.commands.repair_letters import WAIT_S
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.job_search.job_filter import STATUSES, JobFilter, shown_status
 from zmqcluster.otp.durable.job_search.saved_job import SavedJob, jobs_of_worker
@@ -40,7 +41,6 @@ from zmqcluster.stores.store import Key, Store
 
 __all__ = ["JOBS"]
 
-WAIT_S = 20.0  # the nodes look for letters every 5 s
 REPAIRED_STATUS = {"retry": "failed", "accept": "waiting"}
 
 

@@ -24,8 +24,8 @@ def readable_jobs(jobs: Sequence[JobInfo]) -> dict[str, Any]:
 
 def _fields(job: JobInfo) -> dict[str, Any]:
     fields = {"id": job.id, "name": job.name, "status": job.status, "steps": [step.name for step in job.steps]}
-    details = {name: getattr(job, name) for name in ("signals", "step", "tries", "error_type", "error", "problem")}
-    return fields | {name: value for name, value in details.items() if value}
+    details = ("signals", "limits", "step", "tries", "error_type", "error", "problem")
+    return fields | {name: value for name in details if (value := getattr(job, name))}
 
 
 async def jobs_with_steps(store: Store, key: Key, state: bytes | None) -> list[JobInfo]:
@@ -50,6 +50,7 @@ def job_lines(key: str, job: JobInfo) -> list[str]:
     """Return what the command ``jobs`` prints."""
     facts = [f"step {job.step!r}, tries: {job.tries}"] if job.step else []
     facts += [f"waits for {name!r}" for name in job.signals]
+    facts += [f"waits for the limit {name!r}" for name in job.limits]
     times = {"failed": job.failed_ms} if job.failed_ms else {"started": job.started_ms, "due": job.wake_ms}
     facts += [f"{name} {_time(at_ms)}" for name, at_ms in times.items() if at_ms is not None]
     details = [job.problem, job.error_type and f"{job.error_type}: {job.error}"]

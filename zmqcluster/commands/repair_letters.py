@@ -1,4 +1,4 @@
-"""RepairLetters: the letters "@job repair" of one command. It commits them as a node's Enqueuer does."""
+"""RepairLetters: the letters of one command. It commits them as a node's Enqueuer does."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Change, Key
 
-__all__ = ["RepairLetters"]
+__all__ = ["POLL_S", "WAIT_S", "RepairLetters"]
+
+POLL_S = 0.5
+WAIT_S = 20.0  # the nodes look for letters every 5 s
 
 
 class RepairLetters:
@@ -26,7 +29,10 @@ class RepairLetters:
         self._row = Change(Key(KIND, self._sender.name), self._sender.name, 0, 1, None)
 
     def make(self, to: Key, command: str, job_id: str, keywords: dict[str, Any]) -> Letter:
-        body = new_body(REPAIR, (command, job_id), keywords)
+        return self.make_call(to, REPAIR, (command, job_id), keywords)
+
+    def make_call(self, to: Key, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Letter:
+        body = new_body(method, arguments, keywords)
         return new_letter(self._sender, self._life, self._clock, to, body, now_ms())
 
     async def commit(self, letters: list[Letter]) -> None:
@@ -34,7 +40,7 @@ class RepairLetters:
         self._number += 1
         row = self._row._replace(state=encode({}), wake_ms=now_ms() + EXPIRY_MS)
         if not (await self._store.save([RowChange.of(row, RowWrites(self._number, 1, sent=letters))]))[0]:
-            raise OSError(f"{self._store!r} has refused the repairs, as after the restore of a backup")
+            raise OSError(f"{self._store!r} has refused the commit, as after the restore of a backup")
 
     async def stored(self) -> dict[bytes, Letter]:
         """Return those that no worker has consumed, by id."""

@@ -50,4 +50,4 @@ class OpenWork:
 def _row(answer: Fields) -> WorkRow:
     age_s = answer.get("age_s", 0.0)
     problem = answer.get("problem", f"they were last counted {age_s / 60:.0f} min ago" if age_s > AGE_S_MAX else "")
-    return WorkRow(answer["kind"], answer.get("counts", {}), answer.get("tries", 0), problem)
+    return WorkRow(answer["kind"], answer.get("counts", {}), answer.get("tries", 0), problem, answer.get("limit"))

@@ -17,7 +17,7 @@ from zmqcluster.dashboard.view import (
     StoreRow,
     WorkRow,
 )
-from zmqcluster.monitoring.text_table import listed
+from zmqcluster.monitoring.text_table import duration, listed
 from zmqcluster.monitoring.worker_counts import shards_setting
 from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.web.edge import Edge
@@ -38,6 +38,7 @@ STATES = {
     "unreachable": "the dashboard cannot connect, but other nodes can.",
 }
 TRIES_MIN = 3  # of a step; single retries are normal
+LONG_WAIT_S = 900  # for a limit; as in the alert ZmqclusterLimitBacklog
 OPEN_WORK = {
     "failed": ("One job has failed", "jobs have failed"),
     "held": ("One job is held", "jobs are held"),
@@ -80,6 +81,7 @@ def sentences(
         *_of_cuts(nodes, edges),
         *_of_stores(stores),
         *_of_work(work),
+        *_of_limits(work),
         *_of_kinds(kinds),
         *_of_overloads(overloads, clock_ms),
         *_of_calls(calls),
@@ -192,6 +194,16 @@ def _of_work(work: Sequence[WorkRow]) -> Iterator[Sentence]:
             what = one if count == 1 else f"{count:,} {many}"
             kinds = listed([_brief(each.kind) for each in rows], NAMES_MAX)
             yield Sentence("look" if status == "retrying" else "bad", what, f"in {kinds}.", "#jobs")
+
+
+def _of_limits(work: Sequence[WorkRow]) -> Iterator[Sentence]:
+    for limit in (each.limit for each in work if each.limit):
+        name, status, wait_s = _brief(limit["name"]), limit["status"], limit["oldest_wait_s"]
+        more = f"its oldest request has waited for {duration(wait_s)}." if wait_s else "no request waits."
+        if status in ("stalled", "paused"):
+            yield Sentence("bad" if status == "stalled" else "look", f"The limit {name} is {status}:", more, "#jobs")
+        elif wait_s > LONG_WAIT_S:
+            yield Sentence("look", f"The limit {name} has a backlog of {limit['backlog']:,}:", more, "#jobs")
 
 
 def _of_unknown_work(work: Sequence[WorkRow]) -> Iterator[Sentence]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Any
 
 from zmqcluster.monitoring.recent_events import Level
 from zmqcluster.web.edge import Edge
@@ -125,6 +126,7 @@ class WorkRow:
     counts: dict[str, int]
     tries: int  # of a step that is being retried
     problem: str
+    limit: dict[str, Any] | None = None  # if the kind is that of one: see monitoring/open_work/answers.py
 
 
 @dataclass(slots=True)

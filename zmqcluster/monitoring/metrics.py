@@ -28,7 +28,8 @@ from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPER
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.waker import WAKERS, Waker
 from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, STATE_WRITER, THREAD_POOL, PeerConnection
-from zmqcluster.monitoring.open_work.survey import COUNTED
+from zmqcluster.monitoring.open_work.saved_limit import SavedLimit
+from zmqcluster.monitoring.open_work.survey import COUNTED, Survey
 from zmqcluster.monitoring.open_work.surveys import surveys_of
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
@@ -266,24 +267,35 @@ def _queued_jobs(node: Node) -> Iterable[Sample]:
     return [] if jobs is None else [Sample((), len(jobs.queued))]
 
 
-def _stored_counts(node: Node) -> Iterator[tuple[str, dict[str, int]]]:
-    for kind, surveys in surveys_of(node.scheduler).items():
+def _surveys(node: Node) -> Iterator[Survey]:
+    for surveys in surveys_of(node.scheduler).values():
         surveys.refresh_soon()
         if (survey := surveys.last) is not None:
-            yield kind, survey.counts
+            yield survey
 
 
 def _stored_jobs(node: Node) -> Iterable[Sample]:
-    return [Sample((kind, status), counts[status]) for kind, counts in _stored_counts(node) for status in COUNTED]
+    surveys = [each for each in _surveys(node) if each.limit is None]
+    return [Sample((each.kind, status), each.counts[status]) for each in surveys for status in COUNTED]
 
 
 def _parked_letters(node: Node) -> Iterable[Sample]:
-    return [Sample((kind,), counts["parked"]) for kind, counts in _stored_counts(node)]
+    return [Sample((each.kind,), each.counts["parked"]) for each in _surveys(node)]
 
 
 def _job_events(node: Node) -> Iterable[Sample]:
     jobs = node.scheduler.node_local.get(NODE_JOBS)
     return [] if jobs is None else [Sample(labels, count) for labels, count in sorted(dict(jobs.events).items())]
+
+
+def _per_limit(name: str, help: str, read: Callable[[SavedLimit], float | None]) -> Metric:
+    """Return a metric of each limit that this node declares; ``read`` returns None if it does not apply."""
+
+    def samples(node: Node) -> Iterable[Sample]:
+        values = [(each.limit.name, read(each.limit)) for each in _surveys(node) if each.limit is not None]
+        return [Sample((limit,), value) for limit, value in values if value is not None]
+
+    return Metric(name, _kind(name), ("limit",), f"{help} All nodes report the same: take the max.", samples)
 
 
 # --- registries
@@ -475,6 +487,11 @@ METRICS: tuple[Metric, ...] = (
         "Jobs that were started, lost, resumed, done, failed or cancelled, or found waiting for another release.",
         _job_events,
     ),
+    _per_limit("zmqcluster_limit_holders", "Permits that are given out.", lambda each: each.holders),
+    _per_limit("zmqcluster_limit_backlog", "Requests that wait for a permit.", lambda each: each.backlog),
+    _per_limit("zmqcluster_limit_oldest_wait_seconds", "Age of the oldest request.", lambda each: each.oldest_wait_s),
+    _per_limit("zmqcluster_limit_grants_total", "Tries that a limit has allowed.", lambda each: each.grants),
+    _per_limit("zmqcluster_limit_holders_max", "The setting running.", lambda each: each.settings.get("running")),
     Metric("zmqcluster_registry_entries", "gauge", ("kind", "registry"), "Entries of a registry.", _entries),
     Metric(
         "zmqcluster_registry_missing_changes",

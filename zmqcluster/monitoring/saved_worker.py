@@ -153,6 +153,7 @@ def shown_job(key: Key, job: JobInfo, values: ShownValues) -> Fields:
         **{name: getattr(job, name) for name in plain},
         "step": sendable(job.step),
         "signals": list(job.signals[:LISTED_MAX]),
+        "limits": list(job.limits),
         "problem": values.error(job.problem),
         "error": values.error(f"{job.error_type}: {job.error}") if has_text else sendable(job.error_type),
         "commands": job_commands(key, job),

@@ -62,6 +62,10 @@ class MemoryStore:
             if key.kind == kind and key.name > after and saved.state is not None:
                 yield key.name, saved
 
+    async def kinds(self) -> list[str]:
+        """Return the kinds that have a state, and perhaps those that had one."""
+        return sorted({key.kind for key in self.rows})
+
     async def close(self) -> None:
         """Do nothing: the object keeps its rows."""
 

@@ -24,6 +24,7 @@ __all__ = [
     "PART_BYTES_MAX",
     "REVISION_BITS",
     "SMALL_STATE_BYTES",
+    "STATE_KINDS",
     "TOMBSTONE_MS",
     "SqlRow",
     "expired_tombstones",
@@ -44,6 +45,12 @@ PART_BYTES_MAX = 1024 * 1024  # larger states loaded per query; the event loop i
 # The name in the row of a kind's catalog, see index_store.py. The row sweep of 0.2 deletes life 0 in the order of the
 # names, and must delete the catalog before the entries. On SQLite it skips the empty name, and PostgreSQL has no NUL.
 CATALOG_NAME = "\x01"
+STATE_KINDS = """
+WITH RECURSIVE found (latest) AS (
+    SELECT min(kind) FROM zmqcluster_state
+    UNION ALL SELECT (SELECT min(kind) FROM zmqcluster_state WHERE kind > latest) FROM found WHERE latest IS NOT NULL)
+SELECT latest FROM found WHERE latest IS NOT NULL
+"""  # a loose index scan: one search for each kind
 
 
 def now_ms() -> int:

@@ -20,6 +20,7 @@ Our stores declare what else they can do by optional attributes, so that nobody 
     forget_step                  makes a deletion a compare-and-swap: otp/durable/fenced_deletion.py
     batch_count                  the best size of a transaction
     count_parked                 counts parked letters without reading the others: monitoring/open_work/survey.py
+    kinds                        lists the kinds that have or had a state: commands/limits.py
     has_last_commit              an empty check detects a restore: last_commit.py
     unconfirmed_s                after how long an instance may have missed its tombstone: otp/durable/change_batch.py
     is_in_cluster                it is the memory of the nodes, which no other cluster or later release can open

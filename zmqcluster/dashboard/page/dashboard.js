@@ -5,6 +5,7 @@ import { Picture } from "./shared/picture.js"
 import { showFound, showNode } from "./details.js"
 import { showJobs } from "./jobs.js"
 import { labelLink, setKinds } from "./links.js"
+import { duration, status } from "./parts.js"
 import { shardsText, table, trend } from "./table.js"
 import { showWorker } from "./worker.js"
 import { Workers } from "./workers.js"
@@ -15,6 +16,7 @@ const TEXT_MAX = 200 // characters of a collapsed event
 const LATE_MS = 5000 // without a View for this long, the server counts as unreachable
 const OF_WORKERS = ["gen_server.terminated", "job.failed"] // events that may be about a worker
 const WORK = { failed: "bad", held: "bad", retrying: "look", suspended: null, parked: "bad" }
+const LIMIT = "zmqcluster.limit:" // begins the kind of a limit
 const URGENCY = { down: 0, up: 2 } // other states are between them
 
 const picture = new Picture(byId("picture"), { onNode: name => showNode(nameOf.get(name) ?? name) })
@@ -62,7 +64,8 @@ function show(view) {
     element("li", { class: level }, element("span", {}, element("b", {}, what), ` ${more}`, link && " ", link && element("a", { href: link, "data-key": what }, "Show them")))))
   showPicture(view)
   showNodes(view.nodes, view.kinds)
-  showKinds(view.kinds)
+  showKinds(view.kinds.filter(each => !each.kind.startsWith(LIMIT)))
+  showLimits(view.work.filter(each => each.kind.startsWith(LIMIT)))
   showWork(view.work)
   showQueues(view.queues)
   showCalls(view.calls)
@@ -108,6 +111,14 @@ function showWork(work) {
   table(byId("work-counts"), ["kind", ...Object.keys(WORK).map(status => `${WORK[status] ? "#" : "-"}${status}`)],
     work.filter(each => each.problem || Object.values(each.counts).some(Boolean)).map(({ kind, counts }) => [kind, ...Object.entries(WORK).map(([status, level]) =>
       element("span", { class: counts[status] ? level : null }, counts[status]?.toLocaleString("en") ?? "?"))]), "No job or mail needs a repair.")
+}
+
+function showLimits(work) {
+  byId("limits").hidden = !work.length
+  table(byId("limit-counts"), ["limit", "status", "-holders", "#backlog", "#oldest wait"], work.map(({ kind, limit, problem }) => problem || !limit
+    ? [kind.slice(LIMIT.length), status("unknown"), "?", "?", "?"]
+    : [element("span", {}, limit.name, " ", element("small", { class: "faint" }, limit.settings)), status(limit.status),
+      limit.holders, limit.backlog, limit.oldest_wait_s ? duration(Math.round(1000 * limit.oldest_wait_s)) : "–"]), "")
 }
 
 // The numbers in force, and those that wait for the end of a deploy.

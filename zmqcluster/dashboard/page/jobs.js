@@ -3,14 +3,14 @@
 import { byId, element } from "./shared/element.js"
 import { ask } from "./ask.js"
 import { workerLink } from "./links.js"
-import { HIDDEN, commands, duration, entries, faint, jobEntry, letterEntry, section, time } from "./parts.js"
+import { HIDDEN, commands, duration, entries, faint, first, jobEntry, letterEntry, note, section, status, time } from "./parts.js"
 
 const GROUPS = {
   failed: ["Failed jobs", "A retry repeats no finished step."],
   held: ["Held jobs", "This release cannot run them. Roll it back, or accept their saved results."],
   parked: ["Parked mail", "It is not delivered until you retry it."],
   retrying: ["Retrying jobs", "A step has failed, and is tried again."],
-  suspended: ["Suspended jobs", "They wait for a signal, or for another job."],
+  suspended: ["Suspended jobs", "They wait for a signal, a limit, or another job."],
 }
 
 let asked = 0 // an answer to an earlier request is dropped
@@ -35,9 +35,17 @@ function draw({ kinds, clock_ms }) {
       groups.length > 0 && element("p", { class: "note" }, "Run the commands with the settings of your nodes, or add --store."),
       ...[...hidden].map(text => element("p", { class: "note" }, text))),
     ...groups,
+    ...known.filter(each => each.limit).map(each => holders(each.limit, when)),
     element("footer", { class: "faint" }, `Read at ${new Date(clock_ms).toLocaleTimeString()}`),
   ]
 }
+
+const holders = (limit, when) => section(null, `Holders of the limit ${limit.name}`, first(limit.items, limit.holders),
+  note(status(limit.status), limit.settings, `backlog of ${limit.backlog.toLocaleString("en")}`), commands(limit.commands),
+  entries(limit.items.map(({ kind, key, step, group, since_ms, job }) => [
+    workerLink(kind, key, `${kind}/${key}`), " ", ...(job ? jobEntry(job, when) : [faint("Its job has ended.")]),
+    note(`permit for ${step ? `step “${step}”` : "the whole job"}`, group && `group “${group}”`, `granted ${when(since_ms)}`),
+  ]), "No job has a permit."))
 
 function group({ kind, groups, age_s }, status, when) {
   const { count, items, commands: forAll } = groups[status], [title, advice] = GROUPS[status], entry = status === "parked" ? letterEntry : jobEntry

@@ -8,12 +8,13 @@ export const HIDDEN = {
   setting: "Values and error texts are hidden. To show them, start the nodes with ZMQCLUSTER_INSPECT_VALUES=yes.",
   format_status: "Values are hidden, because this class overrides format_status.",
 }
-const LEVELS = { parked: "bad", failed: "bad", held: "bad", retrying: "look", waiting: "look", interrupted: "look", running: "good", done: "good" }
+const LEVELS = { parked: "bad", failed: "bad", held: "bad", retrying: "look", waiting: "look", interrupted: "look", running: "good", done: "good", stalled: "bad", paused: "look", active: "good" }
 
 export const jobEntry = (job, when) => [
   element("p", {}, status(job.status === "waiting" ? "held" : job.status), " "),
   value(`${job.name}(${job.arguments ?? "…"})`),
   note(job.step && `step “${job.step}” has failed ${count(job.tries, "time")}`, ...(job.signals ?? []).map(name => `waits for “${name}”`),
+    ...(job.limits ?? []).map(name => `waits for the limit “${name}”`),
     `started ${when(job.started_ms)}`, job.failed_ms && `failed ${when(job.failed_ms)}`, `attempt ${job.attempt}`, job.wake_ms && `resumes ${when(job.wake_ms)}`, `id\u00a0${job.id}`),
   ...[job.problem, job.error].map(text => text && element("p", { class: "bad" }, text)),
   repairs(job.commands),
@@ -44,7 +45,7 @@ function copy(code) {
 
 export const section = (id, title, about, ...body) => element("section", { id }, element("h2", {}, title, " ", element("small", {}, about)), ...body)
 export const entries = (items, none) => items.length ? element("ul", { class: "entries" }, ...items.map(parts => element("li", {}, ...parts))) : faint(none)
-const note = (...parts) => element("p", { class: "note" }, ...parts.filter(Boolean).flatMap(part => [" · ", part]).slice(1))
+export const note = (...parts) => element("p", { class: "note" }, ...parts.filter(Boolean).flatMap(part => [" · ", part]).slice(1))
 export const status = text => element("span", { class: `status ${LEVELS[text] ?? "faint"}` }, text)
 export const faint = text => element("p", { class: "faint" }, text)
 export const first = (shown, total) => total > shown.length ? `the first ${shown.length} of ${total.toLocaleString("en")}` : ""

@@ -6,14 +6,17 @@ from typing import Any, cast
 
 from zmqcluster.cluster.workers.waker import WAKERS
 from zmqcluster.core import current_scheduler
-from zmqcluster.monitoring.open_work.repair_commands import commands_for_all
-from zmqcluster.monitoring.open_work.survey import Survey, first_parked
+from zmqcluster.monitoring.open_work.repair_commands import commands_for_all, limit_commands
+from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders
+from zmqcluster.monitoring.open_work.saved_limit import SavedLimit
+from zmqcluster.monitoring.open_work.survey import SHOWN_MAX, Survey, first_parked
 from zmqcluster.monitoring.open_work.surveys import surveys_of
 from zmqcluster.monitoring.saved_worker import shown_job, shown_letter
-from zmqcluster.monitoring.shown_values import ShownValues
+from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.otp.durable.indexes.hosts import hosted_classes
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
@@ -37,6 +40,7 @@ async def work_counts(kind: str, incidents: int) -> Fields:
     survey, fields = await _last(kind, incidents, COUNTS_WAIT_S)
     if survey is not None:
         fields |= {"counts": survey.counts, "tries": max((job.tries for _, job in survey.jobs["retrying"]), default=0)}
+        fields["limit"] = survey.limit and _shown_limit(survey.limit)
     return fields
 
 
@@ -50,14 +54,32 @@ async def work_lists(kind: str, incidents: int) -> Fields:
         status: [{"key": name, **shown_job(Key(kind, name), job, values)} for name, job in jobs]
         for status, jobs in survey.jobs.items()
     }
-    letters = await first_parked(cast("RowStore", current_writer().store), survey)
+    store = cast("RowStore", current_writer().store)
+    letters = await first_parked(store, survey)
     items["parked"] = [{"key": each.to.name, **await shown_letter(each, values)} for each in letters]
     groups = {
         status: {"count": count, "items": items[status], "commands": commands_for_all(kind, status)}
         for status, count in survey.counts.items()
         if count
     }
+    if (limit := survey.limit) is not None:
+        holders = [_shown_holder(each) for each in await read_holders(store, limit.name, SHOWN_MAX)]
+        fields["limit"] = {**_shown_limit(limit), "items": holders, "commands": limit_commands(limit.name)}
     return {**fields, "groups": groups, "hidden_by": values.hidden_by}
+
+
+def _shown_limit(limit: SavedLimit) -> Fields:
+    plain = {name: getattr(limit, name) for name in ("name", "status", "holders", "backlog", "oldest_wait_s")}
+    return {**plain, "settings": limit.shown_settings()}
+
+
+def _shown_holder(holder: SavedHolder) -> Fields:
+    """The class of the job decides whether its group and its error are shown, so they are hidden without it."""
+    classes = hosted_classes().get(holder.kind)
+    values = ShownValues(classes[-1].cls if classes else GenServer, is_allowed=bool(classes) and node().inspect_values)
+    job = holder.job and shown_job(Key(holder.kind, holder.key), holder.job, values)
+    group = "" if values.hidden_by else holder.group
+    return {**holder._asdict(), "step": sendable(holder.step), "group": group, "job": job}
 
 
 async def _last(kind: str, incidents: int, wait_s: float) -> tuple[Survey | None, Fields]:

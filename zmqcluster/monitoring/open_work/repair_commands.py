@@ -8,7 +8,7 @@ from zmqcluster.otp.durable.job_search.job_filter import shown_status
 from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.stores.store import Key
 
-__all__ = ["commands_for_all", "job_commands", "letter_commands"]
+__all__ = ["commands_for_all", "job_commands", "letter_commands", "limit_commands"]
 
 Commands = list[list[str]]
 REPAIRS = {"failed": "retry", "held": "accept"}
@@ -30,6 +30,11 @@ def job_commands(key: Key, job: JobInfo) -> Commands:
 
 def letter_commands(key: Key, letter_id: str) -> Commands:
     return [[action, _command("mail", _names(key), f"--{action}", letter_id)] for action in ("retry", "drop")]
+
+
+def limit_commands(name: str) -> Commands:
+    flags = {"pause": "--set=running=0", "reset": "--reset=running"}
+    return [[label, _command("limits", [name], flag)] for label, flag in flags.items()]
 
 
 def commands_for_all(kind: str, status: str) -> Commands:

@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 
 from zmqcluster.errors import IndexNotReady
+from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.otp.durable.indexes.hosts import wanted_here
 from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
@@ -37,12 +38,16 @@ class Survey:
         self.jobs: dict[str, list[tuple[str, JobInfo]]] = {status: [] for status in COUNTED}
         self.inboxes: list[str] = []
         self.has_scanned = False
+        self.limit: SavedLimit | None = None  # if the kind is that of one
 
     async def read(self, any_store: Store) -> None:
         """Raises the errors of the store."""
         if (store := await row_store_of(any_store)) is None:
             return
         await self._read_mail(store)
+        if name := limit_name(self.kind):
+            self.limit = await read_limit(store, name, self.at_ms)
+            return
         catalog = Catalog.of(await read_catalog(store, self.kind) if isinstance(store, IndexStore) else None)
         if JOBS not in wanted_here(self.kind, catalog):
             return

@@ -41,7 +41,7 @@ from zmqcluster.stores.postgres.statement_parts import (
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, Value, columns_of
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
-from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, expired_tombstones, parts_of_large
+from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, STATE_KINDS, expired_tombstones, parts_of_large
 from zmqcluster.stores.sql_store import RowLocked, Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved
 
@@ -219,6 +219,10 @@ class PostgresStore(PostgresIndexes, SqlStore):
             if len(page) < PAGE_ROWS:
                 return
             after = page[-1][0]
+
+    async def kinds(self) -> list[str]:
+        """Return the kinds that have a state, and perhaps those that had one."""
+        return [kind for (kind,) in await self._query(STATE_KINDS)]
 
     async def close(self) -> None:
         self._client.close()

@@ -16,11 +16,11 @@ from typing import Any
 
 from zmqcluster.core import new_pair
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowRange, StoredRow
-from zmqcluster.stores.sql_rows import PART_BYTES_MAX
+from zmqcluster.stores.sql_rows import PART_BYTES_MAX, STATE_KINDS
 from zmqcluster.stores.sqlite.statements import read
 from zmqcluster.stores.store import Key
 
-__all__ = ["count_parked", "count_rows", "inboxes", "letters", "lives", "read_mail", "read_rows", "rows_of"]
+__all__ = ["count_parked", "count_rows", "inboxes", "kinds", "letters", "lives", "read_mail", "read_rows", "rows_of"]
 
 Found = Sequence[Sequence[int]]  # the row id and the size of each result
 
@@ -171,6 +171,10 @@ def letters(database: sqlite3.Connection, kind: str | None, name: str | None, la
 def count_parked(database: sqlite3.Connection, kind: str, names_max: int) -> tuple[int, list[str]]:
     count, names = _answer(database, COUNT_PARKED, {"kind": kind, "count": names_max})
     return count, names
+
+
+def kinds(database: sqlite3.Connection) -> list[str]:
+    return [kind for (kind,) in database.execute(STATE_KINDS)]
 
 
 def _answer(database: sqlite3.Connection, statement: str, values: tuple[object, ...] | dict[str, object]) -> Any:

@@ -101,6 +101,10 @@ class SqliteStore(SqlStore):
                 return
             after = page[-1][0]
 
+    async def kinds(self) -> list[str]:
+        """Return the kinds that have a state, and perhaps those that had one."""
+        return await self._run(self._read, row_reads.kinds)
+
     async def close(self) -> None:
         self._is_closed = True
         if self._idle_timer is not None:
