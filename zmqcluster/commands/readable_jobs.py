@@ -51,7 +51,8 @@ def job_lines(key: str, job: JobInfo) -> list[str]:
     facts = [f"step {job.step!r}, tries: {job.tries}"] if job.step else []
     facts += [f"waits for {name!r}" for name in job.signals]
     facts += [f"waits for the limit {name!r}" for name in job.limits]
-    times = {"failed": job.failed_ms} if job.failed_ms else {"started": job.started_ms, "due": job.wake_ms}
+    due_ms = None if job.limits and job.status == "suspended" else job.wake_ms  # it would only ask again
+    times = {"failed": job.failed_ms} if job.failed_ms else {"started": job.started_ms, "due": due_ms}
     facts += [f"{name} {_time(at_ms)}" for name, at_ms in times.items() if at_ms is not None]
     details = [job.problem, job.error_type and f"{job.error_type}: {job.error}"]
     details += [f"before a retry, {_time(at_ms)}: {name}: {text}" for at_ms, name, text in job.earlier_errors]

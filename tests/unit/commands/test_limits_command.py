@@ -51,7 +51,7 @@ def test_each_limit_is_listed_and_stalled_only_with_work_and_without_a_node(comm
 
 def test_holders_and_jobs_show_the_limit_for_which_they_wait(command, terminal):
     assert command("desks") == 0 and terminal.out.count("waits for the limit 'printers'") == 2
-    assert repr(GROUP) in terminal.out and "\x1b" not in terminal.out
+    assert repr(GROUP) in terminal.out and "\x1b" not in terminal.out and " due " not in terminal.out
     assert command("desks --json") == 0
     holder = json.loads(terminal.out)["oldest_holders"][0]
     assert (holder["key"], holder["group"], holder["job"]["limits"]) == (KEY, GROUP, ["printers"])

@@ -1,4 +1,4 @@
-"""SavedLimit: the last commit of a limit (cluster/limits/server.py). Reading it needs neither a node nor the program."""
+"""SavedLimit: the last commit of a limit (cluster/limits/server.py). Reading it needs no node."""
 
 from __future__ import annotations
 
