@@ -16,6 +16,11 @@ class Report(zc.GenServer, durable=KIND):
     async def write(report: "Report") -> None:
         await zc.step("print", asyncio.sleep, 0, limit=printers)
 
+    @zc.job(limit=desks)
+    async def delegate(report: "Report") -> None:
+        child = reports["child"].write
+        await zc.step("result", child.result, await zc.step("start", child.start))
+
 
 reports = zc.Workers(Report)
 CHILDREN = [desks, printers, unused, reports]

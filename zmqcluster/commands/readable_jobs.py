@@ -51,6 +51,8 @@ def job_lines(key: str, job: JobInfo) -> list[str]:
     facts = [f"step {job.step!r}, tries: {job.tries}"] if job.step else []
     facts += [f"waits for {name!r}" for name in job.signals]
     facts += [f"waits for the limit {name!r}" for name in job.limits]
+    if job.status == "suspended" and not job.signals and not job.limits:
+        facts.append("waits for another job")
     due_ms = None if job.limits and job.status == "suspended" else job.wake_ms  # it would only ask again
     times = {"failed": job.failed_ms} if job.failed_ms else {"started": job.started_ms, "due": due_ms}
     facts += [f"{name} {_time(at_ms)}" for name, at_ms in times.items() if at_ms is not None]

@@ -7,10 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 import zmqcluster as zc
-from tests.support.limited_reports import CHILDREN, GROUP, KEY, KIND, start_five
+from tests.support.limited_reports import CHILDREN, GROUP, KEY, KIND, reports, start_five
 from tests.support.postgres_server import new_database
 from tests.support.running import run
 from zmqcluster.commands import chosen_store, limits, repair_letters
+from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.runtime.wall_clock import wall_clock
 
 
@@ -58,6 +59,11 @@ def test_holders_and_jobs_show_the_limit_for_which_they_wait(command, terminal):
     assert terminal.run("jobs", KIND, store="shop") == 0 and terminal.out.count("waits for the limit 'desks'") == 3
 
 
+def test_a_holder_that_waits_for_a_result_says_so(command, terminal):
+    assert command("desks", store="other", first=lambda: reports["parent"].delegate.start(), after_s=100) == 0
+    assert "delegate  suspended  waits for another job" in terminal.out
+
+
 def test_settings_differ_from_the_code_until_they_are_reset(command, terminal):
     assert command("desks --set running=3 rate=5/0.5") == 0 and "is in force" in terminal.err
     assert rows(terminal) == ["desks active 3 2"] and "running=3 (code: 2), rate=5/0.5 (code: none)" in terminal.out
@@ -81,7 +87,7 @@ def test_wrong_names_and_values_store_nothing(command, terminal):
 
 
 def test_a_forgotten_limit_is_not_listed(command, terminal):
-    assert terminal.run("forget", "zmqcluster.limit:desks", "limit", "--mail", store="shop") == 0
+    assert terminal.run("forget", *key_of_limit("desks"), "--mail", store="shop") == 0
     assert command("desks", children=[]) == 1 and "It has: printers, unused" in terminal.err
 
 

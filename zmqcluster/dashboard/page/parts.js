@@ -15,6 +15,7 @@ export const jobEntry = (job, when) => [
   value(`${job.name}(${job.arguments ?? "…"})`),
   note(job.step && `step “${job.step}” has failed ${count(job.tries, "time")}`, ...(job.signals ?? []).map(name => `waits for “${name}”`),
     ...(job.limits ?? []).map(name => `waits for the limit “${name}”`),
+    job.status === "suspended" && !job.signals?.length && !job.limits?.length && "waits for another job",
     `started ${when(job.started_ms)}`, job.failed_ms && `failed ${when(job.failed_ms)}`, `attempt ${job.attempt}`, job.wake_ms && !(job.limits?.length && job.status === "suspended") && `resumes ${when(job.wake_ms)}`, `id\u00a0${job.id}`),
   ...[job.problem, job.error].map(text => text && element("p", { class: "bad" }, text)),
   repairs(job.commands),
