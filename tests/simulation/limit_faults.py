@@ -105,13 +105,16 @@ class Limits(Workload):
         choice = self.chance.choice
         key, arguments = choice(KEYS), (choice(list(SHAPES)), choice("xxyz"), choice([0, 0.3, 1.5]))
         start = choice([tasks[key].plain, tasks[key].whole]).start
-        self.counts["start"] += await self.attempt(f"start {key} {arguments}", start, *arguments)
+        if await self.attempt(f"start {key} {arguments}", start, *arguments):
+            self.counts["start"] += 1
         await asyncio.sleep(self.chance.uniform(0, 3))
         if (draw := self.chance.random()) < 0.35:
-            self.counts["cancel"] += await self.attempt(f"cancel {key}", tasks[key].cancel_all, draw < 0.2)
+            if await self.attempt(f"cancel {key}", tasks[key].cancel_all, draw < 0.2):
+                self.counts["cancel"] += 1
         elif draw < 0.55 and self._event == "forget":
             self._forgotten.add(key)
-            self.counts["forget"] += await self.attempt(f"forget {key}", zc.forget, KIND, key)
+            if await self.attempt(f"forget {key}", zc.forget, KIND, key):
+                self.counts["forget"] += 1
 
     async def _serve(self, name: str, duration_s: float, cost: int) -> None:
         step, own = STEP.get(), STEPS.get()

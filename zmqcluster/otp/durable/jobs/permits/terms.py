@@ -55,7 +55,8 @@ class Pace(NamedTuple):
 
 
 def key_of_limit(name: str) -> Key:
-    return Key(KIND_PREFIX + name, "limit")
+    """Workers are placed by their keys, so with one key all limits would run on one node."""
+    return Key(KIND_PREFIX + name, name)
 
 
 def terms_of(limit: object) -> Terms:
