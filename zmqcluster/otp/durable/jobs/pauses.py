@@ -32,11 +32,11 @@ def pause_after_loss(state: SavedState, job_id: str, entry: Entry, now_ms: int, 
 
 def pause_job(state: SavedState, job_id: str, entry: Entry, pause: Pause) -> None:
     entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = pause[:3]
-    is_granted = has_permits(entry) and ServerPermits(state, job_id, entry).on_pause(pause)
+    must_ask = (pause.permits or has_permits(entry)) and ServerPermits(state, job_id, entry).on_pause(pause)
     if pause.status in ("sleeping", "suspended") and len(entry) > HOLDS:
         if pause.number or not pause.permits:  # else its code has not run
             details_of(entry).pop(HELD_AT, None)
-        if is_granted or not {*pause.awaited} <= {*Signals(details_of(entry)).awaited()}:  # as the attempt ended
+        if must_ask or not {*pause.awaited} <= {*Signals(details_of(entry)).awaited()}:  # as the attempt ended
             entry[STATUS], entry[WAKE_MS] = "interrupted", state.writer.clock.unix_ms()
     elif pause.status == "waiting":
         details_of(entry)[HELD_AT] = pause.number

@@ -7,6 +7,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.otp.durable.jobs.permits import attempt_permits
+from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
 
 inner, outer = zc.Limit("permits-inner", running=1), zc.Limit("permits-outer", running=1)
 BODIES, ATTEMPTS = {}, []
@@ -137,4 +138,13 @@ async def test_the_request_of_a_renamed_step_is_withdrawn():
     BODIES["a"] = lambda: asyncio.wait_for(limited("new"), 1000)
     await inner.reset()
     await asyncio.sleep(5)
+    assert not await runners["a"].plain.list()
+
+
+async def test_a_job_does_not_wait_for_a_request_that_its_record_lacks(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(ServerPermits, "ask", lambda *_: 2**50)  # as if a restore had taken it back
+        await start("a", lambda: limited("ask"))
+        await asyncio.sleep(0.5)
+    await asyncio.sleep(2)
     assert not await runners["a"].plain.list()

@@ -77,7 +77,10 @@ class ServerPermits:
             self.release(step)
 
     def on_pause(self, pause: Pause) -> bool:
-        """The attempt has ended. Return whether a grant for which it waited has come meanwhile."""
+        """The attempt has ended. Return whether it waited for a grant that has come, or that is not asked for.
+
+        A request is missing if the server has adopted the attempt after a restore.
+        """
         if pause.status == "interrupted":
             return False
         awaited = () if pause.status == "waiting" else pause.permits
@@ -86,7 +89,8 @@ class ServerPermits:
             self._put(WHOLE_JOB, whole._replace(status="kept"))
             awaited = (*awaited, WHOLE_JOB)
         self.release_all({*awaited})
-        return any(each.status == "granted" for each in permits_in(self._details).values())
+        permits = permits_in(self._details)
+        return any(each not in permits or permits[each].status == "granted" for each in awaited)
 
     def on_resume(self) -> None:
         if (whole := permit_in(self._details, WHOLE_JOB)) is not None and whole.status == "kept":
