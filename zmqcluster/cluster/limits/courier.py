@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Literal
 
+from zmqcluster.cluster.limits.deadlocks import is_blocked, warn_of_deadlock
 from zmqcluster.cluster.workers.job_calls import call_job, stored_jobs
 from zmqcluster.core import UndroppableMessage
 from zmqcluster.errors import ClusterError, DecodeError
@@ -68,6 +69,7 @@ async def deliver(
 async def audit(limit: Pid, requests: Iterable[Request]) -> None:
     """Report the holders of spent grants whose jobs were changed without a letter, by ``forget`` or an import."""
     by_worker: dict[Key, list[Request]] = {}
+    blocked: list[Request] = []
     for request in requests:
         by_worker.setdefault(Key(request.kind, request.key), []).append(request)
     for worker, own in by_worker.items():
@@ -81,6 +83,10 @@ async def audit(limit: Pid, requests: Iterable[Request]) -> None:
                 send(limit, Report(request, "gone"))
             elif permit.status == "asked":
                 send(limit, Report(request, "waits"))
+            elif is_blocked(jobs[request.job_id]):
+                blocked.append(request)
+    if blocked:
+        await warn_of_deadlock(limit, blocked)
 
 
 def _permit_of(request: Request, jobs: dict[str, JobRecord]) -> Permit | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from functools import cache
 from types import new_class
 from typing import Any, Unpack
@@ -14,12 +15,14 @@ from zmqcluster.cluster.limits.settings import Settings, checked_settings, is_am
 from zmqcluster.cluster.limits.status import LimitStatus
 from zmqcluster.cluster.workers import Workers
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
+from zmqcluster.cluster.workers.waker import waker_of
 from zmqcluster.core import Stop, current_scheduler
-from zmqcluster.errors import ConfigError
+from zmqcluster.errors import ConfigError, NotInProcess
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, key_of_limit
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.old_nodes import members_of_0_2
+from zmqcluster.stores.row_store import RowStore
 
 __all__ = ["Limit"]
 
@@ -83,6 +86,9 @@ class Limit(HasTerms):
         return await self._workers[self._key].report()
 
     def child_spec(self) -> ChildSpec:
+        """A supervisor calls this before it starts any child, so the jobs of earlier children wait and are not held."""
+        with suppress(NotInProcess):
+            waker_of(key_of_limit(self.name).kind).has_workers = True
         arguments = (self.name, self._declared, *self._workers.child_spec().args)
         return ChildSpec(f"limit:{self.name}", LimitSupervisor, arguments)
 
@@ -96,10 +102,18 @@ class Limit(HasTerms):
 
 class LimitSupervisor(WorkersSupervisor):
     async def init(self, name: str, declared: dict[str, Any], *others: Any) -> Stop | None:  # type: ignore[override]
-        if old := members_of_0_2(node()):
-            raise ConfigError(f"the limit {name!r} needs zmqcluster 0.3 on all nodes: upgrade {', '.join(old)}")
+        _check_node(name)
         current_scheduler().node_local.setdefault(DECLARED, {})[name] = declared
         return await super().init(*others)
+
+
+def _check_node(name: str) -> None:
+    if not isinstance(node().store, RowStore):
+        raise ConfigError(f"the limit {name!r} needs a store with rows: pass SQLite or PostgreSQL as store= to zc.run")
+    if waker_of(key_of_limit(name).kind).starter is not None:
+        raise ConfigError(f"a limit named {name!r} already runs on this node: share that Limit, or choose another name")
+    if old := members_of_0_2(node()):
+        raise ConfigError(f"the limit {name!r} needs zmqcluster 0.3 on all nodes: upgrade {', '.join(old)}")
 
 
 @cache

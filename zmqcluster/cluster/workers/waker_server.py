@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from zmqcluster.cluster.workers.due_scan import DueScan
+from zmqcluster.cluster.workers.removed_limits import SETTLE_S, wake_stranded_jobs
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.waker import on_mail, waker_of
-from zmqcluster.core import LocalMessage, at_end
+from zmqcluster.core import LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
+from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.gen_server import GenServer
@@ -24,6 +26,10 @@ JOIN_S = 0.5  # from the first peer of a node until it knows where the workers o
 
 class Joined(LocalMessage):
     """Time for the first scan."""
+
+
+class Settled(LocalMessage):
+    """Time for the search for removed limits."""
 
 
 class WakerServer(GenServer):
@@ -50,6 +56,21 @@ class WakerServer(GenServer):
         if not self._is_joining:
             waker.begin_scan(is_periodic=False)
         self._scan_if_joined()
+        self._starter, self._is_settling = starter, False
+        self._search: Pid | None = None
+        self._plan_search()
+
+    def _plan_search(self) -> None:
+        if self._starter.server._durable.has_jobs and node().store is not None and not self._is_settling:
+            self._is_settling = True
+            send_after(SETTLE_S, current_pid(), Settled())
+
+    def _begin_search(self) -> None:
+        self._is_settling = False
+        if self._search is not None and current_scheduler().is_alive(self._search):
+            self._plan_search()
+        elif not is_stopping():
+            self._search = spawn_link(wake_stranded_jobs, self._starter)
 
     def _scan_if_joined(self) -> None:
         if self._is_joining and node().nodes():
@@ -70,6 +91,9 @@ class WakerServer(GenServer):
                 self._waker.on_forwarded(message)
             case NodeDown() | Joined():
                 self._waker.begin_scan(is_periodic=False)
+                self._plan_search()
+            case Settled():
+                self._begin_search()
             case NodeUp():
                 self._scan_if_joined()
             case _:
