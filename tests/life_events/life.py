@@ -17,6 +17,7 @@ from tests.life_events.promises import Outcome
 from tests.life_events.row import Release, Row
 from zmqcluster.__main__ import main
 from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS
+from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.stores.store import Key
@@ -82,8 +83,10 @@ class Life(ExitStack):
         self.worker: Any = self.workers[KEY]
         self.partner: Any = self._partners[0][PARTNER_KEY] if partner else None
         self.kinds = [each.names.scope for each in (self.workers, *self._partners)]
+        self.kinds += [key_of_limit(each.name).kind for each in self.row.limits]
         self.start(*hosts)
-        self._start_node(CLIENT, [each.client_spec() for each in (self.workers, *self._partners)], store=None)
+        called = (self.workers, *self._partners, *self.row.limits)
+        self._start_node(CLIENT, [each.client_spec() for each in called], store=None)
         self.run(2)
         self.due_s = self.now_s + due_s
         self.ask(self.row.begin)
@@ -175,7 +178,7 @@ class Life(ExitStack):
 
     def start(self, *hosts: str) -> None:
         for host in hosts:
-            self._start_node(host, [self._hosted, *self._partners], self.store)
+            self._start_node(host, [self._hosted, *self._partners, *self.row.limits], self.store)
 
     def _start_node(self, name: str, specs: list[Any], store: Any) -> None:
         class Program(zc.Supervisor):

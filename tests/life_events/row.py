@@ -35,6 +35,7 @@ class Row(ABC):
         self.life = life
         self.kind = type(self).__name__
         self.seen: list[object] = []
+        self.limits: list[zc.Limit] = []  # further children of each host
 
     @abstractmethod
     def define(self, release: Release) -> type[zc.GenServer]:

@@ -12,6 +12,7 @@ DELETED = ["first", zc.NoSuchJob]
 
 class Jobs(Row):
     is_retried = True
+    job_limit = step_limit = None
     promises = {
         Fate.UNHARMED | Fate.STOPPED | Fate.IMPORTED | Fate.LOST: Outcome(BOTH, 1, BOTH),
         Fate.STOPPED_IN_COMMIT | Fate.LOST_IN_COMMIT: Outcome(BOTH, 1, BOTH),
@@ -40,16 +41,16 @@ class Jobs(Row):
 
             if release is Release.CURRENT:
 
-                @zc.job
+                @zc.job(limit=row.job_limit)
                 async def add_both(worker, delay_s: float) -> str:
                     await zc.step("first", row.run_first, worker)
                     await row.until_due(delay_s)
-                    await zc.step("second", row.run_second, retries=3)
+                    await zc.step("second", row.run_second, retries=3, limit=row.step_limit)
                     return await zc.step("save", worker.add, "second")
 
             if release is Release.CHANGED:
 
-                @zc.job
+                @zc.job(limit=row.job_limit)
                 async def add_both(worker, delay_s: float, note: str) -> None: ...
 
             @zc.call
