@@ -13,7 +13,7 @@ from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.testing import SimulatedStore, Simulation
 
-KIND, KEYS = "limited tasks", [f"k{number}" for number in range(8)]
+KIND, KEYS = "deployed limited tasks", [f"k{number}" for number in range(8)]
 
 
 class Queue:
