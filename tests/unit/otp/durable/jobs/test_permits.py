@@ -19,6 +19,8 @@ async def run_body():
 
 
 class Runner(zc.GenServer, durable="permit runners"):
+    sleep_after_s = 1
+
     @zc.job
     async def plain(runner):
         return await run_body()
@@ -129,6 +131,42 @@ async def test_a_grant_resumes_a_job_that_also_awaits_a_result():
     assert ATTEMPTS.count("a") == 2
     await asyncio.sleep(201)
     assert not await runners["a"].whole.list()
+
+
+async def test_a_raised_rate_applies_at_once():
+    await inner.set(rate=(1, 3600))
+    await start("a", lambda: asyncio.gather(*map(limited, range(3))))
+    await asyncio.sleep(5)
+    await inner.set(rate=(3600, 3600))
+    await asyncio.sleep(5)
+    assert not await runners["a"].plain.list()
+
+
+async def test_the_grant_for_a_cancelled_retry_does_not_block_the_rate():
+    async def body():
+        with suppress(TimeoutError):
+            await asyncio.wait_for(zc.step("bad", fail, retries=9), 5)
+        await asyncio.wait_for(zc.sleep("pause", 50), 1000)
+        await zc.step("last", asyncio.sleep, 0)
+
+    await outer.set(running=None, rate=(1, 10))
+    await start("a", body, "whole")
+    await asyncio.sleep(15)
+    await start("b", lambda: asyncio.sleep(0), "whole")
+    await asyncio.sleep(15)
+    assert "b" in ATTEMPTS
+    await asyncio.sleep(30)
+    assert not await runners["a"].whole.list()
+
+
+async def test_the_permit_of_a_removed_step_is_released_while_the_job_goes_on():
+    await inner.set(running=0)
+    await start("a", lambda: limited("old"))
+    await asyncio.sleep(5)
+    BODIES["a"] = lambda: zc.step("new", asyncio.sleep, 1000)
+    await inner.reset()
+    await asyncio.sleep(5)
+    assert (await inner.status()).holders == 0
 
 
 async def test_the_request_of_a_renamed_step_is_withdrawn():

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Literal
 
+from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.entry import DETAILS, STATUS
+from zmqcluster.otp.durable.jobs.permits.attempt_permits import STRAY_MS
 from zmqcluster.otp.durable.jobs.permits.records import permit_in
 from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits, has_permits
-from zmqcluster.otp.durable.jobs.permits.terms import Pace, Request
+from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, Pace, Request
+from zmqcluster.otp.durable.jobs.sequencer import Sequencer
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.saved_state import SavedState
@@ -28,6 +31,8 @@ def take_grant(state: SavedState, request: Request, pace: Pace) -> Answer:
     jobs = state.feature(ServerJobs)
     attempt = jobs.attempts.get(job_id)
     if permit.number > request.number or permit.status != "asked":
+        if attempt is not None and step in attempt.grants:
+            _drop_if_unwanted(jobs, attempt, step)
         return "taken" if attempt is not None and step in attempt.grants else "spent"
     if entry[STATUS] == "suspended":
         jobs.resume_soon(job_id, entry)
@@ -37,3 +42,15 @@ def take_grant(state: SavedState, request: Request, pace: Pace) -> Answer:
         ServerPermits(state, job_id, entry, attempt).grant(step, permit._replace(number=request.number), pace)
     jobs.on_change()
     return "taken" if is_ready else "later"
+
+
+def _drop_if_unwanted(jobs: ServerJobs, attempt: Attempt, step: str) -> None:
+    """A grant that no try spends would count against the rate for as long as the attempt runs."""
+    if not isinstance(order := attempt.order, Sequencer):
+        return
+    if step == WHOLE_JOB:
+        if all(each.permit != WHOLE_JOB for each in order.open.values()):  # the retry that asked for it was cancelled
+            del attempt.grants[step]
+    elif order.working and step not in order.open and order.loop.time() - order.began_s > STRAY_MS / 1000:
+        jobs.permits(attempt.id).release(step)  # a release has removed the step, and the job has gone on
+        jobs.on_change()

@@ -48,7 +48,7 @@ class NodeLimits:
     def __init__(self) -> None:
         self._arrivals = count()
         self._inner: dict[str, set[str]] = {}  # by the limit of a job: those of its steps
-        self._paced_s: dict[str, float] = {}
+        self._last_tries: dict[str, tuple[float, float]] = {}  # by limit: the time in s, and the interval in ms
 
     def new_ticket(self, now_ms: int, job_id: str, attempt: int) -> str:
         return f"{now_ms:012x}.{next(self._arrivals) % 2**32:08x}.{job_id}.{attempt}"
@@ -64,8 +64,12 @@ class NodeLimits:
         return first == last or any(self._leads_to(each, last) for each in self._inner.get(first, ()))
 
     def delay_s(self, limit: str, pace: Pace) -> float:
-        """Return how long a try must wait, so that grants which arrive together after an outage begin one by one."""
+        """Return how long a try must wait, so that grants which arrive together after an outage begin one by one.
+
+        The shorter of two intervals separates them, because the rate may have been raised meanwhile.
+        """
         now_s = current_scheduler().loop.time()
-        paced_s = max(now_s, self._paced_s.get(limit, now_s))
-        self._paced_s[limit] = paced_s + pace.interval_ms / 1000 / CATCH_UP
+        last_s, interval_ms = self._last_tries.get(limit, (now_s, 0.0))
+        paced_s = max(now_s, last_s + min(interval_ms, pace.interval_ms) / 1000 / CATCH_UP)
+        self._last_tries[limit] = paced_s, pace.interval_ms
         return paced_s - pace.burst_ms / 1000 - now_s
