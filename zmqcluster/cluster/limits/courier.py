@@ -16,7 +16,7 @@ from typing import Literal
 from zmqcluster.cluster.limits.deadlocks import is_blocked, warn_of_deadlock
 from zmqcluster.cluster.workers.job_calls import call_job, stored_jobs
 from zmqcluster.core import UndroppableMessage
-from zmqcluster.errors import ClusterError, DecodeError
+from zmqcluster.errors import ClusterError, DecodeError, StartFailed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.jobs.permits.records import Permit, permit_in
 from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
@@ -37,10 +37,13 @@ UNDELIVERED = "the job %s of %s %r holds a permit of the limit %r, and cannot be
 
 @dataclass(frozen=True)
 class Report(UndroppableMessage):
-    """To the limit. A holder is "gone", perhaps with its grant "unused"; or it "waits" for a spent grant."""
+    """To the limit. A holder is "gone", perhaps with its grant "unused"; or it "waits" for a spent grant.
+
+    A grant is "returned" if its worker cannot start. It takes nothing from the rate, and the audit has it renewed.
+    """
 
     request: Request
-    finding: Literal["spent", "gone", "unused", "waits"]
+    finding: Literal["spent", "gone", "unused", "waits", "returned"]
 
 
 async def deliver(
@@ -54,9 +57,12 @@ async def deliver(
             if answer in (None, "unknown") and _permit_of(request, await stored_jobs(worker)) is None:
                 return send(limit, Report(request, "unused" if is_new else "gone"))
         except (ClusterError, OSError) as error:
-            answer = None
-            if pause_s >= PAUSE_S_MAX and not is_stopping() and current_writer().may_log((name, UNDELIVERED)):
+            answer, is_broken = None, isinstance(error, StartFailed)
+            is_lasting = is_broken or pause_s >= PAUSE_S_MAX
+            if is_lasting and not is_stopping() and current_writer().may_log((name, UNDELIVERED)):
                 log.warning(UNDELIVERED, request.job_id, *worker, name, str(error))
+            if is_broken:
+                return send(limit, Report(request, "returned" if await _is_untaken(request) else "spent"))
         if answer == "spent":
             return send(limit, Report(request, "spent"))
         if answer == "taken":
@@ -64,6 +70,14 @@ async def deliver(
         await asyncio.sleep(pause_s)
         is_new, pause_s = False, min(2 * pause_s, PAUSE_S_MAX)
     return None
+
+
+async def _is_untaken(request: Request) -> bool:
+    try:
+        permit = _permit_of(request, await stored_jobs(Key(request.kind, request.key)))
+    except (ClusterError, OSError):
+        return False
+    return permit is not None and permit.status == "asked" and permit.number <= request.number
 
 
 async def audit(limit: Pid, requests: Iterable[Request]) -> None:

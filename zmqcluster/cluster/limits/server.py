@@ -209,11 +209,11 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         if report.finding == "waits":
             self._renew(holder, holder.request._replace(number=holder.request.number + 1))
             return
-        if report.finding != "unused":
+        if report.finding not in ("unused", "returned"):
             self._spend(holder)
         elif self._window is not None:
             self._window.on_unused(holder.request.cost)
-        if report.finding == "spent":
+        if report.finding in ("spent", "returned"):
             self._holders.put(holder._replace(status="spent"))
         else:
             self._free(holder)

@@ -21,6 +21,8 @@ from zmqcluster.errors import ClusterError
 from zmqcluster.otp.durable.jobs.attempt import Attempt, Pause
 from zmqcluster.otp.durable.jobs.listing import job_rows
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.otp.durable.jobs.permits.records import permits_in
+from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.sequencer import AWAKE_S_MAX, Sequencer
 from zmqcluster.otp.durable.jobs.steps import Steps
@@ -93,10 +95,18 @@ class ResultWaits:
         self._timer, order = None, self._attempt.order
         if self._attempt.is_over or not isinstance(order, Sequencer):
             return
-        if self._is_resumable and order.idle_until_ms(self._awaited) is not None and not members_of_0_2(node()):
+        is_idle = self._is_resumable and order.idle_until_ms(self._awaited) is not None
+        if is_idle and not self._has_step_permit() and not members_of_0_2(node()):
             self._is_suspending, self.has_changed = True, False
             spawn(self._suspend, order, list(self._awaited.values()))
         self._check_later()
+
+    def _has_step_permit(self) -> bool:
+        """A suspension would give it to another job in the middle of the step."""
+        attempt = self._attempt
+        entry = None if attempt.state is None else attempt.state.extra_fields.get(JOBS, {}).get(attempt.id)
+        permits = {} if entry is None else permits_in(JobRecord.of(entry).details)
+        return any(step != WHOLE_JOB and each.status == "granted" for step, each in permits.items())
 
     async def _suspend(self, order: Sequencer, awaited: list[Awaited]) -> None:
         attempt = self._attempt

@@ -133,6 +133,35 @@ async def test_a_grant_resumes_a_job_that_also_awaits_a_result():
     assert not await runners["a"].whole.list()
 
 
+async def test_a_step_keeps_its_permit_while_it_awaits_a_result():
+    async def body():
+        job_id = await zc.step("start", runners["child"].plain.start)
+        await zc.step("result", runners["child"].plain.result, job_id, limit=inner)
+
+    BODIES["child"] = lambda: zc.sleep("pause", 300)
+    await start("a", body)
+    await asyncio.sleep(100)
+    assert (await inner.status()).holders == 1
+
+
+async def test_a_worker_that_cannot_start_leaves_the_rate_to_others(monkeypatch, caplog):
+    def init(self):
+        if zc.own_key() == "a":
+            raise ValueError
+
+    await inner.set(running=0, rate=(10, 10))
+    await start("a", lambda: asyncio.gather(*map(limited, range(16))))
+    await asyncio.sleep(30)
+    with monkeypatch.context() as patch:
+        patch.setattr(Runner, "init", init)
+        await inner.set(running=None)
+        await start("b", lambda: asyncio.gather(*map(limited, range(30))))
+        await asyncio.sleep(35)
+        assert not await runners["b"].plain.list() and "cannot be told" in caplog.text
+    await asyncio.sleep(30)
+    assert not await runners["a"].plain.list()
+
+
 async def test_a_raised_rate_applies_at_once():
     await inner.set(rate=(1, 3600))
     await start("a", lambda: asyncio.gather(*map(limited, range(3))))
