@@ -15,6 +15,7 @@ import copy
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -77,7 +78,9 @@ class Limits(Workload):
         for _ in range(ROUNDS_COUNT):
             self.call_some()
             await self._pause()
-        if self._event == "deploy":
+        if self._event == "forget":
+            await self._forget_a_busy_worker()
+        elif self._event == "deploy":
             await self._deploy()
         elif self._event == "restore" and self._backups:
             self._restore(*self.chance.choice(self._backups))
@@ -112,9 +115,22 @@ class Limits(Workload):
             if await self.attempt(f"cancel {key}", tasks[key].cancel_all, draw < 0.2):
                 self.counts["cancel"] += 1
         elif draw < 0.55 and self._event == "forget":
-            self._forgotten.add(key)
-            if await self.attempt(f"forget {key}", zc.forget, KIND, key):
-                self.counts["forget"] += 1
+            await self._forget(key)
+
+    async def _forget(self, key: str) -> None:
+        self._forgotten.add(key)
+        if await self.attempt(f"forget {key}", zc.forget, KIND, key):
+            self.counts["forget"] += 1
+
+    async def _forget_a_busy_worker(self) -> None:
+        """Few of the callers get that far: a fault or the end of the run comes first, or their node has no store."""
+        count_before = self.counts["forget"]
+        while self.counts["forget"] == count_before:
+            busy = sorted(key.name for key, each in self._jobs.items() if each)
+            if self.awake:
+                forget = partial(zc.spawn, self._forget, self.chance.choice(busy or KEYS))
+                self.simulation.at(self.chance.choice(self.awake), forget)
+            await asyncio.sleep(1.0)
 
     async def _serve(self, name: str, duration_s: float, cost: int) -> None:
         step, own = STEP.get(), STEPS.get()
