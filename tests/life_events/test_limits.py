@@ -10,6 +10,7 @@ import pytest
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
 from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.forgetting import delete_state
 from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.testing import SimulatedStore, Simulation
 
@@ -128,7 +129,8 @@ def test_jobs_continue_when_their_limit_is_removed(queue, successor, caplog):
     queue.deploy(successor)
     queue.finish()
     assert successor is None or queue.least_gap_s() >= 1
-    assert "forget {} {} --mail".format(*key_of_limit("q")) in caplog.text
+    assert "forget {} {} --mail --removed".format(*key_of_limit("q")) in caplog.text
+    queue.run(40)
     queue.ask(zc.forget, *key_of_limit("q"), mail=True)
     caplog.clear()
     queue.deploy(successor)
@@ -210,11 +212,28 @@ def test_limit_needs_a_store_with_rows(store):
 # --- forget, and an outage
 
 
-def test_jobs_ask_a_forgotten_limit_again(queue):
+def test_limit_in_use_is_not_forgotten(queue):
+    def assert_refused():
+        with pytest.raises(zc.UsageError, match="'q' is in use"):
+            queue.ask(zc.forget, *key_of_limit("q"), mail=True)
+
+    queue.deploy(limit := zc.Limit("q", running=1))
+    queue.ask(limit.set, running=0)
+    assert_refused()  # it is idle
+    queue.fill()
+    queue.deploy(limit, children=[])
+    assert_refused()  # only the store shows it
+    queue.deploy(limit)
+    assert queue.ask(limit.status).overrides == {"running": 0}
+    queue.ask(limit.reset)
+    queue.finish()
+
+
+def test_jobs_ask_a_deleted_limit_again(queue):
     queue.deploy(zc.Limit("q", running=1))
     queue.ask(queue.limit.set, running=0)
     queue.fill()
-    assert queue.ask(zc.forget, *key_of_limit("q"))
+    assert queue.ask(delete_state, queue.store, key_of_limit("q")).state
     for host in HOSTS:
         queue.cluster.set_clock(host, 2 * 3600)
     queue.finish()

@@ -9,7 +9,9 @@ import argparse
 
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, utf_8_text
+from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.forgetting import delete_state, remove_rows
+from zmqcluster.otp.durable.jobs.permits.limit_use import check_not_active, is_limit
 from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.otp.durable.state_writer import CHECK_S
@@ -18,12 +20,18 @@ from zmqcluster.stores.store import Key, Store
 
 __all__ = ["FORGET"]
 
+MAY_BE_USED = (
+    "the limit {!r} may be in use, and would lose its holders, backlog and overrides. Nothing was deleted: if the "
+    "program no longer has this Limit, add --removed"
+)
+
 
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("kind", type=utf_8_text, help='durable="KIND" of the class')
     options.add_argument("name", type=utf_8_text, help="name of the server")
     about = "also empty its inbox: messages from other workers return to them, and the rest is deleted"
     options.add_argument("--mail", action="store_true", help=about)
+    options.add_argument("--removed", action="store_true", help="for a limit: the program no longer has it")
     add_store(options)
 
 
@@ -34,6 +42,10 @@ def _perform(options: Options) -> int:
 
 async def _forget(store: Store, options: Options) -> int:
     key = Key(options.kind, options.name)
+    if is_limit(key):
+        await check_not_active(store, key, now_ms())
+        if not options.removed:  # in the store it looks like one that is idle, or whose nodes are stopped
+            raise UsageError(MAY_BE_USED.format(key.name))
     rows = await row_store_of(store)
     removal = InboxRemoval(rows, key, now_ms) if options.mail and rows is not None else None
     found = await (delete_state(store, key) if removal is None else removal.delete_with_state())

@@ -10,7 +10,7 @@ import zmqcluster as zc
 from tests.support.limited_reports import CHILDREN, GROUP, KEY, KIND, reports, start_five
 from tests.support.postgres_server import new_database
 from tests.support.running import run
-from zmqcluster.commands import chosen_store, limits, repair_letters
+from zmqcluster.commands import chosen_store, forget, limits, repair_letters
 from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.runtime.wall_clock import wall_clock
 
@@ -86,8 +86,17 @@ def test_wrong_names_and_values_store_nothing(command, terminal):
     assert terminal.lines("mail", "--json", store="shop") == []
 
 
+def test_a_limit_that_may_be_in_use_is_not_forgotten(command, terminal, monkeypatch):
+    for name in ("desks", "unused"):
+        assert terminal.run("forget", *key_of_limit(name), store="shop") == 1 and "add --removed" in terminal.err
+    monkeypatch.setattr(forget, "now_ms", lambda: 10_000)  # when its node last ran
+    assert terminal.run("forget", *key_of_limit("desks"), "--removed", store="shop") == 1
+    assert "is in use" in terminal.err
+    assert command() == 0 and rows(terminal)[0] == "desks active 2 3"
+
+
 def test_a_forgotten_limit_is_not_listed(command, terminal):
-    assert terminal.run("forget", *key_of_limit("desks"), "--mail", store="shop") == 0
+    assert terminal.run("forget", *key_of_limit("desks"), "--mail", "--removed", store="shop") == 0
     assert command("desks", children=[]) == 1 and "It has: printers, unused" in terminal.err
 
 

@@ -13,19 +13,16 @@ from collections.abc import Iterable
 from zmqcluster.cluster.workers.job_calls import wake_job, wakeups_in_flight
 from zmqcluster.cluster.workers.mail.relay import is_connected
 from zmqcluster.cluster.workers.starter import WorkerStarter
-from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
-from zmqcluster.otp import erpc
-from zmqcluster.otp.durable.awake_servers import AWAKE
 from zmqcluster.otp.durable.job_search.job_filter import JobFilter
 from zmqcluster.otp.durable.job_search.pages import find_jobs
+from zmqcluster.otp.durable.jobs.permits.limit_use import runs_anywhere, runs_limit
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, key_of_limit
 from zmqcluster.otp.durable.jobs.stored_format import NEVER_MS
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.old_nodes import members_of_0_2
-from zmqcluster.runtime.remote.exported_functions import remote
 
 __all__ = ["SETTLE_S", "wake_stranded_jobs"]
 
@@ -35,7 +32,7 @@ SETTLE_S = 10.0  # from the start of a node, or the loss of one, to the search
 WAKEUPS_AT_ONCE = 100
 REMOVED = (
     "no node runs the limit %r, which has holders or requests. %d jobs of %r that waited for it were resumed. If it is "
-    "gone for good, delete what it has stored: python -m zmqcluster forget %s %s --mail"
+    "gone for good, delete what it has stored: python -m zmqcluster forget %s %s --mail --removed"
 )
 
 
@@ -67,10 +64,7 @@ async def _stored_limits() -> list[str]:
 
 
 async def _is_removed(name: str) -> bool:
-    if runs_limit(name) or not await _has_work(key_of_limit(name).kind):
-        return False
-    peers = node().nodes_without_clients()
-    return not any([await erpc.call(each, runs_limit, name, timeout_s=SETTLE_S) for each in peers])
+    return not runs_limit(name) and await _has_work(key_of_limit(name).kind) and not await runs_anywhere(name)
 
 
 async def _has_work(kind: str) -> bool:
@@ -78,12 +72,6 @@ async def _has_work(kind: str) -> bool:
     store = current_writer().row_store
     alarms = [each async for each in store.due(kind, NEVER_MS)]
     return bool(alarms or [each async for each in store.inboxes(kind, NEVER_MS)])
-
-
-@remote(name="zmqcluster.workers:runs_limit")
-def runs_limit(name: str) -> bool:
-    servers = current_scheduler().node_local.get(AWAKE, {}).get(key_of_limit(name).kind)
-    return servers is not None and servers.has_workers
 
 
 async def _wake_all(kind: str, name: str) -> None:

@@ -6,13 +6,13 @@ from typing import Any, NamedTuple
 
 from zmqcluster.monitoring.readable_state import is_internal, readable_state
 from zmqcluster.otp.durable.due_times import ALARMS
+from zmqcluster.otp.durable.jobs.permits.limit_use import STALLED_MS
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, key_of_limit
 from zmqcluster.otp.durable.letters.body import time_of
 from zmqcluster.stores.row_store import InboxRange, RowStore
 
 __all__ = ["SavedLimit", "limit_name", "read_limit"]
 
-STALLED_MS = 30_000  # longer than a failover and the next scan for alarms and mail
 LETTERS_READ = 10
 
 

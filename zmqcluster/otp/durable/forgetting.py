@@ -20,6 +20,7 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.functions import OWN_KEY
+from zmqcluster.otp.durable.jobs.permits.limit_use import check_unused, is_limit
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.letters.inbox import Inbox, pause_inbox
 from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
@@ -60,10 +61,12 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
 
     Raises:
         ConfigError: this node has no store. OSError: the store is unreachable; the state may have been deleted.
-        UsageError: a server forgets itself in the handler of a letter.
+        UsageError: a server forgets itself in the handler of a letter, or the state is that of a Limit in use.
         ConfigError: ``mail=True``, and a node of release 0.2 is a member.
     """
     writer, key = current_writer(), Key(kind, name)
+    if is_limit(key):
+        await check_unused(writer.store, key, writer.clock.unix_ms())
     own, is_beside = _identify_caller(key)
     if own is not None and (inbox := own.find(Inbox)) is not None and inbox.running is not None:
         raise UsageError(IN_LETTER)

@@ -1,0 +1,53 @@
+"""Whether a limit is in use. ``forget`` refuses such a one, which would lose its holders, backlog and overrides."""
+
+from __future__ import annotations
+
+from zmqcluster.core import current_scheduler
+from zmqcluster.errors import UsageError
+from zmqcluster.otp import erpc
+from zmqcluster.otp.durable.awake_servers import AWAKE
+from zmqcluster.otp.durable.due_times import ALARMS
+from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, key_of_limit
+from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.old_nodes import members_of_0_2
+from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.stores.store import Key, Store
+
+__all__ = ["STALLED_MS", "check_not_active", "check_unused", "is_limit", "runs_anywhere", "runs_limit"]
+
+STALLED_MS = 30_000  # longer than a failover and the next scan for alarms and mail
+ANSWER_S = 10.0
+IN_USE = (
+    "the limit {!r} is in use, and would lose its holders, backlog and overrides. Nothing was deleted: remove the "
+    "Limit from all nodes, and try again a minute later"
+)
+
+
+def is_limit(key: Key) -> bool:
+    return key.kind == f"{KIND_PREFIX}{key.name}"
+
+
+async def check_unused(store: Store, key: Key, now_ms: int) -> None:
+    if await runs_anywhere(key.name):
+        raise UsageError(IN_USE.format(key.name))
+    await check_not_active(store, key, now_ms)  # its node may be cut off, or restarting
+
+
+async def check_not_active(store: Store, key: Key, now_ms: int) -> None:
+    """A limit with holders or a backlog keeps moving its alarm. This needs no node."""
+    (saved,) = await store.load([key])
+    if any(now_ms - due_ms <= STALLED_MS for due_ms in (entry_of(saved.state, ALARMS) or {}).values()):
+        raise UsageError(IN_USE.format(key.name))
+
+
+async def runs_anywhere(name: str) -> bool:
+    """Raises ClusterError if a member does not answer."""
+    peers = [each for each in node().nodes_without_clients() if each not in members_of_0_2(node())]
+    return runs_limit(name) or any([await erpc.call(each, runs_limit, name, timeout_s=ANSWER_S) for each in peers])
+
+
+@remote(name="zmqcluster.workers:runs_limit")
+def runs_limit(name: str) -> bool:
+    servers = current_scheduler().node_local.get(AWAKE, {}).get(key_of_limit(name).kind)
+    return servers is not None and servers.has_workers
