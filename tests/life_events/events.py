@@ -222,14 +222,22 @@ def interrupt_store(life: Life) -> None:
 @event(Fate.UNHARMED)
 def sleep(life: Life) -> None:
     life.begin(sleep_after_s=2, due_s=65)  # a job keeps its worker awake for a sleep of up to a minute
-    expect_to_leave(life)
+    expect_to_sleep(life)
 
 
 @event(Fate.UNHARMED)
 def max_awake(life: Life) -> None:
     life.begin(hosts=("a",), max_awake=1, due_s=65)
     life.cluster.spawn(CLIENT, life.workers["rival"].be_busy.within(None), 80)
-    expect_to_leave(life)
+    expect_to_sleep(life)
+
+
+def expect_to_sleep(life: Life) -> None:
+    if life.row.is_listed:
+        life.until_due_in(1)
+        assert (life.instances(), life.Owner.starts.count(KEY)) == ([life.home], 1), "it has slept"
+    else:
+        expect_to_leave(life)
 
 
 def expect_to_leave(life: Life) -> None:

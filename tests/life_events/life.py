@@ -56,6 +56,7 @@ class Life(ExitStack):
     def __init__(self, row: type[Row], shards: int | None, folder: Path) -> None:
         super().__init__()
         self.row, self.shards, self.folder = row(self), shards, folder
+        self.start_keys = [KEY] if row.is_listed else []
         self.runs: list[Run] = []
         self.after_work: Callable[[], object] = lambda: None  # called in the handler, just before its commit
 
@@ -87,8 +88,9 @@ class Life(ExitStack):
         self.start(*hosts)
         called = (self.workers, *self._partners, *self.row.limits)
         self._start_node(CLIENT, [each.client_spec() for each in called], store=None)
-        self.run(2)
-        self.due_s = self.now_s + due_s
+        settle_s = 6 if self.row.is_listed else 2  # a host that is alone starts its list after 5 s
+        self.due_s = self.now_s + settle_s + due_s
+        self.run(settle_s)
         self.ask(self.row.begin)
         self.run(0.5)
         (self.home,) = self.instances()
@@ -96,7 +98,7 @@ class Life(ExitStack):
 
     def end(self) -> Outcome:
         """Give the work its time, without a call that would wake the worker. Then read what is saved."""
-        self.run(max(self.left_s, 0) + LATE_S + self.work_s + 1)
+        self.run(max(self.left_s, 0) + LATE_S * (1 + self.row.is_listed) + self.work_s + 1)
         runs = len(self.runs)
         self.after_work = lambda: None
         assert not self.stored_work(), "work is left in the store"
@@ -174,7 +176,7 @@ class Life(ExitStack):
 
     def install(self, release: Release) -> None:
         """Choose the release of the hosts that start from now on."""
-        self._hosted = zc.Workers(self.row.define(release), shards=self.shards, **self._options)
+        self._hosted = zc.Workers(self.row.define(release), shards=self.shards, start=self.start_keys, **self._options)
 
     def start(self, *hosts: str) -> None:
         for host in hosts:

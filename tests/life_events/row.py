@@ -29,6 +29,7 @@ class Row(ABC):
     promises: ClassVar[Promises]
     is_retried: ClassVar[bool] = False  # the work is in the store, and is tried until it succeeds
     pins_worker: ClassVar[bool] = False  # while it is pending, the worker neither sleeps nor moves
+    is_listed: ClassVar[bool] = False  # its key is in ``start=``
     starts_without_handler: ClassVar[bool] = True  # the release that lacks the handler can load the worker
 
     def __init__(self, life: Life) -> None:

@@ -26,10 +26,14 @@ class Alarms(Row):
     }
 
     def define(self, release: Release) -> type[zc.GenServer]:
-        life, seen = self.life, self.seen
+        life, seen, row = self.life, self.seen, self
 
         class Worker(life.Owner, durable=self.kind):
             items: list[str] = []
+
+            def init(self) -> None:
+                super().init()
+                row.on_init(self)
 
             @zc.call
             def plan(self) -> None:
@@ -48,6 +52,9 @@ class Alarms(Row):
                 return self.items
 
         return Worker
+
+    def on_init(self, worker) -> None:
+        """Called in the ``init`` of each instance."""
 
     async def begin(self) -> None:
         await self.life.worker.plan()
