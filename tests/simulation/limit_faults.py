@@ -64,7 +64,7 @@ class Limits(Workload):
         self._used: set[tuple[str, int]] = set()
         self._windows: defaultdict[str, list[tuple[float, float]]] = defaultdict(list)
         self._forgotten: set[str] = set()
-        self._in_flight: set[str] = set()  # grants from before a restore, which may still arrive
+        self._in_flight: set[str] = set()  # unspent grants from before a restore, which may still arrive
         self._jobs: dict[Key, dict[str, JobRecord]] = {}
         self._backups: list[Any] = []
         self._progress_s = 0.0
@@ -172,7 +172,9 @@ class Limits(Workload):
 
     def _restore(self, rows: dict[Key, tuple[str, Saved]], tables: Any) -> None:
         """As ``restore --replace`` beside running nodes. It also takes back what the rate has counted."""
-        self._in_flight = {each.ticket for name in SETTINGS for each in self._holders_of(name)}
+        holders = [row for name in SETTINGS for row in self._rows_of(name) if row.collection == "holders"]
+        values = [decode_value(row.value) for row in holders]
+        self._in_flight = {request_of(each[0]).ticket for each in values if each[2] == "unspent"}
         store = self.store
         for key, (_, saved) in store.rows.items():
             revision = saved.revision + store.forget_step
