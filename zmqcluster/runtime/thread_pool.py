@@ -32,6 +32,7 @@ T = TypeVar("T")
 log = logging.getLogger("zmqcluster.node")
 
 THREADS_MAX = min(32, (os.cpu_count() or 1) + 4)  # as asyncio's
+PERMIT_THREADS_MAX = 1_000
 WAIT_S_MAX = 1.0  # a function that waits longer for a thread is logged; a burst of short ones is no problem
 LOG_INTERVAL_MS = 10_000
 NAMES_SHOWN = 3
@@ -83,6 +84,7 @@ class ThreadPool(ThreadPoolExecutor):
         self._waiting: OrderedDict[object, float] = OrderedDict()  # since when, the oldest first
         self._running: dict[object, tuple[str, str]] = {}  # the names of the thread and the function
         self._is_watched = False
+        self._for_permits: ThreadPool | None = None
         self._warnings = RateLimit(LOG_INTERVAL_MS)
 
     @property
@@ -96,7 +98,15 @@ class ThreadPool(ThreadPoolExecutor):
     @property
     def functions(self) -> list[str]:
         """What runs in the threads."""
-        return [f"{thread} ({function})" for thread, function in self._running.copy().values()]
+        own = [f"{thread} ({function})" for thread, function in self._running.copy().values()]
+        return own if self._for_permits is None else own + self._for_permits.functions
+
+    def for_permits(self) -> ThreadPool:
+        """Return the pool for steps that a Limit admits. In a queue they would waste permits, and begin in bursts."""
+        if self._for_permits is None:
+            threads_max = max(PERMIT_THREADS_MAX, self.threads_max)
+            self._for_permits = ThreadPool(self._new_executor(threads_max, "limited"), threads_max)
+        return self._for_permits
 
     def problem(self) -> str:
         """Return what keeps the threads busy; nothing unless functions wait for one."""
@@ -110,8 +120,11 @@ class ThreadPool(ThreadPoolExecutor):
     def resize(self, threads_max: int) -> None:
         """Run later functions in up to ``threads_max`` threads. The old threads end after their work."""
         if threads_max != self.threads_max:
-            kind = DaemonThreads if isinstance(self._executor, DaemonThreads) else ThreadPoolExecutor
-            self._executor, self.threads_max = kind(threads_max, "asyncio"), threads_max
+            self._executor, self.threads_max = self._new_executor(threads_max, "asyncio"), threads_max
+
+    def _new_executor(self, threads_max: int, name: str) -> Executor:
+        kind = DaemonThreads if isinstance(self._executor, DaemonThreads) else ThreadPoolExecutor
+        return kind(threads_max, name)
 
     def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
         ticket = object()
@@ -129,6 +142,8 @@ class ThreadPool(ThreadPoolExecutor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         self._executor.shutdown(wait, cancel_futures=cancel_futures)
+        if self._for_permits is not None:
+            self._for_permits.shutdown(wait, cancel_futures=cancel_futures)
 
     def _call(self, ticket: object, work: partial[T]) -> T:
         self._running[ticket] = threading.current_thread().name, _name_of(work)

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import BoundCall
 from zmqcluster.otp.durable.jobs.permits.terms import Terms
+from zmqcluster.otp.durable.jobs.step_threads import run_in_thread
 
 __all__ = ["RetryOn", "StepFunction"]
 
@@ -27,13 +28,13 @@ class StepFunction(NamedTuple):
     timeout_s: float | None
     terms: Terms | None = None
 
-    def try_once(self, name: str) -> Awaitable[Any]:
+    def try_once(self, name: str, has_permit: bool) -> Awaitable[Any]:
         function = self.function
         if self.timeout_s is not None:
-            return self._call_within(name)
+            return self._call_within(name, has_permit)
         if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:  # as most are
             return function(*self.arguments)  # type: ignore[no-any-return]
-        return self._call()
+        return self._call(has_permit)
 
     def is_retried(self, error: Exception, tries_count: int) -> bool:
         if tries_count > self.retries:
@@ -41,24 +42,24 @@ class StepFunction(NamedTuple):
         retry_on: Any = self.retry_on
         return isinstance(error, retry_on) if isinstance(retry_on, type | tuple) else bool(retry_on(error))
 
-    async def _call_within(self, name: str) -> Any:
+    async def _call_within(self, name: str, has_permit: bool) -> Any:
         timeout = asyncio.timeout(self.timeout_s)
         try:
             async with timeout:
-                return await self._call()
+                return await self._call(has_permit, timeout)
         except TimeoutError as error:
             if not timeout.expired():
                 raise
             text = f"the step {name!r} has not ended within {self.timeout_s:g} s, and may have had its effect"
             raise TimeoutError(text) from error
 
-    async def _call(self) -> Any:
+    async def _call(self, has_permit: bool, timeout: asyncio.Timeout | None = None) -> Any:
         function = self.function
         if isinstance(function, partial) and hasattr(function, "enqueue"):  # the cast of a worker, which may be lost
             function = getattr(function, "enqueue")  # noqa: B009
         if _is_async(function):
             return await function(*self.arguments)
-        result = await asyncio.to_thread(function, *self.arguments)
+        result = await run_in_thread(partial(function, *self.arguments), has_permit, timeout)
         return await result if inspect.isawaitable(result) else result
 
 

@@ -53,7 +53,7 @@ async def run_function(order: Sequencer, step: OpenStep, call: StepFunction, per
         running = RunningStep(attempt.key, attempt.id, step.name, tries.failed_count if tries else 0, repeat)
         token = STEP.set(running)
         try:
-            return await call.try_once(step.name)
+            return await call.try_once(step.name, permits is not None and permits.covers(call.terms))
         except Exception as error:
             if find_process_exit(error) is not None or not call.is_retried(error, running.retry + 1):
                 raise

@@ -117,6 +117,30 @@ async def test_a_retry_that_times_out_needs_the_permit_for_the_next_step():
     assert await runners["a"].whole.result(job_id) == ["a"]
 
 
+async def under_timeout(step):
+    async with asyncio.timeout(5):
+        await step
+
+
+async def beside_a_sleep(step):
+    task = asyncio.ensure_future(step)
+    await asyncio.sleep(5)
+    task.cancel()
+
+
+@pytest.mark.parametrize("give_up", [under_timeout, beside_a_sleep, lambda step: asyncio.wait_for(step, 5)])
+async def test_the_code_after_a_cancelled_retry_has_the_permit(give_up):
+    async def body():
+        with suppress(TimeoutError):
+            await give_up(zc.step("bad", fail, retries=9))
+        return list(ATTEMPTS)
+
+    job_id = await start("a", body, "whole")
+    await asyncio.sleep(1)
+    await start("b", lambda: zc.sleep("pause", 20), "whole")
+    assert await runners["a"].whole.result(job_id) == ["a"]
+
+
 async def test_a_grant_resumes_a_job_that_also_awaits_a_result():
     async def body():
         job_id = await zc.step("start", runners["child"].plain.start)

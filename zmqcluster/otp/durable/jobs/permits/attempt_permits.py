@@ -9,6 +9,7 @@ from typing import Any
 
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.jobs.attempt import ASK, RELEASE, Attempt, Pause, held
+from zmqcluster.otp.durable.jobs.awaited_tasks import awaits_only
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.permits.node_limits import node_limits, why_unusable
 from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, Terms
@@ -60,6 +61,10 @@ class AttemptPermits:
         """Spend the grant. Return False if the server has given it back meanwhile, to cancel the job."""
         return self._attempt.grants.pop(step.name, None) is not None or terms is None
 
+    def covers(self, terms: Terms | None) -> bool:
+        """Whether a permit stands for the try that begins. That of a whole job stands for one at a time."""
+        return terms is not None or (self._whole is not None and len(self._order.working) == 1)
+
     async def wait_for_retry(self, step: OpenStep, retry_ms: int) -> None:
         """The commit of the failed try has released the step's own permit."""
         order, clock = self._order, self._attempt.writer.clock
@@ -71,7 +76,7 @@ class AttemptPermits:
         try:
             while True:
                 await order.may_begin()  # the job may be about to ask for other steps
-                if self._only_retries():
+                if self._only_retries() and await asyncio.create_task(self._is_idle()) and self._only_retries():
                     self._lacks_whole = True
                     async with self._releasing:
                         await self._attempt.call(RELEASE, ([WHOLE_JOB],))
@@ -83,6 +88,13 @@ class AttemptPermits:
 
     def _only_retries(self) -> bool:
         return not self._lacks_whole and len(self._order.open) == len(self._retrying)
+
+    async def _is_idle(self) -> bool:
+        """Else a timeout or another task could make the job's code continue, which needs the permit.
+
+        It needs a task of its own, because the timeouts of a running task cannot be seen.
+        """
+        return awaits_only(self._order.process, {each.task for each in self._order.open.values()})
 
     def _on_step_removed(self) -> None:
         if self._retrying and self._only_retries():
