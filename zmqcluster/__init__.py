@@ -44,6 +44,7 @@ NAMES_OF_MODULES = {
     "cluster.strong_registry.handle": "StrongRegistry",
     "cluster.supervisor.handle": "ChildState ClusterSupervisor",
     "cluster.limits.handle": "Limit",
+    "cluster.limits.status": "LimitHolder LimitStatus",
     "cluster.workers": "Workers",
     "discovery.discovery": "Discovery",
     "discovery.dns": "DNS DNSSRV KubernetesDNS KubernetesDNSSRV",

@@ -88,6 +88,8 @@ def test_script_delivers_its_casts_letters_and_first_broadcast(shop: CommandHost
         assert list(cluster.iterate(baskets["script"].count, 3)) == [0, 1, 2]
         with pytest.raises(zc.UsageError, match=r"pass it, or its Workers, to zc\.client"):
             cluster.run(zc.ClusterRegistry("unlisted").whereis, "ada")
+        with pytest.raises(zc.UsageError, match=r"no limit 'unlisted' runs on .* to zc\.client"):
+            cluster.run(zc.Limit("unlisted").status)
 
 
 def test_wrapped_application_gets_a_lifespan(shop: CommandHost) -> None:
@@ -125,7 +127,7 @@ def test_settings_of_a_node_on_the_same_host_do_not_collide(monkeypatch: pytest.
 
 @pytest.mark.parametrize("part", [zc.Supervisor, zc.ClusterSupervisor("hosts"), [baskets], "baskets"])
 def test_part_that_could_run_workers_is_refused(part: Any) -> None:
-    with pytest.raises(zc.ConfigError, match="a client takes Workers"):
+    with pytest.raises(zc.ConfigError, match="a client takes Workers, Limit"):
         zc.client(part)
 
 

@@ -95,6 +95,8 @@ def replica_core(name: NodeKey[C]) -> C:
         return current_scheduler().node_local[name]
     except KeyError:
         kind, _, scope = name.removeprefix("zmqcluster.").partition(":")
+        if scope.startswith("zmqcluster.limit:"):
+            kind, scope = "limit", scope.partition(":")[2]
         scheduler = current_scheduler()
         kind = "strong registry" if kind == "strong" else kind
         problem = f"no {kind} {scope!r} runs on {scheduler.node}: "
@@ -103,7 +105,7 @@ def replica_core(name: NodeKey[C]) -> C:
         elif ABANDONED[name] in scheduler.node_local:
             problem += "it has crashed, and was not started again; the log says why"
         elif node().is_client():
-            problem += "pass it, or its Workers, to zc.client"
+            problem += "pass it to zc.client" if kind == "limit" else "pass it, or its Workers, to zc.client"
         else:
             problem += "list it in the children of a supervisor there"
         raise UsageError(problem) from None

@@ -47,7 +47,7 @@ class Client(Background):
         for part in parts:
             if not isinstance(part, PARTS):
                 raise ConfigError(
-                    f"a client takes Workers, PubSub, Presence, Groups and registries, not {part!r}: write "
+                    f"a client takes Workers, Limit, PubSub, Presence, Groups and registries, not {part!r}: write "
                     "zc.client(chats, pubsub). To run workers or a supervisor in this process, use zc.running"
                 )
         self._parts, self._options = parts, node

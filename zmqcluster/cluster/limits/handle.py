@@ -70,7 +70,10 @@ class Limit(HasTerms):
         if not is_amount(cost):
             raise ConfigError(f"cost is a number of at least 0, not {cost!r:.80}")
         if (rate := self._declared["rate"]) is not None and cost > max(1, rate[0]):
-            raise ConfigError(f"a cost of {cost} can never be granted: {self!r} has a rate of {rate[0]} in a period")
+            raise ConfigError(
+                f"a cost of {cost} is above the {rate[0]} in a period that the code of {self!r} declares: "
+                "lower the cost, or raise rate= there. set() does not raise this bound"
+            )
         return Terms(self.name, _checked_group(group), int(priority), cost)
 
     async def set(self, **settings: Unpack[Settings]) -> None:
