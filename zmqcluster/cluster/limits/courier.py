@@ -17,6 +17,7 @@ from zmqcluster.cluster.limits.deadlocks import is_blocked, warn_of_deadlock
 from zmqcluster.cluster.workers.job_calls import call_job, stored_jobs
 from zmqcluster.core import UndroppableMessage
 from zmqcluster.errors import ClusterError, DecodeError, StartFailed
+from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.jobs.permits.records import Permit, permit_in
 from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
@@ -39,7 +40,8 @@ UNDELIVERED = "the job %s of %s %r holds a permit of the limit %r, and cannot be
 class Report(UndroppableMessage):
     """To the limit. A holder is "gone", perhaps with its grant "unused"; or it "waits" for a spent grant.
 
-    A grant is "returned" if its worker cannot start. It takes nothing from the rate, and the audit has it renewed.
+    A grant is "returned" if its worker cannot start, or its job pauses after losses. It takes nothing from the rate,
+    and the audit has it renewed.
     """
 
     request: Request
@@ -57,12 +59,14 @@ async def deliver(
             if answer in (None, "unknown") and _permit_of(request, await stored_jobs(worker)) is None:
                 return send(limit, Report(request, "unused" if is_new else "gone"))
         except (ClusterError, OSError) as error:
-            answer, is_broken = None, isinstance(error, StartFailed)
+            answer, is_broken = None, isinstance(error, StartFailed) and isinstance(error.reason, Crashed | TimedOut)
             is_lasting = is_broken or pause_s >= PAUSE_S_MAX
             if is_lasting and not is_stopping() and current_writer().may_log((name, UNDELIVERED)):
                 log.warning(UNDELIVERED, request.job_id, *worker, name, str(error))
             if is_broken:
                 return send(limit, Report(request, "returned" if await _is_untaken(request) else "spent"))
+        if answer == "paused" and await _is_untaken(request):
+            return send(limit, Report(request, "returned"))
         if answer == "spent":
             return send(limit, Report(request, "spent"))
         if answer == "taken":

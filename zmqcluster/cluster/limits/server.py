@@ -33,6 +33,7 @@ __all__ = ["DECLARED", "LimitServer"]
 DECLARED: NodeKey[dict[str, dict[str, Any]]] = NodeKey("limits.declared")  # the settings in this node's code, by name
 AUDIT, AUDIT_S = "zc.audit", 10.0  # the alarm also starts a limit that has work
 GRANTS_AT_ONCE = 256
+REFUNDED_HOLDERS_MAX = 1_000  # with more, returned grants count: the rate then bounds the starts of broken workers
 PAGE_S = 0.05  # grants wait this long for the last letter of a page, which may be skipped
 
 
@@ -209,7 +210,8 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         if report.finding == "waits":
             self._renew(holder, holder.request._replace(number=holder.request.number + 1))
             return
-        if report.finding not in ("unused", "returned"):
+        is_refunded = report.finding == "returned" and len(self._holders.by_ticket) <= REFUNDED_HOLDERS_MAX
+        if report.finding != "unused" and not is_refunded:
             self._spend(holder)
         elif self._window is not None:
             self._window.on_unused(holder.request.cost)

@@ -6,8 +6,10 @@ from contextlib import suppress
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.cluster.limits import server
 from zmqcluster.otp.durable.jobs.permits import attempt_permits
 from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
+from zmqcluster.otp.durable.jobs.steps import STEPS
 
 inner, outer = zc.Limit("permits-inner", running=1), zc.Limit("permits-outer", running=1)
 BODIES, ATTEMPTS = {}, []
@@ -183,6 +185,34 @@ async def test_a_worker_that_cannot_start_leaves_the_rate_to_others(monkeypatch,
         await asyncio.sleep(35)
         assert not await runners["b"].plain.list() and "cannot be told" in caplog.text
     await asyncio.sleep(30)
+    assert not await runners["a"].plain.list()
+
+
+async def test_many_workers_that_cannot_start_are_tried_at_the_rate(monkeypatch):
+    monkeypatch.setattr(server, "REFUNDED_HOLDERS_MAX", 2)
+    await inner.set(running=0, rate=(1, 5))
+    await start("a", lambda: asyncio.gather(*map(limited, range(16))))
+    await asyncio.sleep(30)
+    monkeypatch.setattr(Runner, "init", lambda _: 1 / 0)
+    await inner.set(running=None)
+    await asyncio.sleep(4)
+    assert (await inner.status()).holders == 3
+
+
+async def test_a_job_that_is_lost_repeatedly_leaves_the_rate_to_others():
+    async def die():
+        await asyncio.sleep(0.1)
+        STEPS.get().attempt._exit()
+        await asyncio.sleep(1)
+
+    await inner.set(running=None, rate=(1, 5))
+    await start("a", lambda: asyncio.gather(zc.step("die", die), limited("x", 10), limited("y", 10)))
+    await asyncio.sleep(150)
+    await start("b", lambda: asyncio.gather(*map(limited, range(3))))
+    await asyncio.sleep(40)
+    assert not await runners["b"].plain.list()
+    BODIES["a"] = lambda: limited("x")
+    await asyncio.sleep(300)
     assert not await runners["a"].plain.list()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.entry import DETAILS, STATUS
+from zmqcluster.otp.durable.jobs.entry import DETAILS, STATUS, WAKE_MS
 from zmqcluster.otp.durable.jobs.permits.attempt_permits import STRAY_MS
 from zmqcluster.otp.durable.jobs.permits.records import permit_in
 from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits, has_permits
@@ -18,8 +18,9 @@ from zmqcluster.otp.durable.saved_state import SavedState
 __all__ = ["Answer", "take_grant"]
 
 # "unknown": this instance has no such request. "later": the job cannot take it now. "taken": its try has not begun yet.
-# "spent": it has begun, or never will.
-Answer = Literal["unknown", "later", "taken", "spent"]
+# "spent": it has begun, or never will. "paused": it cannot for PAUSED_MS or more, after repeated losses.
+Answer = Literal["unknown", "later", "paused", "taken", "spent"]
+PAUSED_MS = 10_000
 
 
 def take_grant(state: SavedState, request: Request, pace: Pace) -> Answer:
@@ -34,6 +35,8 @@ def take_grant(state: SavedState, request: Request, pace: Pace) -> Answer:
         if attempt is not None and step in attempt.grants:
             _drop_if_unwanted(jobs, attempt, step)
         return "taken" if attempt is not None and step in attempt.grants else "spent"
+    if entry[STATUS] == "interrupted" and entry[WAKE_MS] >= state.writer.clock.unix_ms() + PAUSED_MS:
+        return "paused"
     if entry[STATUS] == "suspended":
         jobs.resume_soon(job_id, entry)
         attempt = jobs.attempts.get(job_id)
