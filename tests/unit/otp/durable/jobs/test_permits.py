@@ -227,9 +227,10 @@ async def test_a_raised_rate_applies_at_once():
 
 async def test_the_grant_for_a_cancelled_retry_does_not_block_the_rate():
     async def body():
-        with suppress(TimeoutError):
-            await asyncio.wait_for(zc.step("bad", fail, retries=9), 5)
-        await asyncio.wait_for(zc.sleep("pause", 50), 1000)
+        task = asyncio.create_task(zc.step("bad", fail, retries=9))
+        asyncio.get_running_loop().call_later(0.5, task.cancel)
+        await asyncio.wait([task])
+        await zc.sleep("pause", 50)
         await zc.step("last", asyncio.sleep, 0)
 
     await outer.set(running=None, rate=(1, 10))
