@@ -88,6 +88,7 @@ MODULES = {
     ("jobs", "durable"): "benchmarks.durable_ours",
     ("limits", OURS): "benchmarks.limits_ours",
     ("limits", "dbos"): "benchmarks.limits_dbos",
+    ("limits", "no_limit"): "benchmarks.limits_no_limit",
     ("collector", OURS): "benchmarks.collector_ours",
     ("follow", OURS): "benchmarks.follow_ours",
     ("copies", OURS): "benchmarks.copies_ours",
