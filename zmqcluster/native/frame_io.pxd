@@ -35,7 +35,9 @@ cdef class SocketFrameSender(FrameSender):
     cdef object check_events
     cdef readonly bint blocked
     cdef bint expects_replies
-    cdef bint has_room(self) noexcept
+    cdef bytes source
+    cdef int events(self) noexcept
+    cdef bint try_send(self, Message* message) noexcept
     cdef bint send(self, Message* message) except -1
 
 

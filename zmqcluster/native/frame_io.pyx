@@ -14,7 +14,7 @@ Rules: the GIL is held, and nothing blocks. A handle is valid from the opening o
 ``SocketFrameSender.detach``; the transport ensures this.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.errno cimport EAGAIN, EINTR
+from libc.errno cimport EAGAIN, EHOSTUNREACH, EINTR
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
 
@@ -135,11 +135,14 @@ cdef class SocketFrameSender(FrameSender):
 
     When the socket is full, nothing is sent until ``unblock``: libzmq copies a frame before it finds out that there is
     no room. Sending may consume the event that the socket's descriptor was about to signal, so ``check_events()`` is
-    called when the socket is full and, until ``expect_no_replies``, after every push.
+    called when the socket is full and, until ``expect_no_replies``, after a push that leaves a frame to read.
+
+    On a ROUTER, ``source`` names the connection. One that has ended counts as full.
     """
 
-    def __init__(self, size_t handle, check_events):
+    def __init__(self, size_t handle, check_events, bytes source not None=b""):
         library()
+        self.source = source
         self.handle = <void*>handle
         self.check_events = check_events
         self.expects_replies = self.keeps_frames = True
@@ -185,23 +188,32 @@ cdef class SocketFrameSender(FrameSender):
         cdef bint is_sent = False
         cdef bint was_checked = False
         while not is_sent and not self.blocked:
-            is_sent = zmq.msg_send(message, self.handle, NOBLOCK) >= 0
+            is_sent = self.try_send(message)
             if is_sent or zmq.error() == EINTR:
                 continue
-            if zmq.error() != EAGAIN:
+            if zmq.error() != EAGAIN and zmq.error() != EHOSTUNREACH:
                 raise_error(zmq.error())
             # libzmq updates its free room at most once a millisecond, so it may seem full after a few small frames.
-            self.blocked = was_checked or not self.has_room()
+            self.blocked = was_checked or not self.events() & POLLOUT
             was_checked = True
-        if self.blocked or self.expects_replies:
+        if self.blocked or (self.expects_replies and self.events() & POLLIN):
             self.check_events()
         return is_sent
 
-    cdef bint has_room(self) noexcept:
+    cdef bint try_send(self, Message* message) noexcept:
+        cdef size_t source_bytes = PyBytes_GET_SIZE(self.source)
+        if source_bytes and zmq.send(self.handle, PyBytes_AS_STRING(self.source), source_bytes, NOBLOCK | SNDMORE) < 0:
+            return False
+        while zmq.msg_send(message, self.handle, NOBLOCK) < 0:
+            if zmq.error() != EINTR:
+                return False
+        return True
+
+    cdef int events(self) noexcept:
         cdef int events = 0
         cdef size_t size_bytes = sizeof(int)
         zmq.getsockopt(self.handle, EVENTS, &events, &size_bytes)
-        return events & POLLOUT != 0
+        return events
 
     def unblock(self):
         """Try to send again: the socket has room."""
@@ -225,8 +237,10 @@ cdef void free_memory(void* frame, void* memory) noexcept nogil:
     free(memory)
 
 
-def drain_raw(size_t handle, FrameReceiver frame_receiver not None, int frames_max):
+def drain_raw(size_t handle, FrameReceiver frame_receiver not None, int frames_max, bytes source not None=b""):
     """Feed the frames that a ROUTER has received to ``frame_receiver``, as one batch; without frames no batch begins.
+
+    The frames of a DEALER have no source of their own, and get ``source``.
 
     Returns:
         True: the ROUTER has no more frames, and its file descriptor will signal new ones. False: it may have more;
@@ -239,7 +253,7 @@ def drain_raw(size_t handle, FrameReceiver frame_receiver not None, int frames_m
     library()
     try:
         while count < frames_max and not must_end:
-            if not feed_message(socket, frame_receiver, &is_begun, &must_end):
+            if not feed_message(socket, source, frame_receiver, &is_begun, &must_end):
                 return True
             count += 1
         return False
@@ -248,24 +262,29 @@ def drain_raw(size_t handle, FrameReceiver frame_receiver not None, int frames_m
             frame_receiver.end()
 
 
-cdef int feed_message(void* socket, FrameReceiver frame_receiver, bint* is_begun, bint* must_end) except -1:
+cdef int feed_message(void* socket, bytes fixed, FrameReceiver frame_receiver, bint* is_begun,
+                      bint* must_end) except -1:
     """Feed one message, [source][frame]; further parts are dropped. Return 0 if there is none."""
     cdef Message source
     cdef Message frame
+    cdef size_t fixed_bytes = PyBytes_GET_SIZE(fixed)
     zmq.msg_init(&source)
-    if not receive_part(&source, socket):
+    if not fixed_bytes and not receive_part(&source, socket):
         zmq.msg_close(&source)
         return 0
     zmq.msg_init(&frame)
     try:
-        if zmq.msg_more(&source) and receive_part(&frame, socket):
+        if (fixed_bytes or zmq.msg_more(&source)) and receive_part(&frame, socket):
             if not is_begun[0]:
                 is_begun[0] = True
                 frame_receiver.begin()
             must_end[0] = frame_receiver.feed(
-                <const char*>zmq.msg_data(&source), zmq.msg_size(&source),
+                <const char*>PyBytes_AS_STRING(fixed) if fixed_bytes else <const char*>zmq.msg_data(&source),
+                fixed_bytes or zmq.msg_size(&source),
                 <const char*>zmq.msg_data(&frame), zmq.msg_size(&frame),
             )
+        elif fixed_bytes:
+            return 0
     finally:
         while zmq.msg_more(&frame) and receive_part(&frame, socket):
             pass

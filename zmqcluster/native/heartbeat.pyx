@@ -2,7 +2,7 @@
 # cython: cdivision=True
 """The heartbeat thread: it publishes heartbeats, forwards gossip and authenticates peers without the GIL.
 
-    loop --frames (inproc PAIR)--> thread --gossip (PUB)--> subscribers
+    loop --frames (inproc PAIR)--> thread --gossip (XPUB)--> subscribers       and back: that of peers that only dial
     loop --turned(), an atomic--> thread --heartbeat: prefix | u64 number | u32 lag_ms--> subscribers
     libzmq's handshakes --zap (REP)--> thread --200 or 400--> libzmq
 
@@ -99,6 +99,7 @@ cdef struct State:
     uint64_t turned_ns  # atomic: the time of the loop's last turn
     Table* leases
     void* acks  # the SUB for them; only between try_lock_acks and unlock_acks
+    void* uplink  # the XSUB of a peer that only dials; under the same lock
     uint64_t near_ns  # when the thread first saw that the deadline is near; 0: it is not
     int is_stopping  # atomic
     int has_heartbeat  # atomic: the loop sets the fields below before it; then only the thread uses them
@@ -207,6 +208,12 @@ cdef class HeartbeatThread:
         with self.leases:
             self.state.acks = handle
 
+    def publish_on(self, socket):
+        """Also publish on ``socket``, an XSUB, or no more if it is None. Others use it ``with leases``."""
+        cdef void* handle = handle_of(socket) if socket is not None else NULL
+        with self.leases:
+            self.state.uplink = handle
+
     def stop(self):
         """End the thread. The caller may then use the sockets again. Idempotent."""
         cdef pthread_t thread = self.thread
@@ -242,17 +249,20 @@ cdef int create(pthread_t* thread, State* state) except -1:
 # --- functions of the thread
 cdef void* run(void* argument) noexcept nogil:
     cdef State* state = <State*>argument
-    cdef PollItem items[2]
+    cdef PollItem items[3]
     items[0].socket = state.frames
-    items[1].socket = state.zap
-    items[0].events = items[1].events = POLLIN
+    items[1].socket = state.gossip
+    items[2].socket = state.zap
+    items[0].events = items[1].events = items[2].events = POLLIN
     while not load_int(&state.is_stopping):
-        if state.zmq.poll(items, 2 if state.zap != NULL else 1, wait_ms(state)) < 0:
+        if state.zmq.poll(items, 3 if state.zap != NULL else 2, wait_ms(state)) < 0:
             if state.zmq.error() != EINTR:
                 break
             continue
         forward(state)
-        if state.zap != NULL and items[1].revents & POLLIN:
+        if items[1].revents & POLLIN:
+            forward_to_loop(state)
+        if state.zap != NULL and items[2].revents & POLLIN:
             answer_zap(state)
         publish_heartbeat(state)
         check_deadline(state)
@@ -333,8 +343,31 @@ cdef void forward(State* state) noexcept nogil:
         if state.zmq.msg_recv(&frame, state.frames, NOBLOCK) < 0:
             state.zmq.msg_close(&frame)
             return
+        send_up(state, state.zmq.msg_data(&frame), state.zmq.msg_size(&frame))
         if state.zmq.msg_size(&frame) == 0 or state.zmq.msg_send(&frame, state.gossip, NOBLOCK) < 0:
             state.zmq.msg_close(&frame)
+
+
+cdef void send_up(State* state, const void* frame, size_t size_bytes) noexcept nogil:
+    """The frame is lost if the loop uses the socket."""
+    if size_bytes and try_lock_acks(state.leases):
+        if state.uplink != NULL:
+            state.zmq.send(state.uplink, frame, size_bytes, NOBLOCK)
+        unlock_acks(state.leases)
+
+
+cdef void forward_to_loop(State* state) noexcept nogil:
+    """Pass on what peers have sent up to the XPUB. Their subscriptions begin with 0 or 1, and are dropped."""
+    cdef Message frame
+    cdef int size_bytes
+    for _ in range(FORWARD_MAX):
+        state.zmq.msg_init(&frame)
+        size_bytes = state.zmq.msg_recv(&frame, state.gossip, NOBLOCK)
+        if size_bytes > 0 and (<const uint8_t*>state.zmq.msg_data(&frame))[0] > 1:
+            state.zmq.msg_send(&frame, state.frames, NOBLOCK)
+        state.zmq.msg_close(&frame)
+        if size_bytes < 0:
+            return
 
 
 cdef void publish_heartbeat(State* state) noexcept nogil:
@@ -354,6 +387,7 @@ cdef void publish_heartbeat(State* state) noexcept nogil:
     store_number(state.heartbeat + state.prefix_bytes, state.number, 8)
     store_number(state.heartbeat + state.prefix_bytes + 8, lag_ms, 4)
     state.zmq.send(state.gossip, state.heartbeat, state.prefix_bytes + TRAILER_BYTES, NOBLOCK)
+    send_up(state, state.heartbeat, state.prefix_bytes + TRAILER_BYTES)
 
 
 cdef void store_number(uint8_t* place, uint64_t value, int size_bytes) noexcept nogil:

@@ -27,9 +27,9 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import running_node
-from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["Client", "client"]
@@ -108,7 +108,7 @@ class Client(Background):
     def _running(self) -> AbstractAsyncContextManager[Node]:
         options, shutdown_s = client_options(self._options)
         node = Node(**options)
-        node.capabilities += (CLIENT,)
+        node.capabilities = of_client(node.capabilities)
         return self._joined(node, shutdown_s if self._shutdown_s is None else self._shutdown_s)
 
     @asynccontextmanager

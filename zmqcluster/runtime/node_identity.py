@@ -6,9 +6,9 @@ import time
 from random import SystemRandom
 
 from zmqcluster.ids import NodeName
-from zmqcluster.protocol.session.handshake import HIDDEN, INDEXES, MESH, REQUIRED, WATCH
+from zmqcluster.protocol.session.handshake import CLIENT, DIALS, HIDDEN, INDEXES, MESH, REQUIRED, WATCH
 
-__all__ = ["INCARNATION_RANDOM_BITS", "NO_NAME", "capabilities_of", "new_incarnation"]
+__all__ = ["INCARNATION_RANDOM_BITS", "NO_NAME", "capabilities_of", "new_incarnation", "of_client"]
 
 NO_NAME = NodeName("nonode@nohost")  # Source: node/0
 INCARNATION_RANDOM_BITS = 8
@@ -24,3 +24,8 @@ def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     if hidden:
         return (HIDDEN, *REQUIRED)
     return (MESH, *REQUIRED, WATCH, INDEXES) if connect_all else (*REQUIRED, INDEXES)
+
+
+def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:
+    """A client is not on the ring of watchers, because it gets no heartbeats of other clients."""
+    return (*(each for each in capabilities if each != WATCH), CLIENT, DIALS)

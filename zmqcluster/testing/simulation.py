@@ -41,12 +41,12 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.lifecycle.first_process import run_tree, stop_remaining, wait_for_children
 from zmqcluster.runtime.lifecycle.run_node import stop_node
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, drain
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.process import receive, scheduler
 from zmqcluster.runtime.process import self as this_process
 from zmqcluster.runtime.wall_clock import wall_clock
@@ -489,7 +489,7 @@ class Simulation:
             seed=random.Random(f"{machine.cell} {self.seed}").getrandbits(32),
         )
         if machine.is_client:
-            node.capabilities += (CLIENT,)
+            node.capabilities = of_client(node.capabilities)
         return node
 
     def _on_stopped(self, machine: Machine, task: asyncio.Task[None]) -> None:

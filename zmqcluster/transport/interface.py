@@ -18,10 +18,11 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
+from zmqcluster.constants import ACCEPTED
 from zmqcluster.native.frame_io import FrameReceiver, FrameSender
 from zmqcluster.native.lease_table import LeaseTable
 
-__all__ = ["GOSSIP_BYTES_MAX", "Dial", "DialEvent", "Endpoints", "Handler", "Transport"]
+__all__ = ["ACCEPTED", "GOSSIP_BYTES_MAX", "Dial", "DialEvent", "Endpoints", "Handler", "Transport"]
 
 GOSSIP_BYTES_MAX = 1024 * 1024  # maximum size of a published frame
 
@@ -58,8 +59,11 @@ class Dial(Protocol):
     @property
     def frame_sender(self) -> FrameSender: ...
 
-    def established(self) -> None:
-        """The session is up. The peer can no longer refuse it, so the transport stops reading replies."""
+    def established(self, source: bytes = b"") -> None:
+        """The session is up. The peer can no longer refuse it, so the transport stops reading replies.
+
+        With ``source`` it is duplex: what the peer sends back goes to the ``frame_receiver``, under that source.
+        """
 
     def close(self) -> None:
         """Close the connection. Idempotent. No event follows, and ``frame_sender`` takes no more frames."""
@@ -112,6 +116,10 @@ class Transport(Protocol):
         """
         ...
 
+    def answer(self, source: bytes, on_event: Callable[[DialEvent], None], node: str = "") -> Dial:
+        """Return the way back on an accepted tcp connection, in place of a dial to its peer."""
+        ...
+
     def admits(self, source: bytes, frame: bytes) -> bool:
         """Return whether the session layer may read a control frame.
 
@@ -132,6 +140,9 @@ class Transport(Protocol):
 
     def subscribe(self, endpoint: str, node: str = "") -> None:
         """Receive what ``node`` publishes at one of its ``Endpoints.gossip``. Idempotent."""
+
+    def publish_to(self, endpoint: str, node: str = "") -> None:
+        """Send all that this node publishes to ``node``, which cannot subscribe to it, until ``unsubscribe``."""
 
     def unsubscribe(self, endpoint: str) -> None:
         """Stop receiving from ``endpoint``. Idempotent."""

@@ -61,6 +61,7 @@ class Kind(IntEnum):
     DELTA = 17
     LOST_GOSSIP = 18
     BEAT_ACK = 19
+    RELAY = 20  # on connections
 
 
 HEADER = struct.Struct(">BQB")  # kind, incarnation, length of the name

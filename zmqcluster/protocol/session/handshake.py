@@ -9,7 +9,8 @@
     down: "stopped"       <-------------------  GOODBYE_ACK(a ^ b)
 
 Each node sends its frames on the connection that it dialled. The exception is a REFUSED that answers HELLO or WELCOME:
-it goes back on the inbound connection, which the dialler reads until its session is up.
+it goes back on the inbound connection, which the dialler reads until its session is up. A HELLO with the
+capability DUPLEX asks B to send all its frames that way, in place of dialling back.
 
 Each node draws a new half of the epoch for every attempt, so a frame of another session is recognised. ``attempt``
 grows with every attempt of a node's incarnation, so a HELLO that arrives after a later one is known to be stale.
@@ -18,6 +19,7 @@ Source: erl_dist_protocol. There the handshake proves the cookie; here the conne
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 __all__ = [
@@ -36,6 +38,7 @@ __all__ = [
     "Welcome",
     "common_version",
     "is_too_old",
+    "local_endpoints",
     "terms",
 ]
 
@@ -62,6 +65,10 @@ VIEWS = "views"  # has ``store="copies"``, and reads the message ``copies.view``
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
 INDEXES = "indexes"  # runs a release after 0.2, and so withdraws the indexes that it lacks: see otp/durable/indexes/
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
+DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
+DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp
+
+RELAYED = "relayed://"  # in place of an endpoint: a tunnel through a node
 
 # Reasons of REFUSED for a node that is misconfigured or can't be reached. Both nodes log them.
 WRONG_CLUSTER = "cluster"
@@ -184,6 +191,10 @@ def terms(ours: NodeDescription, theirs: NodeDescription) -> Terms | None:
     version = common_version(ours.versions, theirs.versions)
     common = sorted(set(ours.capabilities) & set(theirs.capabilities))
     return None if version is None else Terms(version, tuple(common))
+
+
+def local_endpoints(endpoints: Iterable[str]) -> tuple[str, ...]:
+    return tuple(each for each in endpoints if each.startswith("ipc://"))
 
 
 def is_too_old(problem: str) -> bool:

@@ -33,6 +33,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Any
 
+from zmqcluster.constants import ACCEPTED
 from zmqcluster.protocol.session import handshake, nodedown_reasons
 from zmqcluster.protocol.session.connect_attempt import ConnectAttempt
 from zmqcluster.protocol.session.handshake import (
@@ -239,10 +240,12 @@ class Session:
         if (rejection := self._reject(hello, source)) is not None:
             return rejection
         self.state = State.DIALING_BACK
-        return [CloseDial(), *self._start_attempt(hello.node.endpoints)]
+        return [CloseDial(), *self._start_attempt(_ways_back(hello))]
 
     def _hello_while_dialing(self, hello: Hello, source: bytes) -> list[Action]:
         """Both nodes connect at once: the dial that is under way will carry the Welcome."""
+        if handshake.DIALS in hello.node.capabilities:  # that dial may never connect
+            return self._dial_back(hello, source)
         if (rejection := self._reject(hello, source)) is not None:
             return rejection
         self.state = State.DIALING_BACK
@@ -265,7 +268,7 @@ class Session:
             return rejection
         self.state = State.DIALING_BACK
         reason = nodedown_reasons.INCARNATION if is_restart else nodedown_reasons.CONNECTION_CLOSED
-        return [CloseDial(), SessionDown(reason), *self._start_attempt(hello.node.endpoints)]
+        return [CloseDial(), SessionDown(reason), *self._start_attempt(_ways_back(hello))]
 
     def _name_conflict(self, now: NodeDescription) -> str | None:
         """Return why ``now`` is a second node of the peer's name, not the restarted peer; None: it may be the peer."""
@@ -298,10 +301,12 @@ class Session:
     def _ready(self, ready: Ready, source: bytes) -> list[Action]:
         return self._up() if ready.epoch == self.epoch and source == self.source else []
 
-    def _ready_while_idle(self, _: Ready, __: bytes) -> list[Action]:
+    def _ready_while_idle(self, ready: Ready, source: bytes) -> list[Action]:
         """Reconnect: the peer still has a session that ended here. Ignore a Ready that may predate that end."""
         if self.offer is None or self._now_ms - self._ended_ms < self._verify_ms:
             return []
+        if handshake.DUPLEX in self.offer.node.capabilities:
+            return [SendBack(source, Refused(ready.epoch, handshake.ENDED))]
         return self._connect(ConnectRequested(self.offer.node.endpoints), b"")
 
     def _up(self) -> list[Action]:
@@ -395,6 +400,10 @@ class Session:
 
     def _hello_while_leaving(self, hello: Hello, source: bytes) -> list[Action]:
         return [SendBack(source, Refused(hello.epoch, handshake.LEAVING))]
+
+
+def _ways_back(hello: Hello) -> tuple[str, ...]:
+    return (ACCEPTED,) if handshake.DUPLEX in hello.node.capabilities else hello.node.endpoints
 
 
 InputHandler = Callable[[Session, Any, bytes], list[Action]]

@@ -10,10 +10,10 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import lru_cache
 
-from zmqcluster.protocol.session.handshake import Control, Hello, Neighbour, Neighbours, Welcome
+from zmqcluster.protocol.session.handshake import DIALS, DUPLEX, RELAYED, Control, Hello, Neighbour, Neighbours, Welcome
 from zmqcluster.transport.addresses import is_loopback, source_address, tcp_address, tcp_endpoint
 
-__all__ = ["as_seen_from"]
+__all__ = ["as_dialled", "as_seen_from", "moved_to"]
 
 
 def as_seen_from(peer_endpoint: str, message: Control, *, is_everywhere: bool) -> Control:
@@ -23,6 +23,10 @@ def as_seen_from(peer_endpoint: str, message: Control, *, is_everywhere: bool) -
         peer_endpoint: where the peer was dialled.
         is_everywhere: whether this node listens at all addresses; else its endpoints stay as they are.
     """
+    if peer_endpoint == RELAYED and isinstance(message, Hello | Welcome):
+        return replace(message, node=replace(message.node, endpoints=(RELAYED,), gossip=()))
+    if isinstance(message, Hello) and DIALS in message.node.capabilities and peer_endpoint.startswith("tcp://"):
+        message = replace(message, node=replace(message.node, capabilities=(*message.node.capabilities, DUPLEX)))
     is_offer = isinstance(message, Hello | Welcome)
     if not (is_offer and is_everywhere) and not isinstance(message, Neighbours):
         return message
@@ -36,6 +40,21 @@ def as_seen_from(peer_endpoint: str, message: Control, *, is_everywhere: bool) -
     node = message.node
     moved = replace(node, endpoints=_moved(node.endpoints, address), gossip=_moved(node.gossip, address))
     return replace(message, node=moved)
+
+
+def as_dialled(endpoint: str, welcome: Welcome) -> Welcome:
+    """Return the WELCOME of a duplex session with the address that has reached the node, which cannot know it."""
+    if (dialled := tcp_address(endpoint)) is None:
+        return welcome
+    node = welcome.node
+    gossip = tuple(tcp_endpoint(dialled[0], tcp[1]) if (tcp := tcp_address(each)) else each for each in node.gossip)
+    return replace(welcome, node=replace(node, endpoints=(*node.endpoints[:-1], endpoint), gossip=gossip))
+
+
+def moved_to(endpoint: str, endpoints: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the endpoints that the node at ``endpoint`` has named. A loopback address means its own host."""
+    tcp = tcp_address(endpoint)
+    return endpoints if tcp is None or is_loopback(tcp[0]) else _moved(endpoints, tcp[0])
 
 
 @lru_cache(maxsize=1_024)

@@ -37,7 +37,7 @@ from zmqcluster.protocol.failure_detector.detector_events import (
 from zmqcluster.protocol.failure_detector.probes import Lost, PingRequest, Probe, Watch
 from zmqcluster.protocol.failure_detector.watch_list import WatchList
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import HIDDEN, WATCH, NodeDescription
+from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, RELAYED, WATCH, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.wire.frames import Kind, LostFrame, lost_frame
 from zmqcluster.wire.udp_probe import UdpProbe, decode_udp_probe, encode_udp_probe, is_authentic
@@ -134,9 +134,11 @@ class DetectorDriver:
         if node.gossip:
             self._without_heartbeat[peer] = now_ms + self._first_heartbeat_ms_max, node.gossip[-1]
         self._lost_frames.drop(peer)
-        can_help = HIDDEN not in node.capabilities
+        can_help = {HIDDEN, DIALS}.isdisjoint(node.capabilities)
         self.perform(self.core.on_node_up(peer, now_ms, node.incarnation, can_help))
-        if self._can_watch and WATCH in node.capabilities:
+        if RELAYED in node.endpoints:  # the nodes watch it
+            self.core.unwatch(peer)
+        elif self._can_watch and WATCH in node.capabilities:
             self.watch_list.on_node_up(peer, now_ms)
         elif self.watch_list.is_partial:
             self.watch_list.is_changed = True

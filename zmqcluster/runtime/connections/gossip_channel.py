@@ -23,7 +23,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.protocol.node_events import BlockedHeartbeat, Gossip
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
-from zmqcluster.protocol.session.handshake import HIDDEN, WATCH, NodeDescription
+from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, WATCH, NodeDescription
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.transport.interface import Transport
 from zmqcluster.wire.frames import (
@@ -73,6 +73,7 @@ class GossipChannel:
         self._name = name
         self._incarnation = incarnation
         self._transport = transport
+        self.publishers: list[Callable[[bytes], None]] = [transport.publish]
         self._up = up
         self._deliver = deliver
         self._detector = detector
@@ -108,7 +109,9 @@ class GossipChannel:
     def publish(self, topic: str, message: Any) -> None:
         """Send ``message`` to the subscribers of ``topic`` on all connected nodes. It may be lost."""
         encoded, _ = encode_noted(message)
-        self._transport.publish(delta_frame(self._name, self._incarnation, topic, encoded))
+        frame = delta_frame(self._name, self._incarnation, topic, encoded)
+        for publish in self.publishers:
+            publish(frame)
 
     def pace(self, digests: DigestSchedule) -> None:
         """Slow ``digests`` down in a large cluster, so that an idle replica receives one in two intervals in total."""
@@ -167,11 +170,11 @@ class GossipChannel:
 
     # --- sessions and frames of peers
 
-    def on_up(self, peer: str, node: NodeDescription) -> None:
+    def on_up(self, peer: str, node: NodeDescription, *, is_duplex: bool = False) -> None:
         """A session began: subscribe to the peer's gossip."""
         self.peers[heartbeat_prefix(peer, node.incarnation)] = peer
         self._incarnations[peer] = node.incarnation
-        if WATCH not in node.capabilities and HIDDEN not in node.capabilities:
+        if {WATCH, HIDDEN, DIALS}.isdisjoint(node.capabilities):
             self._eager.add(peer)
         self._topics[peer] = self._topics_of(peer)
         if self._subscribers:
@@ -181,6 +184,8 @@ class GossipChannel:
             return
         try:
             self._transport.subscribe(endpoint, peer)
+            if is_duplex:
+                self._transport.publish_to(endpoint, peer)
         except ConfigError as error:  # the peer is misconfigured or of a later version; the session continues
             log.warning("%s: no heartbeats can come from %s: %s", self._name, peer, error)
         else:

@@ -141,6 +141,8 @@ class Network:
             detector=self.detector,
             counters=self._counters,
         )
+        if self.connections.tunnels:
+            self.gossip.publishers.append(self.connections.tunnels.publish)
         self._is_open = True
         if self._run_dirs is not None:
             self._watchdog = Watchdog(name, self._timing.stalled_ms, self._transport.answer_udp_probes)
@@ -196,13 +198,13 @@ class Network:
     # --- callbacks of the sessions
 
     def on_up(self, peer: str, node: NodeDescription) -> None:
-        self.gossip.on_up(peer, node)
+        self.gossip.on_up(peer, node, is_duplex=self.connections.is_duplex(peer))
         self.detector.on_up(peer, node, self.connections.now_ms())
         is_hidden = HIDDEN in node.capabilities
         if is_hidden:
             self.hidden.add(peer)
         self._subscriptions.publish(self._scheduler, NodeUp(peer, "hidden" if is_hidden else "visible"))
-        self.connections.send_neighbours(peer)
+        self.connections.on_up(node)
 
     def on_down(self, peer: str, reason: str) -> None:
         self.gossip.on_down(peer)
@@ -211,6 +213,7 @@ class Network:
         self.hidden.discard(peer)
         self._subscriptions.publish(self._scheduler, NodeDown(peer, reason, node_type))
         self._monitors.fire(self._scheduler, peer, reason, node_type)
+        self.connections.on_down(peer)
 
     def on_neighbours(self, neighbours: Sequence[Neighbour]) -> None:
         """A peer is connected to ``neighbours``: connect to them too, so that all nodes become one mesh."""

@@ -23,12 +23,13 @@ from random import Random
 
 from zmqcluster.constants import BUSY_BYTES, CONTROL_BYTES_MAX
 from zmqcluster.core import PeerConnection, Scheduler
-from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
+from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed, DecodeError
 from zmqcluster.ids import NodeName
 from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.session import handshake, nodedown_reasons
 from zmqcluster.protocol.session.handshake import (
+    DIALS,
     MESH,
     Control,
     Hello,
@@ -42,8 +43,13 @@ from zmqcluster.protocol.session.handshake import (
 from zmqcluster.protocol.session.session import Session
 from zmqcluster.protocol.session.session_events import ConnectRequested, EndRequested, LeaveRequested
 from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.connections.advertised_endpoints import moved_to
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
-from zmqcluster.runtime.connections.session_driver import SessionDriver, SessionObserver
+from zmqcluster.runtime.connections.relay.outbox import RELAY, decode_packet
+from zmqcluster.runtime.connections.relay.protocol.packets import UP, Packet
+from zmqcluster.runtime.connections.relay.switchboard import Switchboard
+from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
+from zmqcluster.runtime.connections.session_driver import DIAL_SOURCE, SessionDriver, SessionObserver
 from zmqcluster.transport.interface import Transport
 from zmqcluster.wire.frames import Kind
 
@@ -107,6 +113,10 @@ class PeerConnections:
         self._redials = RateLimit(timing.retry_ms, keys_max=REDIALS_MAX)
         self._offers = RateLimit(OFFER_MS, keys_max=OFFERS_MAX)
         self._is_leaving = False
+        self._switchboard = Switchboard(own, self.up, self._send_packet)
+        tunnels = Tunnels(own, self._send_packet, scheduler.feed_bytes, observer.on_gossip)
+        self.tunnels = self._driver.tunnels = tunnels if DIALS in own.capabilities else None
+        self._mesh_ms = 0
 
     def _make_session(self, name: str) -> Session:
         return Session(
@@ -200,6 +210,8 @@ class PeerConnections:
     def _start(self, peer: PeerRecord, endpoints: tuple[str, ...]) -> None:
         if not peer.is_idle:
             return
+        if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and handshake.RELAYED in known.endpoints:
+            endpoints = known.endpoints
         if endpoints:
             self._driver.handle(peer, ConnectRequested(endpoints))
         else:
@@ -240,6 +252,18 @@ class PeerConnections:
         lost = [peer for peer in self.peers.all() if peer.name not in self.up and not peer.session.has_left]
         return [peer.name for peer in lost if peer.session.offers.connected is not None and not peer.is_transient]
 
+    def on_up(self, node: NodeDescription) -> None:
+        self.send_neighbours(node.name)
+        if self.tunnels is None:
+            self._switchboard.on_up(node)
+
+    def on_down(self, peer: str) -> None:
+        (self.tunnels or self._switchboard).on_down(peer)
+
+    def is_duplex(self, peer: str) -> bool:
+        """Whether ``peer`` answers on this node's own connection."""
+        return self.peers.get_or_add(peer).session.source.startswith(DIAL_SOURCE)
+
     def send_neighbours(self, node: str) -> None:
         """Send a new peer the names of all other peers, if both want to mesh."""
         epoch = self.peers.get_or_add(node).session.epoch
@@ -251,8 +275,29 @@ class PeerConnections:
             self._driver.send_control(self.peers.get_or_add(node), Neighbours(epoch, part))
 
     def _can_mesh(self, their: NodeDescription) -> bool:
-        """Return whether this node and a peer both want to mesh."""
-        return MESH in self.own.capabilities and MESH in their.capabilities
+        """Return whether this node and a peer both want to mesh. One that only dials gets RELAY frames instead."""
+        return MESH in self.own.capabilities and MESH in their.capabilities and DIALS not in their.capabilities
+
+    # --- peers that only dial
+
+    def _send_packet(self, to: str, packet: Packet) -> None:
+        if (peer := self.peers.get(to)) and peer.outbox:
+            peer.outbox.send(packet)
+
+    def _on_packet(self, sender: PeerRecord, frame: bytes) -> None:
+        try:
+            packet = decode_packet(frame)
+        except DecodeError:
+            self._counters["control_malformed"] += 1
+            return
+        if self.tunnels is None:
+            self._switchboard.on_packet(sender.name, packet)
+        elif packet.kind == UP and sender.dial:
+            body = [packet.body[0], moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
+            self.tunnels.on_packet(sender.name, packet._replace(body=body))
+            self._observer.on_neighbours(self.tunnels.mesh(packet.peer))
+        else:
+            self.tunnels.on_packet(sender.name, packet)
 
     # --- for the failure detector
 
@@ -307,6 +352,13 @@ class PeerConnections:
         return any(connection and connection.buffered_bytes for connection in connections)
 
     async def _say_goodbye(self) -> None:
+        """The sessions in tunnels end first, because they need the others."""
+        relayed = [peer for peer in self.peers.all() if peer.is_relayed]
+        until_ms = self.now_ms() + self._timing.goodbye_ms // 2
+        for peer in relayed:
+            self._driver.handle(peer, LeaveRequested())
+        while any(peer.name in self.up for peer in relayed) and self.now_ms() < until_ms:
+            await asyncio.sleep(self._timing.tick_ms / 10_000)
         for peer in self.peers.all():
             is_up = peer.name in self.up
             self._driver.handle(peer, LeaveRequested() if is_up else EndRequested(nodedown_reasons.STOPPED))
@@ -317,9 +369,14 @@ class PeerConnections:
 
     def on_control(self, source: bytes, frame: bytes) -> None:
         """Handle a control frame, if its connection is authenticated."""
-        if not self._transport.admits(source, frame) or self._is_repeated_offer(source, frame):
+        is_own = source.startswith((DIAL_SOURCE, TUNNEL_SOURCE))  # an empty frame only tests such a connection
+        if not (frame if is_own else self._transport.admits(source, frame)) or self._is_repeated_offer(source, frame):
             return
         sender = self.peers.by_source(source)
+        if frame.startswith(RELAY):
+            if sender and sender.name in self.up and not sender.is_relayed:
+                self._on_packet(sender, frame)
+            return
         if frame.startswith(READY) and sender and sender.name in self.up:
             return  # repeated by a peer that has the session too, as it should
         message = self._driver.parse(frame, sender)
@@ -357,7 +414,8 @@ class PeerConnections:
         if self._is_leaving:
             self._driver.send_back(source, Refused(offer.epoch, handshake.LEAVING))
             return
-        identity = self._transport.identity(source)
+        carrier = self.tunnels if self.tunnels and source.startswith(TUNNEL_SOURCE) else self._transport
+        identity = carrier.identity(source)
         if identity is not None and identity != (offer.node.name, offer.node.incarnation):
             self._driver.refuse_impostor(source, offer, f"{identity[0]} ({identity[1]})")
             return
@@ -379,11 +437,16 @@ class PeerConnections:
         A session is verified only while its peer is watched. One that the peer has lost causes that: a PING or data
         gets no answer.
         """
+        if self.tunnels:
+            self.tunnels.check()
+            if now_ms >= self._mesh_ms:  # nobody else can repair a lost session
+                self._mesh_ms = now_ms + self._timing.retry_ms
+                self._observer.on_neighbours(self.tunnels.mesh())
         for peer in self.peers.except_for(self._observer.unwatched()):
             if peer.awaited_ms is not None:
                 self._drop_waiting(peer, now_ms)
             deadline_ms = peer.session.deadline_ms()
-            if deadline_ms is not None and now_ms >= deadline_ms:
+            if deadline_ms is not None and now_ms >= deadline_ms and not (peer.is_relayed and peer.name in self.up):
                 self._driver.perform(peer, peer.session.on_tick(now_ms))
         return now_ms + self._timing.beat_ms - self._timing.tick_ms // 4  # ticks jitter
 

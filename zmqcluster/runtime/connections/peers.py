@@ -14,7 +14,9 @@ import asyncio
 from collections.abc import Callable, Container
 
 from zmqcluster.core import PeerConnection
+from zmqcluster.protocol.session.handshake import RELAYED
 from zmqcluster.protocol.session.session import Session, State
+from zmqcluster.runtime.connections.relay.outbox import Outbox
 from zmqcluster.transport.interface import Dial
 
 __all__ = ["PeerRecord", "PeerRecords"]
@@ -33,6 +35,7 @@ class PeerRecord:
         self.dial_number = 0  # events of earlier dials are ignored
         self.source = b""  # the inbound connection of its frames
         self.unsent: list[bytes] = []  # control frames that the full connection did not take
+        self.outbox: Outbox | None = None  # while its session is up
         self.waiters: list[asyncio.Future[bool]] = []
         self.resolving: asyncio.Task[None] | None = None
         self.is_transient = False  # whether its last session was with a tool or a client, whose name does not return
@@ -45,6 +48,10 @@ class PeerRecord:
     def is_idle(self) -> bool:
         """Whether there is no session, and no attempt at one."""
         return self.session.state is State.IDLE and self.resolving is None
+
+    @property
+    def is_relayed(self) -> bool:
+        return self.dial is not None and self.dial.endpoint == RELAYED
 
     def settle_waiters(self, is_up: bool) -> None:
         """Give all waiting ``connect`` their result."""

@@ -15,10 +15,12 @@ import asyncio
 import logging
 from collections import Counter, deque
 from collections.abc import Callable, Container, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
 
 from zmqcluster import telemetry
+from zmqcluster.constants import ACCEPTED
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError
 from zmqcluster.node_log import RateLimit, log_fields
@@ -35,13 +37,16 @@ from zmqcluster.protocol.session.handshake import (
     Welcome,
 )
 from zmqcluster.protocol.session.session_events import DialConnected, DialLost
-from zmqcluster.runtime.connections.advertised_endpoints import as_seen_from
+from zmqcluster.runtime.connections.advertised_endpoints import as_dialled, as_seen_from
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
+from zmqcluster.runtime.connections.relay.outbox import Outbox
+from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
 from zmqcluster.transport.interface import Dial, DialEvent, Transport
 from zmqcluster.wire.control_messages import decode_control, encode_control
 
-__all__ = ["SessionDriver", "SessionObserver"]
+__all__ = ["DIAL_SOURCE", "SessionDriver", "SessionObserver"]
 
+DIAL_SOURCE = b"\x02"  # begins the source of the frames that come back on a dial of this node
 PROBLEMS_MAX = 1_000  # nodes whose last problem is kept
 WRONG_COOKIE: Final = "cookie"  # a reason of a refusal, besides those of the handshake
 UNREACHABLE_MS = 10_000  # warn about a peer that is unreachable for this long; before that it may be starting
@@ -67,6 +72,9 @@ class SessionObserver(Protocol):
 
     def on_down(self, peer: str, reason: str) -> None:
         """A session ended, for one of ``nodedown_reasons``."""
+
+    def on_gossip(self, frame: bytes, /) -> None:
+        """A gossip frame arrived through a tunnel."""
 
     def on_probe(self, peer: str, probe: Probe) -> None:
         """A probe arrived in a session that is up."""
@@ -104,6 +112,7 @@ class SessionDriver:
         is_everywhere: bool,
     ) -> None:
         self.up: dict[str, NodeDescription] = {}
+        self.tunnels: Tunnels | None = None  # if this node only dials
         self.problems: dict[str, str] = {}
         self._failing_ms: dict[str, int] = {}  # the time of the first failure, for the nodes in ``problems``
         self.all_down = asyncio.Event()
@@ -159,8 +168,14 @@ class SessionDriver:
             log.warning(text, *fields, extra=extra)
 
     def _on_reply(self, peer: PeerRecord, number: int, frame: bytes) -> None:
-        message = self.parse(frame, peer)
-        if message is not None and number == peer.dial_number:
+        message = self.parse(frame, peer) if frame else None
+        if message is None or number != peer.dial_number:
+            return
+        if isinstance(message, Welcome) and peer.dial and self.tunnels and message.node.name == peer.name:
+            source = DIAL_SOURCE + f"{number} {peer.name}".encode()
+            self._peers.bind(peer, source)
+            self.handle(peer, as_dialled(peer.dial.endpoint, message), source)
+        elif isinstance(message, Refused):
             self.handle(peer, message)
 
     def _on_dial_event(self, peer: PeerRecord, number: int, event: DialEvent) -> None:
@@ -186,10 +201,14 @@ class SessionDriver:
         on_event = partial(self._on_dial_event, peer, peer.dial_number)
         on_reply = partial(self._on_reply, peer, peer.dial_number)
         try:
-            endpoint = self._transport.usable_endpoint((dial.endpoint,))
-            if endpoint is None:
+            if dial.endpoint == ACCEPTED:
+                peer.dial = self._transport.answer(peer.session.source, on_event, peer.name)
+            elif dial.endpoint == handshake.RELAYED and self.tunnels:
+                peer.dial = self.tunnels.dial(peer.name, on_event, on_reply)
+            elif (endpoint := self._transport.usable_endpoint((dial.endpoint,))) is not None:
+                peer.dial = self._transport.dial(endpoint, on_event, on_reply, peer.name)
+            else:
                 raise ConfigError("not on this host")
-            peer.dial = self._transport.dial(endpoint, on_event, on_reply, peer.name)
         except (OSError, ClusterError) as error:
             self.handle(peer, DialLost(f"{dial.endpoint}: {error}"))
 
@@ -197,6 +216,7 @@ class SessionDriver:
         dial, peer.dial = peer.dial, None
         peer.dial_number += 1
         peer.unsent.clear()
+        peer.outbox = None
         if dial and close.lingers:
             self._lingering[dial] = self._loop.call_later(LINGER_S, self._close_after_linger, dial)
         elif dial:
@@ -229,7 +249,9 @@ class SessionDriver:
             peer.unsent.append(frame)
 
     def _send_unsent(self, peer: PeerRecord) -> None:
-        """The connection has room again, first for frames of the core, then for control frames."""
+        """The connection has room again, first for relayed frames and those of the core, then for control frames."""
+        if peer.outbox:
+            peer.outbox.flush()
         if peer.connection and peer.name in self.up:
             peer.connection.writable()
         while peer.unsent and peer.dial and peer.dial.frame_sender.push_bytes(peer.unsent[0]):
@@ -237,7 +259,10 @@ class SessionDriver:
 
     def send_back(self, source: bytes, message: Control) -> None:
         """Send ``message`` on the inbound connection ``source``. It may be lost."""
-        self._transport.reply(source, encode_control(message))
+        if self.tunnels and source.startswith(TUNNEL_SOURCE):
+            self.tunnels.reply(source, encode_control(message))
+        elif not source.startswith(DIAL_SOURCE):
+            self._transport.reply(source, encode_control(message))
 
     def _send_back(self, _: PeerRecord, send: session_events.SendBack) -> None:
         self.send_back(send.source, send.message)
@@ -246,6 +271,9 @@ class SessionDriver:
 
     def _up(self, peer: PeerRecord, up: session_events.SessionUp) -> None:
         assert peer.dial is not None
+        peer.outbox = Outbox(peer.dial)
+        if peer.dial.endpoint == ACCEPTED:  # nothing else reaches it from another host
+            up = replace(up, node=replace(up.node, endpoints=handshake.local_endpoints(up.node.endpoints), gossip=()))
         if peer.connection is None:
             peer.connection = self._scheduler.open_connection(peer.name)
         self._scheduler.connection_up(peer.connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation)
@@ -255,7 +283,7 @@ class SessionDriver:
         peer.is_transient = HIDDEN in up.node.capabilities or CLIENT in up.node.capabilities
         peer.refusal = None
         peer.unanswered_until_ms = 0
-        peer.dial.established()
+        peer.dial.established(up.source if up.source.startswith(DIAL_SOURCE) else b"")
         self._log_up(peer, up)
         telemetry.emit("zmqcluster.node.up", node=self._name, peer=peer.name, node_type=_node_type(up.node))
         self._observer.on_up(peer.name, up.node)

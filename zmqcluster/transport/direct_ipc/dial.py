@@ -61,7 +61,7 @@ class DirectDial:
 
     # --- interface.Dial
 
-    def established(self) -> None:
+    def established(self, source: bytes = b"") -> None:
         """Replies are still read, because that is how the end of the connection is noticed."""
 
     def close(self) -> None:

@@ -67,6 +67,7 @@ class ConnectionGuard:
         networks: str = "",
         token_problem: Callable[[], str] | None = None,
     ) -> None:
+        self.on_disconnected: Callable[[], None] = lambda: None
         self._loop = loop
         self._open_monitor = open_monitor
         self._events = ACCEPT_EVENTS | (MonitorEvent.ACCEPT_FAILED if networks else 0)
@@ -122,6 +123,7 @@ class ConnectionGuard:
                 self._check_later()
             case MonitorEvent.DISCONNECTED:
                 self._on_disconnected(self._connections.on_closed(value))
+                self.on_disconnected()
             case MonitorEvent.HANDSHAKE_SUCCEEDED:
                 self._connections.on_handshake_succeeded()
             case MonitorEvent.HANDSHAKE_FAILED_AUTH:

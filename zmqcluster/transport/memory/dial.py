@@ -87,6 +87,7 @@ class MemoryConnection:
         self.source = network.next_source()
         self.forward = Pipe(network.loop, network.faults, route, self._deliver, acceptor.context)
         self.backward = Pipe(network.loop, network.faults, route_back, self._deliver_replies, dial.context)
+        self.on_changed: Callable[[], None] = lambda: None  # for its MemoryAnswer
         self._dial = dial
         self._acceptor = acceptor
         self._network = network
@@ -122,6 +123,7 @@ class MemoryConnection:
     def _forget(self) -> None:
         self._acceptor.incoming.pop(self.source, None)
         self._network.connections.pop(self, None)
+        self.on_changed()
 
     def _deliver_replies(self, frames: list[bytes]) -> None:
         for frame in frames:
@@ -130,6 +132,7 @@ class MemoryConnection:
                 self._dial.on_disconnected(self)
             else:
                 self._dial.on_reply(frame)
+        self.on_changed()
 
     def dialler_left(self, kept: Callable[[int], int]) -> None:
         """The dial was closed, or its node killed. The acceptor gets no event."""
@@ -186,6 +189,7 @@ class MemoryConnection:
         delay_ms = self._network.faults.notice_ms()
         self.forward.release(delay_ms)
         self.backward.release(delay_ms)
+        self.on_changed()
         self._dial.on_acked()
 
     def _break_after(self, ms: float | None) -> asyncio.TimerHandle | None:
@@ -229,8 +233,9 @@ class MemoryDial:
         faults = self.network.faults
         self._connect_after(faults.latency_ms(self.node, owner) + faults.latency_ms(owner, self.node))
 
-    def established(self) -> None:
-        """Nothing to do."""
+    def established(self, source: bytes = b"") -> None:
+        if source:
+            self.on_reply = lambda frame: None if self.is_closed else self._transport.receive(source, [frame])
 
     def close(self) -> None:
         """Close the connection. Idempotent. No event follows; frames in flight still arrive."""

@@ -23,6 +23,7 @@ from contextvars import Context, copy_context
 from zmqcluster.errors import NameInUse
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable
 from zmqcluster.transport.interface import DialEvent, Endpoints, Handler
+from zmqcluster.transport.memory.answer import MemoryAnswer
 from zmqcluster.transport.memory.dial import MemoryConnection, MemoryDial, NetworkState, keep_all
 from zmqcluster.transport.memory.pipe import NetworkFaults, NoFaults
 from zmqcluster.transport.memory.subscription import Subscription
@@ -136,6 +137,7 @@ class MemoryTransport:
         self._dials: dict[MemoryDial, None] = {}
         self._heartbeat_timer: asyncio.TimerHandle | None = None
         self._heartbeat_count = 0
+        self._uplinks: dict[str, MemoryTransport] = {}
         self._turned_s = 0.0
         self.leases = LeaseTable()  # the OS process never exits at their deadline: it runs all simulated nodes
         self._acks: dict[str, Mapping[bytes, tuple[str, str]]] = {}  # those that ``leases`` gets, by lease
@@ -162,6 +164,9 @@ class MemoryTransport:
         dial = MemoryDial(self.network, self, endpoint, on_event, on_reply)
         self._dials[dial] = None
         return dial
+
+    def answer(self, source: bytes, on_event: Callable[[DialEvent], None], node: str = "") -> MemoryAnswer:
+        return MemoryAnswer(self.network, self, source, on_event)
 
     def forget(self, dial: MemoryDial) -> None:
         self._dials.pop(dial, None)
@@ -191,7 +196,14 @@ class MemoryTransport:
         if self not in subscribers:
             subscribers[self] = Subscription(self.network, endpoint, self)
 
+    def publish_to(self, endpoint: str, node: str = "") -> None:
+        if receiver := self.network.transport_at(endpoint.replace("gossip", "tcp", 1)):
+            self._uplinks[endpoint] = receiver
+            receiver.subscribe(self.gossip)
+
     def unsubscribe(self, endpoint: str) -> None:
+        if receiver := self._uplinks.pop(endpoint, None):
+            receiver.unsubscribe(self.gossip)
         self.network.subscriptions.get(endpoint, {}).pop(self, None)
 
     def select_gossip(self, prefixes: Set[bytes]) -> None:

@@ -66,8 +66,8 @@ class AuthenticatedDial:
     def frame_sender(self) -> FrameSender:
         return self._dial.frame_sender
 
-    def established(self) -> None:
-        self._dial.established()
+    def established(self, source: bytes = b"") -> None:
+        self._dial.established(source)
 
     def close(self) -> None:
         self._is_closed = True

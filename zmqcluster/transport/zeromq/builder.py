@@ -73,6 +73,7 @@ class ListeningSocket:
     socket: Socket
     server: ServerSocket
     listener: Listener
+    guard: ConnectionGuard
 
     def renew(self, credentials: Credentials) -> None:
         """Require ``credentials`` from new connections."""
@@ -204,7 +205,7 @@ class TransportBuilder:
             token_problem=(lambda: token_handler.last_problem) if token_handler else None,
         )
         self.resources.callback(guard.close)
-        return ListeningSocket(socket, server, listener)
+        return ListeningSocket(socket, server, listener, guard)
 
     def open_gossip(self, publisher: Socket, zap_socket: Socket | None) -> tuple[GossipSockets, HeartbeatAcks]:
         """Start the heartbeat thread, which owns ``publisher`` and ``zap_socket`` from now on."""
@@ -249,7 +250,7 @@ class TransportBuilder:
         keys = admitted_keys(keyring.keys) if zap_socket and keyring else b""
         if self._is_raw:
             return HeartbeatThread(publisher, frames, zap_socket, keys, wake)
-        wait = poll_function(filter(None, (frames, zap_socket)))
+        wait = poll_function(filter(None, (frames, publisher, zap_socket)))
         return PythonHeartbeatThread(publisher, frames, zap_socket, keys, wake, wait)
 
     def open_udp_socket(self, frame_endpoints: tuple[str, ...]) -> UdpSocket:

@@ -91,7 +91,7 @@ class _LostDial:
         self.endpoint = endpoint
         self.frame_sender: FrameSender = CallableFrameSender(lambda _: False)
 
-    def established(self) -> None:
+    def established(self, source: bytes = b"") -> None:
         pass
 
     def close(self) -> None:

@@ -10,7 +10,7 @@ process that listens there. No event and no reply follows after ``close``.
 
 The loop watches the DEALER's descriptor as long as the peer may refuse the session, that is until ``established``, and
 while the socket is blocked. At other times the descriptor signals every few sent frames, and the selector would spin if
-nobody consumed those events.
+nobody consumed those events. In a duplex session the peer's frames come on this socket, so it is always read.
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ import asyncio
 from collections.abc import Callable
 
 from zmqcluster.constants import WINDOW_BYTES_MAX
-from zmqcluster.native.frame_io import CallableFrameSender, SocketFrameSender
+from zmqcluster.native.frame_io import CallableFrameSender, FrameReceiver, SocketFrameSender
 from zmqcluster.transport.interface import DialEvent
 from zmqcluster.transport.zeromq.connection_fds import enlarge_send_buffer, set_linear_timeouts
 from zmqcluster.transport.zeromq.refusal_check import RefusalCheck
+from zmqcluster.transport.zeromq.router_socket import RouterSocket
 from zmqcluster.transport.zeromq.socket_protocols import FrameSocket, MonitorEvent, SocketMonitor
 
 __all__ = ["PyzmqFrameSender", "SocketDial"]
@@ -31,8 +32,9 @@ __all__ = ["PyzmqFrameSender", "SocketDial"]
 class PyzmqFrameSender(CallableFrameSender):
     """Does what ``SocketFrameSender`` does, with pyzmq's methods."""
 
-    def __init__(self, socket: FrameSocket, check_events: Callable[[], object]) -> None:
+    def __init__(self, socket: FrameSocket, check_events: Callable[[], object], source: bytes = b"") -> None:
         super().__init__(self._push)
+        self._source = source
         self.blocked = False
         self._expects_replies = True
         self._is_detached = False
@@ -42,7 +44,7 @@ class PyzmqFrameSender(CallableFrameSender):
     def _push(self, frame: bytes) -> bool:
         if self.blocked or self._is_detached:
             return False
-        self.blocked = not self._socket.send(frame)
+        self.blocked = not (self._socket.send_to(self._source, frame) if self._source else self._socket.send(frame))
         if self.blocked or self._expects_replies:
             self._check_events()
         return not self.blocked
@@ -80,7 +82,10 @@ class SocketDial:
         on_event: Callable[[DialEvent], None],
         on_reply: Callable[[bytes], None],
         on_closed: Callable[[SocketDial], None],
+        frame_receiver: FrameReceiver | None = None,
     ) -> None:
+        self._frame_receiver, self._is_raw = frame_receiver, is_raw
+        self._reader: RouterSocket | None = None
         self.endpoint = endpoint
         self.is_held = False
         self.frame_sender: SocketFrameSender | PyzmqFrameSender
@@ -116,8 +121,16 @@ class SocketDial:
             self.frame_sender.attach(self._socket.handle)
             self._on_event(DialEvent.WRITABLE)
 
-    def established(self) -> None:
+    @property
+    def is_receiving(self) -> bool:
+        return self._reader is not None and self._reader.is_draining
+
+    def established(self, source: bytes = b"") -> None:
         self._is_established = True
+        if source and self._frame_receiver is not None and not self._is_closed:
+            parts = self._loop, self._socket, self._frame_receiver
+            self._reader = RouterSocket(*parts, is_raw=self._is_raw, source=source, on_drained=self._on_drained)
+            return
         self.frame_sender.expect_no_replies()
         if not self._is_closed:
             self._watch()
@@ -131,10 +144,31 @@ class SocketDial:
         self._loop.remove_reader(self._monitor.fd)
         self._loop.remove_reader(self._socket.fd)
         self._monitor.close()
-        self._socket.close()
-        self._on_closed(self)
+        if self._reader is not None:
+            self._reader.close()
+        if not self.is_receiving:
+            self._on_drained()
+
+    def _on_drained(self) -> None:
+        if self._is_closed:
+            self._socket.close()
+            self._on_closed(self)
+        elif self.frame_sender.blocked:
+            self._check_room()
+
+    def _check_room(self) -> None:
+        """One look for both, because each look may consume the event of the other."""
+        has_frame, has_room = self._socket.events() if self._reader else (False, self._socket.has_room())
+        if has_frame and self._reader is not None:
+            self._reader.drain_soon()
+        if has_room:
+            self.frame_sender.unblock()
+            self._watch()
+            self._on_event(DialEvent.WRITABLE)
 
     def _watch(self) -> None:
+        if self._reader is not None:
+            return
         if not self._is_established or self.frame_sender.blocked:
             self._loop.add_reader(self._socket.fd, self._on_ready)
         else:
@@ -147,12 +181,12 @@ class SocketDial:
 
     def _on_ready(self) -> None:
         """The DEALER has a frame, or room, or its connection came up or broke."""
-        while not self._is_closed and (frame := self._socket.receive()) is not None:
+        while not self._is_closed and self._reader is None and (frame := self._socket.receive()) is not None:
             self._on_reply(frame)
-        if not self._is_closed and self.frame_sender.blocked and self._socket.has_room():
-            self.frame_sender.unblock()
-            self._watch()
-            self._on_event(DialEvent.WRITABLE)
+        if self._reader is not None:
+            self._reader.drain()
+        elif not self._is_closed and self.frame_sender.blocked:
+            self._check_room()
 
     def _on_monitor(self) -> None:
         while not self._is_closed and (received := self._monitor.next()) is not None:

@@ -33,6 +33,7 @@ class HeartbeatPublisher(Protocol):
     def start_heartbeats(self, prefix: bytes, interval_ms: int) -> None: ...
     def turned(self) -> None: ...
     def read_acks(self, socket: Any) -> None: ...
+    def publish_on(self, socket: Any) -> None: ...
     def stop(self) -> None: ...
 
 
@@ -59,29 +60,38 @@ class GossipSockets:
         is_raw: bool = False,
     ) -> None:
         self.turned = heartbeats.turned
-        self.start_heartbeats = heartbeats.start_heartbeats
         self._loop = loop
         self._queue = queue
         self._subscriber = subscriber
-        self._receive = partial(receive_raw, subscriber.handle) if is_raw else subscriber.receive
+        self._read, self._read_queue = (
+            partial(self._read_from, partial(receive_raw, each.handle) if is_raw else each.receive)
+            for each in (subscriber, queue)
+        )
         self._subscriptions = subscriptions
-        self._heartbeats = heartbeats
+        self.heartbeats = heartbeats
         self._on_gossip = on_gossip
         self._filter_prefix = filter_prefix
         self._prefixes: Set[bytes] = frozenset((b"",))
         self._is_closed = False
         heartbeats.start()
         loop.add_reader(subscriber.fd, self._read)
+        loop.add_reader(queue.fd, self._read_queue)
+        loop.call_soon(self._read_queue)
 
     @property
     def endpoints(self) -> list[str]:
         """The endpoints of all subscriptions."""
         return self._subscriptions.endpoints
 
+    def start_heartbeats(self, prefix: bytes, interval_ms: int) -> None:
+        self.heartbeats.start_heartbeats(prefix, interval_ms)
+        self._loop.call_soon(self._read_queue)
+
     def publish(self, frame: bytes) -> None:
         if len(frame) > GOSSIP_BYTES_MAX:
             raise FrameTooLarge(len(frame), GOSSIP_BYTES_MAX)
         self._queue.send(frame)  # lost if the queue to the heartbeat thread is full
+        self._loop.call_soon(self._read_queue)  # sending may have consumed the event of its descriptor
 
     def subscribe(self, endpoint: str, node: str) -> None:
         self._subscriptions.connect(endpoint, node)
@@ -101,20 +111,21 @@ class GossipSockets:
 
     def admit(self, keys: bytes) -> None:
         """Accept new connections only from peers that show one of these keys."""
-        self._heartbeats.admit(keys)
+        self.heartbeats.admit(keys)
 
     def close(self) -> None:
         """Stop the thread and stop reading. The caller that opened the sockets closes them."""
         self._is_closed = True
-        self._heartbeats.stop()
+        self.heartbeats.stop()
         self._subscriptions.close()
         self._loop.remove_reader(self._subscriber.fd)
+        self._loop.remove_reader(self._queue.fd)
 
-    def _read(self) -> None:
+    def _read_from(self, receive: Callable[[], bytes | None]) -> None:
         is_empty, read_bytes = False, 0
         try:
             for _ in range(READ_FRAMES_MAX):
-                frame = None if self._is_closed else self._receive()
+                frame = None if self._is_closed else receive()
                 if frame is None:
                     is_empty = True
                     return
@@ -124,4 +135,4 @@ class GossipSockets:
                     return
         finally:
             if not is_empty:
-                self._loop.call_soon(self._read)
+                self._loop.call_soon(self._read_from, receive)

@@ -31,6 +31,7 @@ LEASE_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # keeps run
 GRACE_MS = 100  # time for the loop to turn after a freeze of the whole process
 BLOCKED_STATUS = 75  # EX_TEMPFAIL: the process may be started again
 BLOCKED_TEXT = b"zmqcluster: the event loop is blocked, and the lease of its strong names is over: exit 75\n"
+POLLOUT = 2
 IDLE_MS = 1_000  # one wait while there are no heartbeats; an empty frame ends it
 
 
@@ -61,6 +62,7 @@ class PythonHeartbeatThread:
         self._thread: threading.Thread | None = None
         self.leases = LeaseTable()
         self._acks: zmq.Socket[bytes] | None = None
+        self._uplink: zmq.Socket[bytes] | None = None
         self._near_ms = 0
 
     @property
@@ -92,6 +94,10 @@ class PythonHeartbeatThread:
         with self.leases:
             self._acks = socket
 
+    def publish_on(self, socket: zmq.Socket[bytes] | None) -> None:
+        with self.leases:
+            self._uplink = socket
+
     def stop(self) -> None:
         if self._thread is not None:
             self._is_stopping = True
@@ -103,6 +109,7 @@ class PythonHeartbeatThread:
         while not self._is_stopping:
             self._wait(self._wait_ms())
             self._forward()
+            self._forward_to_loop()
             if self._zap is not None and self._zap.poll(0):
                 request = self._zap.recv_multipart()
                 self._zap.send_multipart(zap_reply(request, key_refusal(request, self._keys)))
@@ -143,7 +150,20 @@ class PythonHeartbeatThread:
                 return
             frame = self._frames.recv()
             if frame:
-                self._gossip.send(frame)
+                self._publish(frame)
+
+    def _forward_to_loop(self) -> None:
+        for _ in range(FORWARD_MAX):
+            if not self._gossip.poll(0):
+                return
+            if (frame := self._gossip.recv())[:1] > b"\x01" and self._frames.poll(0, POLLOUT):
+                self._frames.send(frame)
+
+    def _publish(self, frame: bytes) -> None:
+        self._gossip.send(frame)
+        with self.leases:
+            if self._uplink is not None:
+                self._uplink.send(frame)
 
     def _publish_heartbeat(self) -> None:
         now_ns = time.monotonic_ns()
@@ -154,7 +174,7 @@ class PythonHeartbeatThread:
         self._number += 1
         lag_ms = min(max(0, now_ns - self._turned_ns) // 1_000_000, LAG_MS_MAX)
         self.leases.note_heartbeat(self._number, lease_clock_ms(), lag_ms)
-        self._gossip.send(prefix + TRAILER.pack(self._number, lag_ms))
+        self._publish(prefix + TRAILER.pack(self._number, lag_ms))
 
 
 def lease_clock_ms() -> int:

@@ -6,6 +6,7 @@ ROUTER --up to 1,024 frames a turn, fewer if they take long--> frame_receiver (o
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from zmqcluster.native.frame_io import FrameReceiver, drain_raw
 from zmqcluster.transport.zeromq.socket_protocols import FrameSocket
@@ -16,26 +17,38 @@ DRAIN_FRAMES_MAX = 1024  # in one turn, unless the receiver ends the batch soone
 
 
 class RouterSocket:
-    """Gives received frames to ``frame_receiver`` in batches."""
+    """Gives received frames to ``frame_receiver`` in batches. With ``source`` it reads the DEALER of a duplex dial."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, socket: FrameSocket, frame_receiver: FrameReceiver, *, is_raw: bool
+        self,
+        loop: asyncio.AbstractEventLoop,
+        socket: FrameSocket,
+        frame_receiver: FrameReceiver,
+        *,
+        is_raw: bool,
+        source: bytes = b"",
+        on_drained: Callable[[], None] | None = None,
     ) -> None:
+        self._source, self._on_drained = source, on_drained
         self.is_draining = False
         self._loop = loop
-        self._socket = socket
+        self.socket = socket
         self._frame_receiver = frame_receiver
         self._is_raw = is_raw
         self._is_drain_scheduled = False
         self._is_closed = False
-        loop.add_reader(socket.fd, self._drain)
-        self._drain_soon()
+        loop.add_reader(socket.fd, self.drain)
+        self.drain_soon()
 
     def reply(self, source: bytes, frame: bytes) -> bool:
-        self._drain_soon()  # sending may have consumed the event that the descriptor was about to signal
-        return self._socket.send_to(source, frame)
+        self.drain_soon()  # sending may have consumed the event that the descriptor was about to signal
+        return self.socket.send_to(source, frame)
 
-    def _drain_soon(self) -> None:
+    def is_gone(self, source: bytes) -> bool:
+        self.drain_soon()
+        return self.socket.is_gone(source)
+
+    def drain_soon(self) -> None:
         """Drain in the next turn, once: if each reply of a turn scheduled a drain, the turns would grow without end."""
         if not self._is_drain_scheduled:
             self._is_drain_scheduled = True
@@ -43,35 +56,40 @@ class RouterSocket:
 
     def _scheduled_drain(self) -> None:
         self._is_drain_scheduled = False
-        self._drain()
+        self.drain()
 
     def close(self) -> None:
         """Stop reading. The caller that opened the socket closes it."""
         self._is_closed = True
-        self._loop.remove_reader(self._socket.fd)
+        self._loop.remove_reader(self.socket.fd)
 
-    def _drain(self) -> None:
+    def drain(self) -> None:
         if self._is_closed or self.is_draining:
             return
         is_empty = False
         self.is_draining = True
         try:
             if self._is_raw:
-                is_empty = drain_raw(self._socket.handle, self._frame_receiver, DRAIN_FRAMES_MAX)
+                is_empty = drain_raw(self.socket.handle, self._frame_receiver, DRAIN_FRAMES_MAX, self._source)
             else:
-                is_empty = drain_pyzmq(self._socket, self._frame_receiver, DRAIN_FRAMES_MAX)
+                is_empty = drain_pyzmq(self.socket, self._frame_receiver, DRAIN_FRAMES_MAX, self._source)
         finally:  # also if the frame_receiver raised: the descriptor does not signal the remaining frames again
             self.is_draining = False
             if not is_empty:
-                self._drain_soon()
+                self.drain_soon()
+            if self._on_drained is not None:
+                self._on_drained()
 
 
-def drain_pyzmq(socket: FrameSocket, frame_receiver: FrameReceiver, frames_max: int) -> bool:
+def drain_pyzmq(socket: FrameSocket, frame_receiver: FrameReceiver, frames_max: int, source: bytes = b"") -> bool:
     """Do what ``drain_raw`` does, with pyzmq's methods."""
     is_open = False
     try:
         for _ in range(frames_max):
-            received = socket.receive_from()
+            if source:
+                received = None if (frame := socket.receive()) is None else (source, frame)
+            else:
+                received = socket.receive_from()
             if received is None:
                 return True
             if not is_open:

@@ -42,6 +42,14 @@ class FrameSocket(Protocol):
         """Return whether the frame was taken; False: the connection is gone or full."""
         ...
 
+    def is_gone(self, source: bytes) -> bool:
+        """Return whether a connection of a ROUTER has ended. If not, it may get an empty frame."""
+        ...
+
+    def events(self) -> tuple[bool, bool]:
+        """Return whether it has a frame, and whether it has room."""
+        ...
+
     def has_room(self) -> bool:
         """Return whether a frame would be taken. This also lets libzmq process all pending events of the socket."""
         ...

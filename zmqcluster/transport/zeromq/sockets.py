@@ -23,7 +23,6 @@ import zmq
 from zmq.utils import z85
 
 from zmqcluster.constants import (
-    CONTROL_BYTES_MAX,
     LONG_ENVELOPE_BYTES,
     PAYLOADS_BYTES_FLUSH,
     SETUP_MS_MAX,
@@ -51,6 +50,7 @@ __all__ = [
     "PUB",
     "ROUTER",
     "SUB",
+    "XSUB",
     "ServerSocket",
     "Socket",
     "Sockets",
@@ -65,12 +65,13 @@ __all__ = [
 ]
 
 Socket = zmq.Socket[bytes]
-DEALER, PUB, ROUTER, SUB = zmq.DEALER, zmq.PUB, zmq.ROUTER, zmq.SUB
+DEALER, PUB, ROUTER, SUB, XSUB = zmq.DEALER, zmq.XPUB, zmq.ROUTER, zmq.SUB, zmq.XSUB  # see gossip_uplink.py
 
 _log = logging.getLogger("zmqcluster.transport")
 
 # In the queue of a DEALER. With fewer, the loop is woken too often to fill it. The limit on bytes is the window.
 CONNECTION_FRAMES_MAX = 32
+ANSWER_FRAMES_MAX = 1_024  # of the ROUTER, for each connection: more, because only a timer notices room there
 GOSSIP_FRAMES_MAX = 1_000  # in the queue to the heartbeat thread, or to one subscriber; further frames are lost
 ZERO_COPY_RECV = 10  # a context option that pyzmq does not name. If it is on, a queued frame of 50 bytes holds 8 KiB
 SOCKETS_MAX = 16_384  # per context; a dial has three, so libzmq's default of 1,023 allows 340 peers
@@ -92,16 +93,17 @@ ACCEPTING: dict[int, int] = ALL | {
 }
 OPTIONS: dict[int, dict[int, int]] = {
     zmq.DEALER: CONNECTING
-    | {zmq.IMMEDIATE: 1, zmq.SNDHWM: CONNECTION_FRAMES_MAX, zmq.MAXMSGSIZE: CONTROL_BYTES_MAX + HANDSHAKE_BYTES_MAX},
+    | {zmq.IMMEDIATE: 1, zmq.SNDHWM: CONNECTION_FRAMES_MAX, zmq.MAXMSGSIZE: FRAME_BYTES_MAX},
     # The SUB sends only its subscriptions: one for each topic and peer. None may be lost.
     zmq.SUB: CONNECTING | {zmq.SNDHWM: 0, zmq.MAXMSGSIZE: GOSSIP_BYTES_MAX + HANDSHAKE_BYTES_MAX},
     zmq.ROUTER: ACCEPTING
     | {
         zmq.ROUTER_MANDATORY: 1,  # else a reply to a closed connection is lost without an error
-        zmq.SNDHWM: CONNECTION_FRAMES_MAX,
+        zmq.SNDHWM: ANSWER_FRAMES_MAX,
         zmq.MAXMSGSIZE: FRAME_BYTES_MAX,
     },
-    zmq.PUB: ACCEPTING | {zmq.SNDHWM: GOSSIP_FRAMES_MAX, zmq.MAXMSGSIZE: HANDSHAKE_BYTES_MAX},
+    zmq.XPUB: ACCEPTING | {zmq.SNDHWM: GOSSIP_FRAMES_MAX, zmq.MAXMSGSIZE: GOSSIP_BYTES_MAX + HANDSHAKE_BYTES_MAX},
+    zmq.XSUB: CONNECTING | {zmq.SNDHWM: GOSSIP_FRAMES_MAX, zmq.MAXMSGSIZE: HANDSHAKE_BYTES_MAX},
     zmq.PAIR: {zmq.LINGER: 0, zmq.SNDHWM: GOSSIP_FRAMES_MAX, zmq.RCVHWM: GOSSIP_FRAMES_MAX},
     zmq.REP: {zmq.LINGER: 0},
 }
@@ -175,6 +177,20 @@ class ZmqFrameSocket:
                 return False
             raise
         return True
+
+    def is_gone(self, source: bytes) -> bool:
+        self.has_room()  # lets libzmq process the ends of connections
+        try:
+            self.socket.send_multipart([source, b""], zmq.NOBLOCK)
+        except zmq.ZMQError as error:
+            if error.errno not in (errno.EAGAIN, errno.EHOSTUNREACH):
+                raise
+            return error.errno == errno.EHOSTUNREACH
+        return False
+
+    def events(self) -> tuple[bool, bool]:
+        events = int(self.socket.get(EVENTS))
+        return bool(events & POLLIN), bool(events & POLLOUT)
 
     def has_room(self) -> bool:
         return bool(int(self.socket.get(EVENTS)) & POLLOUT)
@@ -287,7 +303,7 @@ class Sockets:
             raise OSError(error.errno, error.strerror) from error
         for option, value in OPTIONS[kind].items():
             socket.set(option, value)
-        if kind in (DEALER, SUB):
+        if kind in (DEALER, SUB, XSUB):
             socket.set(zmq.CONNECT_TIMEOUT, self._dial_ms_max)
         return socket
 

@@ -1,7 +1,7 @@
 """The transport on ZeroMQ sockets, with one context per node.
 
     frames       dial: a DEALER ────────────────────> the peer's ROUTER      data and control frames
-                 dial: a DEALER <──────reply───────── the peer's ROUTER      only to refuse a session
+                 dial: a DEALER <──────reply───────── the peer's ROUTER      to refuse a session; all, if it is duplex
     gossip       loop ──PAIR──> heartbeat thread ──PUB──> the peers' SUB
     UDP probes   see ``udp_socket``
 
@@ -54,8 +54,10 @@ from zmqcluster.transport.security.keyring import Keyring
 from zmqcluster.transport.security.mutual_auth import Identity
 from zmqcluster.transport.security.plain_login import make_login
 from zmqcluster.transport.security.policy import SecurityPolicy
+from zmqcluster.transport.zeromq.answer import RouterAnswer
 from zmqcluster.transport.zeromq.builder import TransportBuilder, TransportParts
 from zmqcluster.transport.zeromq.dial import SocketDial
+from zmqcluster.transport.zeromq.gossip_uplink import GossipUplink
 from zmqcluster.transport.zeromq.socket_protocols import MonitorEvent
 from zmqcluster.transport.zeromq.sockets import (
     DEALER,
@@ -70,6 +72,7 @@ from zmqcluster.transport.zeromq.sockets import (
 __all__ = ["ZmqTransport"]
 
 DIAL_MS_MAX = 500  # for nodes of one host or data centre
+GONE_CHECK_S = 0.02  # from the end of a connection until the ROUTER has dropped it
 DIAL_EVENTS = (ACCEPT_EVENTS & ~MonitorEvent.ACCEPTED) | MonitorEvent.CONNECTED | MonitorEvent.CONNECT_RETRIED
 
 
@@ -121,6 +124,9 @@ class ZmqTransport:
         self._dial_ms_max = dial_ms_max
         self._direct_ipc = direct_ipc
         self._dials: dict[SocketDial | DirectDial, None] = {}
+        self._answers: dict[RouterAnswer, None] = {}
+        self._answers_check: asyncio.TimerHandle | None = None
+        self._uplink: GossipUplink | None = None
         self._server_credentials: Credentials | None = None  # those that both listening sockets require
         self._parts: TransportParts | None = None
         self._count_fds_s = 0.0  # when to count the free descriptors again
@@ -145,6 +151,7 @@ class ZmqTransport:
         if not has_cookie and not is_loopback(bound):
             advice = "give one with cookie= or ZMQCLUSTER_COOKIE, or use 127.0.0.1"
             raise ConfigError(f"{self.name} would listen at {bound} without a cookie: {advice}")
+        self._handler = handler
         raise_fd_limit()
         with contextlib.ExitStack() as resources:
             names = NameLocks(self.name, self._run_dirs.open, self._own_files)
@@ -175,6 +182,9 @@ class ZmqTransport:
         acceptor = builder.open_acceptor() if self._direct_ipc else None
         frames = builder.open_frame_socket(token_handler, acceptor)
         gossip = builder.open_gossip_socket(token_handler)
+        frames.guard.on_disconnected = self._check_answers_soon
+        if self._unacked_ms_max is not None:
+            limit_unacked(frames.socket, self._unacked_ms_max)
         frame_endpoints = frames.listener.open(ports)
         gossip_endpoints = gossip.listener.open(gossip_ports(self.name, frames.listener.port))
         endpoints = Endpoints(frame_endpoints, gossip_endpoints, builder.address.bound in ALL_ADDRESSES)
@@ -205,6 +215,8 @@ class ZmqTransport:
         parts.resources.pop_all()
         for dial in self._dials:
             dial.frame_sender.detach()
+        for answer in self._answers:
+            answer.frame_sender.detach()
         peers = (*(dial.endpoint for dial in self._dials), *parts.gossip.endpoints)
         InheritedSockets(self._run_dirs.seen, (*own.frames, *own.gossip), peers).close()
         restore_fd_limit()
@@ -226,8 +238,12 @@ class ZmqTransport:
         parts, self._parts = self._parts, None
         if parts is None:
             return
-        while parts.is_receiving:  # close() was called from a receive callback; wait until it returns
-            await asyncio.sleep(0)
+        while parts.is_receiving or any(isinstance(each, SocketDial) and each.is_receiving for each in self._dials):
+            await asyncio.sleep(0)  # close() was called from a receive callback; wait until it returns
+        if self._answers_check is not None:
+            self._answers_check.cancel()
+        for answer in list(self._answers):
+            answer.close()
         for dial in list(self._dials):
             dial.close()
         parts.resources.close()
@@ -286,6 +302,7 @@ class ZmqTransport:
             on_event=on_event,
             on_reply=on_reply,
             on_closed=self._dials.pop,
+            frame_receiver=self._handler.frame_receiver,
         )
         self._dials[dial] = None
         return dial
@@ -308,6 +325,21 @@ class ZmqTransport:
         self._dials[dial] = None
         return dial
 
+    def answer(self, source: bytes, on_event: Callable[[DialEvent], None], node: str = "") -> Dial:
+        router = self._opened().router
+        answer = RouterAnswer(router, source, is_raw=self.is_raw, on_event=on_event, on_closed=self._answers.pop)
+        self._answers[answer] = None
+        return answer
+
+    def _check_answers_soon(self) -> None:
+        if self._answers and self._answers_check is None and self._parts is not None:
+            self._answers_check = self._parts.loop.call_later(GONE_CHECK_S, self._check_answers)
+
+    def _check_answers(self) -> None:
+        self._answers_check = None
+        for answer in list(self._answers):
+            answer.check()
+
     def reply(self, source: bytes, frame: bytes) -> bool:
         if self._parts is None:
             return False
@@ -328,9 +360,19 @@ class ZmqTransport:
         self._check(endpoint)
         self._opened().gossip.subscribe(endpoint, node)
 
+    def publish_to(self, endpoint: str, node: str = "") -> None:
+        self._check(endpoint)
+        if self._uplink is None:
+            parts = self._opened()
+            self._uplink = GossipUplink(parts.sockets, parts.gossip.heartbeats, self._security.client_credentials)
+            parts.resources.callback(self._uplink.close)
+        self._uplink.connections.connect(endpoint, node)
+
     def unsubscribe(self, endpoint: str) -> None:
         if self._parts is not None:
             self._parts.gossip.unsubscribe(endpoint)
+            if self._uplink is not None:
+                self._uplink.connections.disconnect(endpoint)
 
     def select_gossip(self, prefixes: Set[bytes]) -> None:
         if self._parts is not None:

@@ -1,0 +1,1 @@
+"""The packets of tunnels, and their retransmission."""

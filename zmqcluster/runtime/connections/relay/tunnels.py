@@ -1,0 +1,156 @@
+"""What a peer that only dials knows from the nodes: whom else to dial, and which of them can carry a tunnel to whom."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from itertools import count
+
+from zmqcluster.core import hash64
+from zmqcluster.errors import ConnectionFailed
+from zmqcluster.protocol.session.handshake import DIALS, MESH, RELAYED, Neighbour, NodeDescription, local_endpoints
+from zmqcluster.runtime.connections.relay.protocol import packets
+from zmqcluster.runtime.connections.relay.protocol.packets import Packet
+from zmqcluster.runtime.connections.relay.tunnel import Tunnel
+from zmqcluster.transport.interface import DialEvent
+
+__all__ = ["NO_ROUTE", "TUNNEL_SOURCE", "Tunnels"]
+
+TUNNEL_SOURCE = b"\x03"  # then the number of the tunnel, and the name of its sender
+NO_ROUTE = "it accepts no connections, and no node has a session with both"
+
+
+@dataclass(slots=True)
+class Known:
+    """A peer of the nodes in ``routes``, with the tunnel to it, and the receiving end of its own."""
+
+    neighbour: Neighbour
+    capabilities: list[str]
+    routes: list[str] = field(default_factory=list)
+    tunnel: Tunnel | None = None
+    received_tunnel: int = 0
+    received_count: int = 0
+
+
+class Tunnels:
+    """``send`` sends a packet to a node. ``on_frame`` takes a source and a frame, within a batch of frames."""
+
+    def __init__(
+        self,
+        own: NodeDescription,
+        send: Callable[[str, Packet], None],
+        on_frame: Callable[[bytes, bytes], object],
+        on_gossip: Callable[[bytes], None],
+    ) -> None:
+        self._own, self._send, self._on_frame, self._on_gossip = own, send, on_frame, on_gossip
+        self._loop = asyncio.get_running_loop()
+        self._known: dict[str, Known] = {}
+        self._numbers = count(1)
+        self._unacked: dict[str, str] = {}  # the peers that get an ack in the next turn, and through which node
+
+    def neighbour(self, peer: str) -> Neighbour | None:
+        return known.neighbour if (known := self._known.get(peer)) else None
+
+    def mesh(self, *peers: str) -> list[Neighbour]:
+        """Return those with which this one should have a session, by default of all."""
+        found = [self._known[each] for each in peers or self._known if each in self._known]
+        return [each.neighbour for each in found if MESH in each.capabilities and MESH in self._own.capabilities]
+
+    # --- as a transport
+
+    def dial(self, peer: str, on_event: Callable[[DialEvent], None], on_reply: Callable[[bytes], None]) -> Tunnel:
+        if (known := self._known.get(peer)) is None:
+            raise ConnectionFailed(peer, NO_ROUTE)
+        known.tunnel = Tunnel(peer, next(self._numbers), self._route(known), self._send, on_event, on_reply)
+        self._loop.call_soon(known.tunnel.report, DialEvent.CONNECTED)
+        return known.tunnel
+
+    def reply(self, source: bytes, frame: bytes) -> None:
+        if known := self._known.get(peer := source[9:].decode()):
+            self._send(self._route(known), Packet(packets.REPLY, peer, int.from_bytes(source[1:9]), 0, frame))
+
+    def identity(self, source: bytes) -> tuple[str, int]:
+        known = self._known[source[9:].decode()]
+        return known.neighbour.name, known.neighbour.incarnation
+
+    def publish(self, frame: bytes) -> None:
+        for peer, known in self._known.items():
+            if known.tunnel is not None and not known.tunnel.is_closed and MESH in known.capabilities:
+                self._send(known.tunnel.via, Packet(packets.GOSSIP, peer, 0, 0, frame))
+
+    # --- events
+
+    def on_packet(self, via: str, packet: Packet) -> None:
+        if packet.kind == packets.UP:
+            self._add_route(via, packet)
+        elif (known := self._known.get(packet.peer)) is None or via not in known.routes:
+            return
+        elif packet.kind == packets.DOWN:
+            self._remove_route(via, known)
+        elif packet.kind in (packets.DATA, packets.PROBE):
+            self._receive(via, known, packet)
+        elif packet.kind == packets.GOSSIP:
+            self._on_gossip(packet.body)
+        elif known.tunnel is not None and known.tunnel.number == packet.tunnel and not known.tunnel.is_closed:
+            known.tunnel.on_packet(via, packet)
+
+    def on_down(self, node: str) -> None:
+        for known in [each for each in self._known.values() if node in each.routes]:
+            self._remove_route(node, known)
+
+    def check(self) -> None:
+        for known in self._known.values():
+            if known.tunnel is not None:
+                known.tunnel.check(known.routes)
+
+    def _receive(self, via: str, known: Known, packet: Packet) -> None:
+        if not known.received_tunnel <= packet.tunnel < 2**64:
+            return
+        if packet.tunnel > known.received_tunnel:
+            known.received_tunnel, known.received_count = packet.tunnel, 0
+        if packet.kind == packets.PROBE and packet.number > known.received_count:
+            self._send(via, Packet(packets.MISSING, packet.peer, packet.tunnel, known.received_count))
+        elif packet.number <= known.received_count:
+            if not self._unacked:
+                self._loop.call_soon(self._acknowledge)
+            self._unacked[packet.peer] = via
+            if packet.kind == packets.DATA and packet.number == known.received_count:
+                known.received_count += 1
+                self._on_frame(TUNNEL_SOURCE + packet.tunnel.to_bytes(8) + packet.peer.encode(), packet.body)
+
+    def _acknowledge(self) -> None:
+        unacked, self._unacked = self._unacked, {}
+        for peer, via in unacked.items():
+            if known := self._known.get(peer):
+                self._send(via, Packet(packets.ACK, peer, known.received_tunnel, known.received_count))
+
+    # --- routes
+
+    def _route(self, known: Known) -> str:
+        """All tunnels of this peer take the same node if they can, and those of others take other nodes."""
+        return max(known.routes, key=lambda each: hash64(f"{self._own.name} {each}".encode()))
+
+    def _add_route(self, via: str, packet: Packet) -> None:
+        known, (capabilities, endpoints) = self._known.get(packet.peer), packet.body[:2]
+        if known is not None and packet.number < known.neighbour.incarnation:
+            return
+        if known is None or packet.number > known.neighbour.incarnation:
+            if known is not None:
+                self._forget(known)
+            reachable = (*local_endpoints(endpoints), RELAYED) if DIALS in capabilities else tuple(endpoints)
+            known = self._known[packet.peer] = Known(Neighbour(packet.peer, packet.number, reachable), capabilities)
+        if via not in known.routes:
+            known.routes.append(via)
+
+    def _remove_route(self, via: str, known: Known) -> None:
+        known.routes.remove(via)
+        if not known.routes:
+            self._forget(known)
+        elif known.tunnel is not None and known.tunnel.via == via:
+            known.tunnel.switch_to(self._route(known))
+
+    def _forget(self, known: Known) -> None:
+        del self._known[known.neighbour.name]
+        if known.tunnel is not None:
+            known.tunnel.report(DialEvent.DISCONNECTED)
