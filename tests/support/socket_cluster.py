@@ -16,6 +16,7 @@ from tests.support.node_process import free_port
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.process import receive, send
 
 __all__ = ["SocketCluster", "Traffic", "cluster"]
@@ -33,7 +34,7 @@ class SocketCluster:
     def __repr__(self) -> str:
         return f"<{self.events}>"
 
-    async def start(self, letter: str, *, over_ipc: bool = False, **options: Any) -> Node:
+    async def start(self, letter: str, *, over_ipc: bool = False, is_client: bool = False, **options: Any) -> Node:
         """Start ``letter@127.0.0.1``; a node that was started before is restarted under the same name.
 
         Args:
@@ -41,6 +42,8 @@ class SocketCluster:
             options: of ``Node``.
         """
         node = self._make(letter, over_ipc, options)
+        if is_client:
+            node.capabilities = of_client(node.capabilities)
         await node.start()
         self.nodes[letter] = node
         return node

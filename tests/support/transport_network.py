@@ -163,17 +163,17 @@ class RecordingNode:
 class RecordingDial:
     """A dial that records its events and replies."""
 
-    def __init__(self, node: RecordingNode, endpoint: str) -> None:
+    def __init__(self, node: RecordingNode, endpoint: str, *, is_duplex: bool = False) -> None:
         self.events: list[DialEvent] = []
         self.replies: list[bytes] = []
         self._node = node
-        self._dial: Dial = node.transport.dial(endpoint, self._on_event, self._on_reply)
+        self._dial: Dial = node.transport.dial(endpoint, self._on_event, self._on_reply, "", is_duplex)
 
     def push(self, frame: bytes) -> bool:
         return self._dial.frame_sender.push_bytes(frame)
 
-    def established(self) -> None:
-        self._dial.established()
+    def established(self, source: bytes = b"") -> None:
+        self._dial.established(source)
 
     def close(self) -> None:
         self._dial.close()

@@ -163,6 +163,7 @@ cdef class HeartbeatThread:
         if self.is_running:
             raise AlreadyRunning("the heartbeat thread")
         self.turned()
+        store_int(&self.state.is_stopping, 0)
         create(&self.thread, self.state)
         self.is_running = True
         self.pid = getpid()
@@ -216,6 +217,11 @@ cdef class HeartbeatThread:
 
     def stop(self):
         """End the thread. The caller may then use the sockets again. Idempotent."""
+        self.pause()
+        self.sockets = self.wake = None
+
+    def pause(self):
+        """As ``stop``, but ``start`` may follow. Heartbeats then continue with the next number."""
         cdef pthread_t thread = self.thread
         if not self.is_running:
             return
@@ -226,7 +232,6 @@ cdef class HeartbeatThread:
                 pthread_join(thread, NULL)
         self.is_running = False
         running.discard(self)
-        self.sockets = self.wake = None
 
 
 cdef void* handle_of(socket) except NULL:

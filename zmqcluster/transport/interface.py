@@ -107,12 +107,18 @@ class Transport(Protocol):
         ...
 
     def dial(
-        self, endpoint: str, on_event: Callable[[DialEvent], None], on_reply: Callable[[bytes], None], node: str = ""
+        self,
+        endpoint: str,
+        on_event: Callable[[DialEvent], None],
+        on_reply: Callable[[bytes], None],
+        node: str = "",
+        is_duplex: bool = False,
     ) -> Dial:
         """Connect to one of a peer's ``Endpoints.frames``; ``on_reply`` takes what the peer's ``reply`` sends back.
 
         Args:
             node: the expected peer; ``Keyring.set_cookie`` may have given it a cookie of its own.
+            is_duplex: whether the peer may ``answer`` on this connection. Such a dial need not retry after REFUSED.
         """
         ...
 

@@ -185,9 +185,12 @@ def test_socket_sender_is_not_full_if_frames_were_received_meanwhile(router: Soc
     assert len(recorder.frames) == 100
 
 
-def test_socket_sender_checks_events_after_each_push_until_it_expects_no_replies(dealer: Socket) -> None:
+def test_socket_sender_reports_an_unread_reply_until_it_expects_none(router: Socket, dealer: Socket) -> None:
     sender = CheckedSender(dealer)
     assert sender.frame_sender.push_bytes(b"hello")
+    assert sender.checks == 0
+    router.send_multipart(router.recv_multipart())
+    assert sender.frame_sender.push_bytes(b"again")
     assert sender.checks == 1
     sender.frame_sender.expect_no_replies()
     sender.fill()

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import secrets
 from collections import Counter, deque
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
@@ -42,11 +43,14 @@ from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.outbox import Outbox
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
 from zmqcluster.transport.interface import Dial, DialEvent, Transport
+from zmqcluster.transport.security.authenticated_dial import AuthenticatedDial
 from zmqcluster.wire.control_messages import decode_control, encode_control
 
 __all__ = ["DIAL_SOURCE", "SessionDriver", "SessionObserver"]
 
-DIAL_SOURCE = b"\x02"  # begins the source of the frames that come back on a dial of this node
+# Begins the source of the frames that come back on a dial of this node. It is secret because such frames count as
+# authenticated, and whoever connects to the ROUTER may choose its own source.
+DIAL_SOURCE = b"\x02" + secrets.token_bytes(16)
 PROBLEMS_MAX = 1_000  # nodes whose last problem is kept
 WRONG_COOKIE: Final = "cookie"  # a reason of a refusal, besides those of the handshake
 UNREACHABLE_MS = 10_000  # warn about a peer that is unreachable for this long; before that it may be starting
@@ -171,12 +175,25 @@ class SessionDriver:
         message = self.parse(frame, peer) if frame else None
         if message is None or number != peer.dial_number:
             return
-        if isinstance(message, Welcome) and peer.dial and self.tunnels and message.node.name == peer.name:
-            source = DIAL_SOURCE + f"{number} {peer.name}".encode()
-            self._peers.bind(peer, source)
-            self.handle(peer, as_dialled(peer.dial.endpoint, message), source)
+        if isinstance(message, Welcome) and peer.dial and self._is_duplex(peer.dial.endpoint):
+            self._on_duplex_welcome(peer, peer.dial, message)
         elif isinstance(message, Refused):
             self.handle(peer, message)
+
+    def _is_duplex(self, endpoint: str) -> bool:
+        """Whether this node asks the peer at ``endpoint`` to answer on the same connection."""
+        return self.tunnels is not None and endpoint.startswith("tcp://")
+
+    def _on_duplex_welcome(self, peer: PeerRecord, dial: Dial, welcome: Welcome) -> None:
+        source = DIAL_SOURCE + f"{peer.dial_number} {peer.name}".encode()
+        identity = dial.identity if isinstance(dial, AuthenticatedDial) else None
+        if identity is not None and identity != (welcome.node.name, welcome.node.incarnation):
+            self.refuse_impostor(source, welcome, f"{identity.name} ({identity.incarnation})")
+            self.handle(peer, DialLost(f"{identity.name} ({identity.incarnation}) answers in its place"))
+        elif welcome.node.name == peer.name:
+            self.handle(peer, as_dialled(dial.endpoint, welcome), source)
+            if peer.session.source == source:
+                self._peers.bind(peer, source)
 
     def _on_dial_event(self, peer: PeerRecord, number: int, event: DialEvent) -> None:
         if number != peer.dial_number:
@@ -206,7 +223,7 @@ class SessionDriver:
             elif dial.endpoint == handshake.RELAYED and self.tunnels:
                 peer.dial = self.tunnels.dial(peer.name, on_event, on_reply)
             elif (endpoint := self._transport.usable_endpoint((dial.endpoint,))) is not None:
-                peer.dial = self._transport.dial(endpoint, on_event, on_reply, peer.name)
+                peer.dial = self._transport.dial(endpoint, on_event, on_reply, peer.name, self._is_duplex(endpoint))
             else:
                 raise ConfigError("not on this host")
         except (OSError, ClusterError) as error:

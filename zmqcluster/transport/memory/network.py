@@ -159,7 +159,12 @@ class MemoryTransport:
         return endpoints[0] if endpoints else None
 
     def dial(
-        self, endpoint: str, on_event: Callable[[DialEvent], None], on_reply: Callable[[bytes], None], node: str = ""
+        self,
+        endpoint: str,
+        on_event: Callable[[DialEvent], None],
+        on_reply: Callable[[bytes], None],
+        node: str = "",
+        is_duplex: bool = False,
     ) -> MemoryDial:
         dial = MemoryDial(self.network, self, endpoint, on_event, on_reply)
         self._dials[dial] = None

@@ -66,6 +66,11 @@ class AuthenticatedDial:
     def frame_sender(self) -> FrameSender:
         return self._dial.frame_sender
 
+    @property
+    def identity(self) -> Identity | None:
+        """The authenticated peer; None if the mechanism proves only the cookie, as CURVE does."""
+        return self._prover.acceptor if self._prover and self._is_authenticated else None
+
     def established(self, source: bytes = b"") -> None:
         self._dial.established(source)
 

@@ -82,6 +82,7 @@ class Prover:
         self._key = key
         self._ask = ASK_HEAD.pack(ASK, VERSION, key.mark, secrets.token_bytes(NONCE_BYTES)) + own.pack()
         self._expected: bytes | None = None  # the acceptor's MAC
+        self.acceptor: Identity | None = None  # authenticated once ``is_done``
         self.is_done = False
 
     def ask(self) -> bytes:
@@ -97,7 +98,8 @@ class Prover:
         return None
 
     def _prove(self, nonce_b: bytes, acceptor: bytes) -> bytes | None:
-        if len(nonce_b) != NONCE_BYTES or unpack_identity(acceptor) is None:
+        self.acceptor = unpack_identity(acceptor)
+        if len(nonce_b) != NONCE_BYTES or self.acceptor is None:
             return None
         self._expected = mac(self._key, b"acceptor", self._ask, nonce_b, acceptor)
         return bytes((PROOF,)) + nonce_b + mac(self._key, b"dialler", self._ask, nonce_b, acceptor) + self._ask

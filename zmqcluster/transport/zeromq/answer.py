@@ -16,7 +16,7 @@ from zmqcluster.transport.zeromq.router_socket import RouterSocket
 
 __all__ = ["RouterAnswer"]
 
-RETRY_S = 0.002
+RETRY_S, RETRY_S_MAX = 0.002, 0.1  # the delay doubles while the connection stays full
 
 
 class RouterAnswer:
@@ -42,7 +42,19 @@ class RouterAnswer:
         self._router, self._source = router, source
         self._on_event, self._on_closed = on_event, on_closed
         self._timer: asyncio.Handle = self._loop.call_soon(on_event, DialEvent.CONNECTED)
-        self._is_closed = False
+        self._retry_s = RETRY_S
+        self._is_closed = self._is_held = False
+
+    def hold(self) -> None:
+        """See ``SocketDial.hold``."""
+        self._is_held = True
+        self.frame_sender.detach()
+
+    def release(self) -> None:
+        if self._is_held and not self._is_closed:
+            self._is_held = False
+            self.frame_sender.attach(self._router.socket.handle)
+            self._on_event(DialEvent.WRITABLE)
 
     def established(self, source: bytes = b"") -> None:
         """Nothing to do."""
@@ -63,10 +75,13 @@ class RouterAnswer:
     def _on_pushed(self) -> None:
         self._router.drain_soon()
         if self.frame_sender.blocked:
-            self._timer = self._loop.call_later(RETRY_S, self._retry)
+            self._timer = self._loop.call_later(self._retry_s, self._retry)
 
     def _retry(self) -> None:
         self.check()
         if not self._is_closed:
+            self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
             self.frame_sender.unblock()
             self._on_event(DialEvent.WRITABLE)
+            if not self.frame_sender.blocked:
+                self._retry_s = RETRY_S

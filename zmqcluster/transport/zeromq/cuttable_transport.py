@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from zmqcluster.native.frame_io import CallableFrameSender, FrameReceiver, FrameSender
-from zmqcluster.transport.interface import Dial, DialEvent, Endpoints, Handler
+from zmqcluster.transport.interface import ACCEPTED, Dial, DialEvent, Endpoints, Handler
 from zmqcluster.transport.zeromq.transport import ZmqTransport
 
 __all__ = ["CutPeer", "CuttableTransport"]
@@ -44,6 +44,13 @@ class CuttableTransport(ZmqTransport):
                 super().unsubscribe(endpoint)
             else:
                 super().subscribe(endpoint, node)
+                if endpoint in self._published_to:
+                    super().publish_to(endpoint, node)
+        for answer, node in list(self._answers.items()):
+            if node in self._cut_names:
+                answer.hold()
+            else:
+                answer.release()
         for dial in list(self._dials):
             if self.is_cut(dial.endpoint):
                 dial.hold()
@@ -58,17 +65,31 @@ class CuttableTransport(ZmqTransport):
 
     async def open(self, handler: Handler) -> Endpoints:
         self._subscribed: dict[str, str] = {}  # the node that publishes at each endpoint, cut or not
+        self._published_to: set[str] = set()  # those of them that get this node's gossip
         return await super().open(_CutHandler(handler, self.is_cut))
 
     def is_cut(self, endpoint: str) -> bool:
         return endpoint in self._cut_endpoints
 
     def dial(
-        self, endpoint: str, on_event: Callable[[DialEvent], None], on_reply: Callable[[bytes], None], node: str = ""
+        self,
+        endpoint: str,
+        on_event: Callable[[DialEvent], None],
+        on_reply: Callable[[bytes], None],
+        node: str = "",
+        is_duplex: bool = False,
     ) -> Dial:
         if self.is_cut(endpoint):
             return _LostDial(endpoint)
-        return super().dial(endpoint, on_event, on_reply, node)
+        return super().dial(endpoint, on_event, on_reply, node, is_duplex)
+
+    def answer(self, source: bytes, on_event: Callable[[DialEvent], None], node: str = "") -> Dial:
+        return _LostDial(ACCEPTED) if node in self._cut_names else super().answer(source, on_event, node)
+
+    def publish_to(self, endpoint: str, node: str = "") -> None:
+        self._published_to.add(endpoint)
+        if node not in self._cut_names:
+            super().publish_to(endpoint, node)
 
     def subscribe(self, endpoint: str, node: str = "") -> None:
         self._subscribed[endpoint] = node
@@ -77,6 +98,7 @@ class CuttableTransport(ZmqTransport):
 
     def unsubscribe(self, endpoint: str) -> None:
         self._subscribed.pop(endpoint, None)
+        self._published_to.discard(endpoint)
         super().unsubscribe(endpoint)
 
     def send_udp_probe(self, endpoint: str, datagram: bytes) -> None:

@@ -208,6 +208,8 @@ class SocketDial:
             self._on_event(DialEvent.CONNECTED)
         else:
             self._on_ready()  # the last replies may say why the connection ended
+            while self._reader is not None and not self._is_closed and self._socket.events()[0]:
+                self._reader.drain()  # at most a window of frames
             self._end(final_event(event, self._was_connected))
 
     def _on_refused(self) -> None:

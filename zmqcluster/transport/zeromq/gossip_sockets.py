@@ -6,7 +6,8 @@ publish --PAIR--> heartbeat thread --PUB--> subscribers         peers' PUB --one
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Set
+from collections.abc import Callable, Iterator, Set
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Protocol
 
@@ -34,6 +35,7 @@ class HeartbeatPublisher(Protocol):
     def turned(self) -> None: ...
     def read_acks(self, socket: Any) -> None: ...
     def publish_on(self, socket: Any) -> None: ...
+    def pause(self) -> None: ...
     def stop(self) -> None: ...
 
 
@@ -112,6 +114,16 @@ class GossipSockets:
     def admit(self, keys: bytes) -> None:
         """Accept new connections only from peers that show one of these keys."""
         self.heartbeats.admit(keys)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Let the loop use the sockets of the heartbeat thread, which are not thread-safe."""
+        self.heartbeats.pause()
+        try:
+            yield
+        finally:
+            self.heartbeats.start()
+            self._loop.call_soon(self._read_queue)
 
     def close(self) -> None:
         """Stop the thread and stop reading. The caller that opened the sockets closes them."""

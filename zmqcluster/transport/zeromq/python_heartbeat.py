@@ -73,6 +73,7 @@ class PythonHeartbeatThread:
         if self._thread is not None:
             raise AlreadyRunning("the heartbeat thread")
         self.turned()
+        self._is_stopping = False
         self._thread = threading.Thread(target=self._run, name="zmqcluster-heartbeat", daemon=True)
         self._thread.start()
 
@@ -99,6 +100,9 @@ class PythonHeartbeatThread:
             self._uplink = socket
 
     def stop(self) -> None:
+        self.pause()
+
+    def pause(self) -> None:
         if self._thread is not None:
             self._is_stopping = True
             self._wake()

@@ -33,7 +33,7 @@ class RouterSocket:
         self.is_draining = False
         self._loop = loop
         self.socket = socket
-        self._frame_receiver = frame_receiver
+        self.frame_receiver = frame_receiver
         self._is_raw = is_raw
         self._is_drain_scheduled = False
         self._is_closed = False
@@ -70,9 +70,9 @@ class RouterSocket:
         self.is_draining = True
         try:
             if self._is_raw:
-                is_empty = drain_raw(self.socket.handle, self._frame_receiver, DRAIN_FRAMES_MAX, self._source)
+                is_empty = drain_raw(self.socket.handle, self.frame_receiver, DRAIN_FRAMES_MAX, self._source)
             else:
-                is_empty = drain_pyzmq(self.socket, self._frame_receiver, DRAIN_FRAMES_MAX, self._source)
+                is_empty = drain_pyzmq(self.socket, self.frame_receiver, DRAIN_FRAMES_MAX, self._source)
         finally:  # also if the frame_receiver raised: the descriptor does not signal the remaining frames again
             self.is_draining = False
             if not is_empty:

@@ -60,6 +60,7 @@ __all__ = [
     "allow_networks",
     "authenticate_client",
     "can_call_libzmq",
+    "connect_once",
     "limit_unacked",
     "poll_function",
 ]
@@ -73,9 +74,11 @@ _log = logging.getLogger("zmqcluster.transport")
 CONNECTION_FRAMES_MAX = 32
 ANSWER_FRAMES_MAX = 1_024  # of the ROUTER, for each connection: more, because only a timer notices room there
 GOSSIP_FRAMES_MAX = 1_000  # in the queue to the heartbeat thread, or to one subscriber; further frames are lost
+UPLINK_UNACKED_MS_MAX = 10_000  # then an XSUB reconnects, as a SUB does after its keepalive probes
+NEVER_MS = 2**29  # six days
 ZERO_COPY_RECV = 10  # a context option that pyzmq does not name. If it is on, a queued frame of 50 bytes holds 8 KiB
 SOCKETS_MAX = 16_384  # per context; a dial has three, so libzmq's default of 1,023 allows 340 peers
-HANDSHAKE_BYTES_MAX = 4_096  # of a handshake command or a subscription, and CURVE's overhead on any frame
+HANDSHAKE_BYTES_MAX = 4_096  # of a handshake command, and CURVE's overhead on any frame
 # Long messages are sent in parts of a quarter of a window. A stranger can make libzmq allocate this much by one
 # command.
 FRAME_BYTES_MAX = WINDOW_BYTES_MAX // 4 + HANDSHAKE_BYTES_MAX
@@ -91,11 +94,18 @@ ACCEPTING: dict[int, int] = ALL | {
     zmq.TCP_KEEPALIVE_INTVL: 10,
     zmq.TCP_KEEPALIVE_CNT: 3,
 }
+# A SUB is silent, so nothing else tells it that a NAT or firewall has forgotten its connection.
+SUBSCRIBING: dict[int, int] = CONNECTING | {
+    zmq.TCP_KEEPALIVE: 1,
+    zmq.TCP_KEEPALIVE_IDLE: 5,
+    zmq.TCP_KEEPALIVE_INTVL: 1,
+    zmq.TCP_KEEPALIVE_CNT: 5,
+}
 OPTIONS: dict[int, dict[int, int]] = {
     zmq.DEALER: CONNECTING
     | {zmq.IMMEDIATE: 1, zmq.SNDHWM: CONNECTION_FRAMES_MAX, zmq.MAXMSGSIZE: FRAME_BYTES_MAX},
     # The SUB sends only its subscriptions: one for each topic and peer. None may be lost.
-    zmq.SUB: CONNECTING | {zmq.SNDHWM: 0, zmq.MAXMSGSIZE: GOSSIP_BYTES_MAX + HANDSHAKE_BYTES_MAX},
+    zmq.SUB: SUBSCRIBING | {zmq.SNDHWM: 0, zmq.MAXMSGSIZE: GOSSIP_BYTES_MAX + HANDSHAKE_BYTES_MAX},
     zmq.ROUTER: ACCEPTING
     | {
         zmq.ROUTER_MANDATORY: 1,  # else a reply to a closed connection is lost without an error
@@ -103,7 +113,8 @@ OPTIONS: dict[int, dict[int, int]] = {
         zmq.MAXMSGSIZE: FRAME_BYTES_MAX,
     },
     zmq.XPUB: ACCEPTING | {zmq.SNDHWM: GOSSIP_FRAMES_MAX, zmq.MAXMSGSIZE: GOSSIP_BYTES_MAX + HANDSHAKE_BYTES_MAX},
-    zmq.XSUB: CONNECTING | {zmq.SNDHWM: GOSSIP_FRAMES_MAX, zmq.MAXMSGSIZE: HANDSHAKE_BYTES_MAX},
+    zmq.XSUB: CONNECTING
+    | {zmq.SNDHWM: GOSSIP_FRAMES_MAX, zmq.MAXMSGSIZE: HANDSHAKE_BYTES_MAX, zmq.TCP_MAXRT: UPLINK_UNACKED_MS_MAX},
     zmq.PAIR: {zmq.LINGER: 0, zmq.SNDHWM: GOSSIP_FRAMES_MAX, zmq.RCVHWM: GOSSIP_FRAMES_MAX},
     zmq.REP: {zmq.LINGER: 0},
 }
@@ -348,11 +359,16 @@ class ServerSocket:
 
     def __init__(self, socket: Socket, credentials: Credentials, domain: bytes) -> None:
         self.credentials = credentials
+        self.exclusive: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext  # around a bind
         self._socket = socket
         self._domain = domain
 
     def bind(self, endpoint: str, fd: int) -> None:
         """Bind ``endpoint``. ``fd`` is a listening socket for libzmq, which closes it, or -1."""
+        with self.exclusive():
+            self._bind(endpoint, fd)
+
+    def _bind(self, endpoint: str, fd: int) -> None:
         authenticate_server(self._socket, self.credentials.for_endpoint(endpoint), self._domain)
         self._socket.set(zmq.IPV6, int("[" in endpoint))
         self._socket.set(zmq.USE_FD, fd)
@@ -371,6 +387,17 @@ def allow_networks(socket: Socket, filters: Iterable[str], bound: str) -> None:
     for each in filters:
         socket.set(zmq.IPV6, int(":" in bound))
         socket.set(zmq.TCP_ACCEPT_FILTER, each.encode())
+
+
+def connect_once(socket: Socket) -> None:
+    """Keep a DEALER from reconnecting, and keep its unread frames when its connection ends.
+
+    Otherwise the frames of the next process at that address would count as the authenticated peer's. libzmq discards
+    unread frames with IMMEDIATE, and with an interval of -1.
+    """
+    socket.set(zmq.IMMEDIATE, 0)
+    socket.set(zmq.RECONNECT_IVL, NEVER_MS)
+    socket.set(zmq.RECONNECT_IVL_MAX, 0)
 
 
 def limit_unacked(socket: Socket, ms: int) -> None:

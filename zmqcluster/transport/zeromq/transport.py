@@ -66,6 +66,7 @@ from zmqcluster.transport.zeromq.sockets import (
     admitted_keys,
     authenticate_client,
     can_call_libzmq,
+    connect_once,
     limit_unacked,
 )
 
@@ -124,7 +125,7 @@ class ZmqTransport:
         self._dial_ms_max = dial_ms_max
         self._direct_ipc = direct_ipc
         self._dials: dict[SocketDial | DirectDial, None] = {}
-        self._answers: dict[RouterAnswer, None] = {}
+        self._answers: dict[RouterAnswer, str] = {}  # with the name of each peer
         self._answers_check: asyncio.TimerHandle | None = None
         self._uplink: GossipUplink | None = None
         self._server_credentials: Credentials | None = None  # those that both listening sockets require
@@ -151,7 +152,6 @@ class ZmqTransport:
         if not has_cookie and not is_loopback(bound):
             advice = "give one with cookie= or ZMQCLUSTER_COOKIE, or use 127.0.0.1"
             raise ConfigError(f"{self.name} would listen at {bound} without a cookie: {advice}")
-        self._handler = handler
         raise_fd_limit()
         with contextlib.ExitStack() as resources:
             names = NameLocks(self.name, self._run_dirs.open, self._own_files)
@@ -190,6 +190,7 @@ class ZmqTransport:
         endpoints = Endpoints(frame_endpoints, gossip_endpoints, builder.address.bound in ALL_ADDRESSES)
         builder.names.write_holder(" ".join(frame_endpoints), has_cookie=self._security.keyring is not None)
         gossip_sockets, acks = builder.open_gossip(gossip.socket, None if token_handler else zap_socket)
+        gossip.server.exclusive = gossip_sockets.paused
         router, udp = builder.open_router(frames.socket), builder.open_udp_socket(frame_endpoints)
         if keyring := self._security.keyring:
             self._server_credentials = self._security.server_credentials()
@@ -265,18 +266,25 @@ class ZmqTransport:
             raise ConfigError(f"{endpoint} is not in a run directory of {self.name}: {self._run_dirs}")
 
     def dial(
-        self, endpoint: str, on_event: Callable[[DialEvent], None], on_reply: Callable[[bytes], None], node: str = ""
+        self,
+        endpoint: str,
+        on_event: Callable[[DialEvent], None],
+        on_reply: Callable[[bytes], None],
+        node: str = "",
+        is_duplex: bool = False,
     ) -> Dial:
         self._check(endpoint)
         credentials = self._security.client_credentials(node, endpoint)
+        open_dial = partial(self._open_dial, endpoint, is_duplex)
         if len(credentials) == 1 and credentials[0].mechanism is not Mechanism.CHALLENGE:
-            return self._open_dial(endpoint, credentials[0], on_event, on_reply)
-        open_dial, on_accepted = partial(self._open_dial, endpoint), partial(self._security.on_accepted, node)
+            return open_dial(credentials[0], on_event, on_reply)
+        on_accepted = partial(self._security.on_accepted, node)
         return AuthenticatedDial(open_dial, credentials, self._security.own, on_event, on_reply, on_accepted)
 
     def _open_dial(
         self,
         endpoint: str,
+        is_duplex: bool,
         credentials: Credentials,
         on_event: Callable[[DialEvent], None],
         on_reply: Callable[[bytes], None],
@@ -287,6 +295,8 @@ class ZmqTransport:
         socket = parts.sockets.open(DEALER)
         try:
             authenticate_client(socket, credentials, FRAMES_DOMAIN)
+            if is_duplex:
+                connect_once(socket)
             if self._unacked_ms_max is not None:
                 limit_unacked(socket, self._unacked_ms_max)
             monitor = parts.sockets.monitor(socket, DIAL_EVENTS)
@@ -302,7 +312,7 @@ class ZmqTransport:
             on_event=on_event,
             on_reply=on_reply,
             on_closed=self._dials.pop,
-            frame_receiver=self._handler.frame_receiver,
+            frame_receiver=parts.router.frame_receiver,
         )
         self._dials[dial] = None
         return dial
@@ -328,7 +338,7 @@ class ZmqTransport:
     def answer(self, source: bytes, on_event: Callable[[DialEvent], None], node: str = "") -> Dial:
         router = self._opened().router
         answer = RouterAnswer(router, source, is_raw=self.is_raw, on_event=on_event, on_closed=self._answers.pop)
-        self._answers[answer] = None
+        self._answers[answer] = node
         return answer
 
     def _check_answers_soon(self) -> None:

@@ -37,7 +37,7 @@ class FakeDial:
         self.sent.append(frame)
         return True
 
-    def established(self) -> None:
+    def established(self, source: bytes = b"") -> None:
         self.calls.append("established")
 
     def close(self) -> None:
