@@ -47,6 +47,8 @@ def figures() -> dict[str, list[float]]:
         "what a [listener": [of("cluster.groups.listener.TAKEN_BYTES_MAX") / KIB],
         "outcomes of a task stream": [of("otp.task_stream_server.BUFFERED_MAX")],
         "sent to a peer": [of("constants.WINDOW_BYTES_MAX") / MIB],
+        "in a tunnel": [of("runtime.connections.relay.protocol.send_window.WINDOW_BYTES") / MIB],
+        "packets of all tunnels": [of("runtime.connections.relay.outbox.QUEUED_BYTES_MAX") / MIB],
         "waiting for one peer": [
             of("constants.BUSY_BYTES") / MIB,
             of("constants.BUFFER_BYTES_MAX") / MIB,

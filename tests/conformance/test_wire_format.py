@@ -29,6 +29,7 @@ from tests.support.wire_samples import (
 from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types
+from zmqcluster.runtime.connections.relay.protocol import packets
 from zmqcluster.wire.control_messages import decode_control
 from zmqcluster.wire.frames import Kind, decode_gossip
 from zmqcluster.wire.udp_probe import decode_udp_probe, is_authentic
@@ -36,6 +37,7 @@ from zmqcluster.wire.udp_probe import decode_udp_probe, is_authentic
 ROOT = Path(__file__).parents[2]
 FROZEN = from_lines((Path(__file__).parent / "wire_v1.txt").read_text("ascii"))
 PAGE = (ROOT / "docs/internals/wire-format.md").read_text("utf-8")
+PACKET_KINDS = {name: getattr(packets, name) for name in packets.__all__ if name.isupper()}
 HEAD = struct.Struct(">BQQQQ")
 
 
@@ -54,8 +56,9 @@ def test_every_message_of_the_framework_has_the_tag_and_the_fields_it_always_had
 
 
 def test_every_kind_of_frame_envelope_and_value_has_a_sample() -> None:
-    frames = {kind.name for kind in Kind} - {"DATA", "LOST_GOSSIP", "BEAT", "BEAT_ACK", "DELTA"}
+    frames = {kind.name for kind in Kind} - {"DATA", "LOST_GOSSIP", "BEAT", "BEAT_ACK", "DELTA", "RELAY"}
     assert {name.removeprefix("control ") for name in FROZEN if name.startswith("control ")} == frames
+    assert {name.removeprefix("relay ") for name in FROZEN if name.startswith("relay ")} == set(PACKET_KINDS)
     sampled = " ".join(name for name in FROZEN if name.startswith("envelope "))
     assert [kind for kind in envelope_kinds() if not re.search(rf"\b{kind}\b", sampled)] == []
     extensions = {content[index + 2] for content in FROZEN.values() for index in find(content, b"\xc7")}
@@ -83,6 +86,7 @@ def test_the_page_has_every_kind_and_extension_with_its_number() -> None:
     told = {(int(number), name) for number, name in rows}
     kinds = {(int(kind), kind.name.removesuffix("_GOSSIP")) for kind in Kind}
     assert kinds <= told
+    assert {(number, name) for name, number in PACKET_KINDS.items()} <= told
     assert {(number, name) for name, number in envelope_kinds().items()} <= told
     extensions = [number for name, number in vars(extension_types).items() if name.startswith("EXT_")]
     assert [number for number in extensions if f"| ext {number} |" not in PAGE] == []

@@ -35,6 +35,9 @@ from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.protocol.failure_detector import probes
 from zmqcluster.protocol.session import handshake
+from zmqcluster.runtime.connections.relay.outbox import encode_packet
+from zmqcluster.runtime.connections.relay.protocol import packets
+from zmqcluster.runtime.connections.relay.protocol.packets import Packet
 from zmqcluster.transport.security.auth_token import make_token
 from zmqcluster.transport.security.key_derivation import derive_key
 from zmqcluster.transport.security.keyring import Keyring
@@ -85,6 +88,15 @@ GOSSIP = {
     "BEAT": heartbeat_prefix(A, INCARNATION) + bytes.fromhex("0000000000000039 0000001e"),
     "DELTA": delta_frame(A, INCARNATION, "topic", encode(("put", 5))),
     "LOST": lost_frame(A, INCARNATION, B, EPOCH),
+}
+PACKETS = {
+    "DATA": Packet(packets.DATA, B, 2, 5, encode_control(handshake.Goodbye(EPOCH))),
+    "ACK": Packet(packets.ACK, A, 2, 6),
+    "PROBE": Packet(packets.PROBE, B, 2, 6),
+    "MISSING": Packet(packets.MISSING, A, 2, 5),
+    "REPLY": Packet(packets.REPLY, A, 2, 0, encode_control(handshake.Refused(EPOCH, handshake.ENDED))),
+    "UP": Packet(packets.UP, B, 0, INCARNATION, [[handshake.DIALS, handshake.MESH], ["ipc:///run/b"]]),
+    "DOWN": Packet(packets.DOWN, B),
 }
 UDP_PROBES = [UdpProbe(kind, INCARNATION, A, 3) for kind in (Kind.PING, Kind.ACK)]
 COOKIE = "twenty random letters"
@@ -147,6 +159,7 @@ VALUES: dict[str, Any] = {
 def samples() -> dict[str, bytes]:
     """Return the bytes of every sample, by its name."""
     found = {f"control {name_of(each)}": encode_control(each) for each in CONTROL}
+    found |= {f"relay {name}": encode_packet(packet) for name, packet in PACKETS.items()}
     found |= {f"gossip {name}": frame for name, frame in GOSSIP.items()}
     found["heartbeat ack"] = heartbeat_ack(heartbeat_ack_prefix("scope", B, Pid(A, INCARNATION, 7), 1_000), 57)
     found |= {f"datagram {udp_probe.kind.name}": encode_udp_probe(udp_probe, EPOCH) for udp_probe in UDP_PROBES}

@@ -124,10 +124,17 @@ class Client(Background):
 
 async def _catch_up(node: Node, replica: str) -> None:
     """Wait for the names and subscriptions of the peers, or the first broadcast of a script would reach nobody."""
-    for _ in range(2):  # round trips: a greeting, and the answer to it
-        for peer in [*node.nodes(), node.name]:
-            with suppress(ClusterError):  # it has no such replica
-                await node.scheduler.call((replica, peer), (), JOIN_S_MAX, "$get_statistics")
+    await _round_trips(node, replica)  # a node names its peers before it answers
+    if node.links:
+        await wait_until(node.links.is_meshed, JOIN_S_MAX / 2)
+    for _ in range(2):  # a greeting, and the answer to it
+        await _round_trips(node, replica)
+
+
+async def _round_trips(node: Node, replica: str) -> None:
+    for peer in [*node.nodes(), node.name]:
+        with suppress(ClusterError):  # it has no such replica
+            await node.scheduler.call((replica, peer), (), JOIN_S_MAX, "$get_statistics")
 
 
 def client(*parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> Client:

@@ -117,19 +117,14 @@ class WatchList:
         self._many_ms: int | None = None  # since when this node watches all, because it suspects several
         self._next_review_ms = self._ticked_ms = 0
 
-    @property
-    def peers_count(self) -> int:
-        """The number of peers on the ring."""
-        return len(self._members)
-
     def watched(self) -> list[str] | None:
         """Return the peers whose heartbeats are needed; None: nearly all."""
         watched = [peer for peer, known in self._detector.peers.items() if known.is_watched]
         return watched if self.is_partial and 2 * len(watched) <= len(self._detector.peers) else None
 
     def without_heartbeat(self) -> list[str]:
-        """Return the peers on the ring of which no heartbeat has ever arrived, so probably no other gossip either."""
-        return [peer for peer in self._watching if (known := self._detector.peers.get(peer)) and not known.heartbeat]
+        """Return the watched peers of which no heartbeat has ever arrived, so probably no other gossip either."""
+        return [peer for peer, known in self._detector.peers.items() if known.is_watched and not known.heartbeat]
 
     # --- the ring
 

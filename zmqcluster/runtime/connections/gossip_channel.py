@@ -23,7 +23,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.protocol.node_events import BlockedHeartbeat, Gossip
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
-from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, WATCH, NodeDescription
+from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, MESH, WATCH, NodeDescription
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.transport.interface import Transport
 from zmqcluster.wire.frames import (
@@ -37,7 +37,7 @@ from zmqcluster.wire.frames import (
     heartbeat_prefix,
 )
 
-__all__ = ["GossipChannel"]
+__all__ = ["GossipChannel", "paces_digests"]
 
 ALL_HEARTBEATS, ALL_LOST = bytes((Kind.BEAT,)), bytes((Kind.LOST_GOSSIP,))  # a frame begins with its kind
 
@@ -46,12 +46,18 @@ log = logging.getLogger("zmqcluster.node")
 Deliver = Callable[[Pid, Any], bool]  # False: the process has exited
 
 
+def paces_digests(node: NodeDescription) -> bool:
+    """Whether ``node`` publishes and expects few digests in a large cluster."""
+    return WATCH in node.capabilities or (DIALS in node.capabilities and MESH in node.capabilities)
+
+
 class GossipChannel:
     """Publishes frames to all peers, and receives theirs.
 
     Args:
         name, incarnation: the identity of this node.
         beat_ms: the interval between its heartbeats.
+        eager_max: the most nodes and clients among which each digest is published; None: any number.
         up: the peers with a session; the caller updates it.
         deliver: puts a message into the mailbox of a process of this node.
         detector: receives the LOST frames.
@@ -65,6 +71,7 @@ class GossipChannel:
         transport: Transport,
         *,
         beat_ms: int,
+        eager_max: int | None = None,
         up: Mapping[str, NodeDescription],
         deliver: Deliver,
         detector: DetectorDriver,
@@ -81,7 +88,9 @@ class GossipChannel:
         self._endpoints: dict[str, str] = {}
         self.peers: dict[bytes, str] = {}  # by the prefix of their heartbeats
         self._subscribers: dict[str, list[Pid]] = {}
-        self._eager: set[str] = set()  # visible peers without WATCH, whose replicas expect every digest
+        self._eager: set[str] = set()  # visible peers whose replicas expect every digest
+        self._paced: set[str] = set()  # the other visible peers
+        self._eager_max = eager_max
         self._incarnations: dict[str, int] = {}  # by peer
         self.blocked_ms = beat_ms  # a peer with a longer lag is blocked, and stalled for the failure detector
         self._watchers: dict[Pid, None] = {}  # the processes that get a BlockedHeartbeat
@@ -115,10 +124,9 @@ class GossipChannel:
 
     def pace(self, digests: DigestSchedule) -> None:
         """Slow ``digests`` down in a large cluster, so that an idle replica receives one in two intervals in total."""
-        watch_list = self._detector.watch_list
-        is_slow = watch_list.is_partial and not self._eager
-        digests.intervals_max = 2 * watch_list.peers_count if is_slow else 1
-        digests.unheard = watch_list.without_heartbeat() if is_slow else ()
+        is_slow = self._eager_max is not None and len(self._paced) >= self._eager_max and not self._eager
+        digests.intervals_max = 2 * len(self._paced) if is_slow else 1
+        digests.unheard = self._detector.watch_list.without_heartbeat() if is_slow else ()
 
     # --- heartbeats of blocked loops
 
@@ -174,7 +182,9 @@ class GossipChannel:
         """A session began: subscribe to the peer's gossip."""
         self.peers[heartbeat_prefix(peer, node.incarnation)] = peer
         self._incarnations[peer] = node.incarnation
-        if {WATCH, HIDDEN, DIALS}.isdisjoint(node.capabilities):
+        if paces_digests(node):
+            self._paced.add(peer)
+        elif HIDDEN not in node.capabilities:
             self._eager.add(peer)
         self._topics[peer] = self._topics_of(peer)
         if self._subscribers:
@@ -196,6 +206,7 @@ class GossipChannel:
         if (incarnation := self._incarnations.pop(peer, None)) is not None:
             del self.peers[heartbeat_prefix(peer, incarnation)]
         self._eager.discard(peer)
+        self._paced.discard(peer)
         if self._topics.pop(peer, None):
             self._select()
         endpoint = self._endpoints.pop(peer, None)

@@ -30,7 +30,7 @@ from zmqcluster.protocol.node_events import NodeDown, NodeType, NodeUp
 from zmqcluster.protocol.session.handshake import HIDDEN, WATCH, Neighbour, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
-from zmqcluster.runtime.connections.gossip_channel import GossipChannel
+from zmqcluster.runtime.connections.gossip_channel import GossipChannel, paces_digests
 from zmqcluster.runtime.connections.gossip_reader import GossipReader
 from zmqcluster.runtime.connections.node_monitors import NodeMonitors, deliver
 from zmqcluster.runtime.connections.node_subscriptions import NodeSubscriptions
@@ -136,6 +136,7 @@ class Network:
             own.incarnation,
             self._transport,
             beat_ms=self._timing.beat_ms,
+            eager_max=self._timing.all_to_all_max if paces_digests(own) else None,
             up=self.connections.up,
             deliver=partial(deliver, self._scheduler),
             detector=self.detector,

@@ -21,7 +21,7 @@ from functools import partial
 from itertools import count
 from random import Random
 
-from zmqcluster.constants import BUSY_BYTES, CONTROL_BYTES_MAX
+from zmqcluster.constants import ACCEPTED, BUSY_BYTES, CONTROL_BYTES_MAX
 from zmqcluster.core import PeerConnection, Scheduler
 from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed, DecodeError
 from zmqcluster.ids import NodeName
@@ -31,6 +31,7 @@ from zmqcluster.protocol.session import handshake, nodedown_reasons
 from zmqcluster.protocol.session.handshake import (
     DIALS,
     MESH,
+    RELAYED,
     Control,
     Hello,
     Neighbour,
@@ -48,7 +49,7 @@ from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.outbox import RELAY, decode_packet
 from zmqcluster.runtime.connections.relay.protocol.packets import UP, Packet
 from zmqcluster.runtime.connections.relay.switchboard import Switchboard
-from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
+from zmqcluster.runtime.connections.relay.tunnels import NO_ROUTE, TUNNEL_SOURCE, Tunnels
 from zmqcluster.runtime.connections.session_driver import DIAL_SOURCE, SessionDriver, SessionObserver
 from zmqcluster.transport.interface import Transport
 from zmqcluster.wire.frames import Kind
@@ -64,6 +65,7 @@ OFFERS = (Kind.HELLO, Kind.WELCOME)
 READY = bytes((Kind.READY,))  # a frame begins with its kind
 OFFER_MS = 1_000  # minimum interval between equal offers on a connection; a correct peer sends each once
 OFFERS_MAX = 10_000  # offers accepted from all connections within OFFER_MS
+ONLY_DIALS = "it accepts no connections, and has not connected to this node again"
 
 Resolve = Callable[[NodeName], Awaitable[tuple[str, ...]]]
 
@@ -114,7 +116,7 @@ class PeerConnections:
         self._offers = RateLimit(OFFER_MS, keys_max=OFFERS_MAX)
         self._is_leaving = False
         self._switchboard = Switchboard(own, self.up, self._send_packet)
-        tunnels = Tunnels(own, self._send_packet, scheduler.feed_bytes, observer.on_gossip)
+        tunnels = Tunnels(own, self._send_packet, scheduler.feed_bytes, observer.on_gossip, self._on_routes_lost)
         self.tunnels = self._driver.tunnels = tunnels if DIALS in own.capabilities else None
         self._mesh_ms = 0
 
@@ -210,9 +212,12 @@ class PeerConnections:
     def _start(self, peer: PeerRecord, endpoints: tuple[str, ...]) -> None:
         if not peer.is_idle:
             return
-        if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and handshake.RELAYED in known.endpoints:
-            endpoints = known.endpoints
-        if endpoints:
+        if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and RELAYED in known.endpoints:
+            self._driver.handle(peer, ConnectRequested(known.endpoints))
+        elif peer.only_dials:
+            peer.refusal = NO_ROUTE if self.tunnels else ONLY_DIALS
+            self._driver.handle(peer, ConnectRequested(()))
+        elif endpoints:
             self._driver.handle(peer, ConnectRequested(endpoints))
         else:
             peer.resolving = self._loop.create_task(self._resolve_and_connect(peer))
@@ -238,10 +243,13 @@ class PeerConnections:
     def is_wanted(self, node: str, incarnation: int | None) -> bool:
         """Return whether topologies should connect to ``node``.
 
-        False for ``rejoin_ms`` after its graceful shutdown, unless it is back with another incarnation.
+        False for ``rejoin_ms`` after its graceful shutdown, unless it is back with another incarnation. A client does
+        not wait that long if the incarnation is unknown, because the node will not dial it.
         """
         peer = self.peers.get(node)
         if peer is None or not peer.session.has_left or peer.session.offers.last is None:
+            return True
+        if incarnation is None and self.tunnels and not peer.is_transient:
             return True
         if incarnation is not None and incarnation != peer.session.offers.last[0]:
             return True
@@ -253,6 +261,8 @@ class PeerConnections:
         return [peer.name for peer in lost if peer.session.offers.connected is not None and not peer.is_transient]
 
     def on_up(self, node: NodeDescription) -> None:
+        peer = self.peers.get_or_add(node.name)
+        peer.only_dials = peer.dial is not None and peer.dial.endpoint in (ACCEPTED, RELAYED)
         self.send_neighbours(node.name)
         if self.tunnels is None:
             self._switchboard.on_up(node)
@@ -280,6 +290,28 @@ class PeerConnections:
 
     # --- peers that only dial
 
+    def is_meshed(self) -> bool:
+        """Return whether each peer that the nodes have named has a session, or a failed attempt at one."""
+        named = self.tunnels.mesh() if self.tunnels else ()
+        return all(each.name in self.up or each.name in self.problems for each in named)
+
+    def _mesh(self, named: list[Neighbour]) -> None:
+        """Connect to peers that the nodes have named. Tunnels are cheap, and do not queue behind other dials."""
+        for each in named:
+            is_wanted = RELAYED in each.endpoints and self.is_wanted(each.name, each.incarnation)
+            if is_wanted and (peer := self._peer(each.name)):
+                self._start(peer, each.endpoints)
+        self._observer.on_neighbours([each for each in named if RELAYED not in each.endpoints])
+
+    def _on_routes_lost(self, peer: str) -> None:
+        """End a session of which only the peer's half is a tunnel, as when both have dialled at once."""
+        if peer in self.up and RELAYED in self.up[peer].endpoints:
+            self.disconnect(peer, nodedown_reasons.CONNECTION_CLOSED)
+
+    def _is_repaired_by_mesh(self, peer: PeerRecord) -> bool:
+        """Whether the peer dials again if it loses this session, which therefore needs no READY through the nodes."""
+        return peer.is_relayed and peer.name in self.up and bool(self.tunnels and self.tunnels.mesh(peer.name))
+
     def _send_packet(self, to: str, packet: Packet) -> None:
         if (peer := self.peers.get(to)) and peer.outbox:
             peer.outbox.send(packet)
@@ -295,7 +327,7 @@ class PeerConnections:
         elif packet.kind == UP and sender.dial:
             body = [packet.body[0], moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
             self.tunnels.on_packet(sender.name, packet._replace(body=body))
-            self._observer.on_neighbours(self.tunnels.mesh(packet.peer))
+            self._mesh(self.tunnels.mesh(packet.peer))
         else:
             self.tunnels.on_packet(sender.name, packet)
 
@@ -411,6 +443,8 @@ class PeerConnections:
         return self.peers.get(message.name)
 
     def _on_offer(self, offer: Hello | Welcome, source: bytes) -> None:
+        if source.startswith(DIAL_SOURCE):  # its session is up, and nothing would check the name in the offer
+            return
         if self._is_leaving:
             self._driver.send_back(source, Refused(offer.epoch, handshake.LEAVING))
             return
@@ -440,13 +474,13 @@ class PeerConnections:
         if self.tunnels:
             self.tunnels.check()
             if now_ms >= self._mesh_ms:  # nobody else can repair a lost session
-                self._mesh_ms = now_ms + self._timing.retry_ms
-                self._observer.on_neighbours(self.tunnels.mesh())
+                self._mesh_ms = now_ms + self._timing.retry_ms_max
+                self._mesh(self.tunnels.mesh())
         for peer in self.peers.except_for(self._observer.unwatched()):
             if peer.awaited_ms is not None:
                 self._drop_waiting(peer, now_ms)
             deadline_ms = peer.session.deadline_ms()
-            if deadline_ms is not None and now_ms >= deadline_ms and not (peer.is_relayed and peer.name in self.up):
+            if deadline_ms is not None and now_ms >= deadline_ms and not self._is_repaired_by_mesh(peer):
                 self._driver.perform(peer, peer.session.on_tick(now_ms))
         return now_ms + self._timing.beat_ms - self._timing.tick_ms // 4  # ticks jitter
 

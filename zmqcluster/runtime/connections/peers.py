@@ -39,6 +39,7 @@ class PeerRecord:
         self.waiters: list[asyncio.Future[bool]] = []
         self.resolving: asyncio.Task[None] | None = None
         self.is_transient = False  # whether its last session was with a tool or a client, whose name does not return
+        self.only_dials = False  # whether that session was duplex or in a tunnel, so it may be unreachable
         self.left_ms = 0  # when its last session ended; 0: none has
         self.awaited_ms: int | None = None  # when messages began to wait for it; None: it was never lost
         self.unanswered_until_ms = 0  # until then messages to it are dropped at once

@@ -11,10 +11,14 @@ from zmqcluster.runtime.connections.relay.protocol.packets import DOWN, UP, Pack
 from zmqcluster.transport.interface import Dial
 from zmqcluster.wire.frames import Kind
 
-__all__ = ["RELAY", "Outbox", "decode_packet"]
+__all__ = ["RELAY", "Outbox", "decode_packet", "encode_packet"]
 
 RELAY = bytes((Kind.RELAY,))
 QUEUED_BYTES_MAX = 16 * 1024 * 1024  # for one peer. Further packets are dropped, and their tunnels repeat them
+
+
+def encode_packet(packet: Packet) -> bytes:
+    return RELAY + encode(list(packet))
 
 
 def decode_packet(frame: bytes) -> Packet:
@@ -43,7 +47,7 @@ class Outbox:
 
     def send(self, packet: Packet) -> None:
         if self._size_bytes < QUEUED_BYTES_MAX or packet.kind in (UP, DOWN):
-            self._frames.append(RELAY + encode(list(packet)))
+            self._frames.append(encode_packet(packet))
             self._size_bytes += len(self._frames[-1])
             self.flush()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
@@ -14,10 +15,14 @@ from zmqcluster.runtime.connections.relay.protocol import packets
 from zmqcluster.runtime.connections.relay.protocol.packets import Packet
 from zmqcluster.runtime.connections.relay.tunnel import Tunnel
 from zmqcluster.transport.interface import DialEvent
+from zmqcluster.wire.frames import Kind
 
 __all__ = ["NO_ROUTE", "TUNNEL_SOURCE", "Tunnels"]
 
-TUNNEL_SOURCE = b"\x03"  # then the number of the tunnel, and the name of its sender
+# Then the number of the tunnel, and the name of its sender. Random, because a dialler may choose its own routing id.
+TUNNEL_SOURCE = b"\x03" + secrets.token_bytes(16)
+NUMBER, SENDER = slice(len(TUNNEL_SOURCE), len(TUNNEL_SOURCE) + 8), slice(len(TUNNEL_SOURCE) + 8, None)
+DELTA = bytes((Kind.DELTA,))
 NO_ROUTE = "it accepts no connections, and no node has a session with both"
 
 
@@ -34,7 +39,13 @@ class Known:
 
 
 class Tunnels:
-    """``send`` sends a packet to a node. ``on_frame`` takes a source and a frame, within a batch of frames."""
+    """The routes and tunnels of one peer.
+
+    Args:
+        send: sends a packet to a node.
+        on_frame: takes a source and a frame, within a batch of frames.
+        on_lost: takes a peer that no node has a session with any more.
+    """
 
     def __init__(
         self,
@@ -42,7 +53,9 @@ class Tunnels:
         send: Callable[[str, Packet], None],
         on_frame: Callable[[bytes, bytes], object],
         on_gossip: Callable[[bytes], None],
+        on_lost: Callable[[str], None],
     ) -> None:
+        self._on_lost = on_lost
         self._own, self._send, self._on_frame, self._on_gossip = own, send, on_frame, on_gossip
         self._loop = asyncio.get_running_loop()
         self._known: dict[str, Known] = {}
@@ -67,17 +80,18 @@ class Tunnels:
         return known.tunnel
 
     def reply(self, source: bytes, frame: bytes) -> None:
-        if known := self._known.get(peer := source[9:].decode()):
-            self._send(self._route(known), Packet(packets.REPLY, peer, int.from_bytes(source[1:9]), 0, frame))
+        if known := self._known.get(peer := source[SENDER].decode()):
+            self._send(self._route(known), Packet(packets.REPLY, peer, int.from_bytes(source[NUMBER]), 0, frame))
 
     def identity(self, source: bytes) -> tuple[str, int]:
-        known = self._known[source[9:].decode()]
+        known = self._known[source[SENDER].decode()]
         return known.neighbour.name, known.neighbour.incarnation
 
     def publish(self, frame: bytes) -> None:
-        for peer, known in self._known.items():
-            if known.tunnel is not None and not known.tunnel.is_closed and MESH in known.capabilities:
-                self._send(known.tunnel.via, Packet(packets.GOSSIP, peer, 0, 0, frame))
+        """Send gossip through all tunnels. Those that are full lose it."""
+        for known in self._known.values():
+            if known.tunnel is not None:
+                known.tunnel.frame_sender.push_bytes(frame)
 
     # --- events
 
@@ -90,8 +104,6 @@ class Tunnels:
             self._remove_route(via, known)
         elif packet.kind in (packets.DATA, packets.PROBE):
             self._receive(via, known, packet)
-        elif packet.kind == packets.GOSSIP:
-            self._on_gossip(packet.body)
         elif known.tunnel is not None and known.tunnel.number == packet.tunnel and not known.tunnel.is_closed:
             known.tunnel.on_packet(via, packet)
 
@@ -117,7 +129,13 @@ class Tunnels:
             self._unacked[packet.peer] = via
             if packet.kind == packets.DATA and packet.number == known.received_count:
                 known.received_count += 1
-                self._on_frame(TUNNEL_SOURCE + packet.tunnel.to_bytes(8) + packet.peer.encode(), packet.body)
+                self._deliver(packet)
+
+    def _deliver(self, packet: Packet) -> None:
+        if packet.body.startswith(DELTA):
+            self._on_gossip(packet.body)
+        else:
+            self._on_frame(TUNNEL_SOURCE + packet.tunnel.to_bytes(8) + packet.peer.encode(), packet.body)
 
     def _acknowledge(self) -> None:
         unacked, self._unacked = self._unacked, {}
@@ -154,3 +172,4 @@ class Tunnels:
         del self._known[known.neighbour.name]
         if known.tunnel is not None:
             known.tunnel.report(DialEvent.DISCONNECTED)
+        self._on_lost(known.neighbour.name)

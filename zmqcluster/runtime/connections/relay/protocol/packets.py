@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-__all__ = ["ACK", "DATA", "DOWN", "GOSSIP", "MISSING", "PROBE", "REPLY", "UP", "Packet"]
+__all__ = ["ACK", "DATA", "DOWN", "MISSING", "PROBE", "REPLY", "UP", "Packet"]
 
-DATA = 1  # the frame ``number`` of a tunnel, from 0
+DATA = 1  # the frame ``number`` of a tunnel, from 0: one of its session, or gossip
 ACK = 2  # all before ``number`` have arrived
 PROBE = 3  # all before ``number`` were sent
 MISSING = 4  # the answer to that, if the frame ``number`` has not arrived
 REPLY = 5  # a frame against the direction of the tunnel; it may be lost
-GOSSIP = 6  # a gossip frame; it may be lost
-UP = 7  # from the node itself: it has a session with the incarnation ``number``. The body is [capabilities, endpoints]
-DOWN = 8  # and that has ended
+UP = 6  # from the node itself: it has a session with the incarnation ``number``. The body is [capabilities, endpoints]
+DOWN = 7  # and that has ended
 
 
 class Packet(NamedTuple):
