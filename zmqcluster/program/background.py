@@ -30,15 +30,17 @@ from concurrent.futures import Future
 from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.daemon_threads import in_own_thread, is_late_thread
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.program.child_exit import call_at_child_exit
 from zmqcluster.program.iteration import Iteration
-from zmqcluster.program.run import running
+from zmqcluster.program.node_arguments import NodeArguments
+from zmqcluster.program.run import running_with
 from zmqcluster.program.settings import complete
+from zmqcluster.runtime.current_test import BACKGROUNDS, CurrentTest, current_test
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
@@ -119,9 +121,12 @@ class Background:
         shutdown_s: float | None = None,
         **node: Unpack[NodeOptions],
     ) -> None:
-        self._running_node = partial(running, tree, *arguments, shutdown_s=shutdown_s, **node)
+        health = cast(dict[str, Any], node).pop("health", None)
+        self._given = NodeArguments(node, health)
+        self._running_node = partial(running_with, self._given, tree, arguments, shutdown_s)
         self._shutdown_s = shutdown_s
         self._reset()
+        BACKGROUNDS.add(self)
         os.register_at_fork(after_in_child=self._reset)
         atexit.register(self._stop_at_exit)
         if tree is not None and threading.main_thread().is_alive():
@@ -219,6 +224,8 @@ class Background:
 
         A node whose event loop is blocked is abandoned after ``shutdown_s``.
         """
+        if (test := current_test()) is not None:
+            test.stop(self)
         with self._lock:
             self._is_stopping = True
             try:
@@ -246,18 +253,25 @@ class Background:
         started = None if self._is_stopping else self._node_thread
         return started.loop if started is not None and started.thread.is_alive() else None
 
+    def _hosting_test(self) -> CurrentTest | None:
+        return self._given.hosting_test()
+
+    def _loop_of_test(self) -> asyncio.AbstractEventLoop | None:
+        test = self._hosting_test() if self._node_thread is None else None
+        return None if test is None else test.loop_with(self, self._running)
+
     def _loop(self) -> asyncio.AbstractEventLoop:
-        return self._running_loop() or self._start().loop
+        return self._loop_of_test() or self._running_loop() or self._start().loop
 
     async def _loop_soon(self) -> asyncio.AbstractEventLoop:
-        if (loop := self._running_loop()) is not None:
+        if (loop := self._loop_of_test() or self._running_loop()) is not None:
             return loop
         call_at_child_exit(self._stop_at_exit)  # here, because this may be the main thread
         return await in_own_thread("zmqcluster-start", self._loop)
 
     def _other_loop(self, method: str, instead: str) -> asyncio.AbstractEventLoop:
         loop = self._loop()
-        if asyncio._get_running_loop() is loop:
+        if asyncio._get_running_loop() is loop and self._hosting_test() is None:  # a test runs its loop while it waits
             raise UsageError(f"{method} waits, and would block the node that it is called on: write {instead} there")
         return loop
 

@@ -27,6 +27,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import running_node
+from zmqcluster.runtime.current_test import CurrentTest
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_identity import of_client
@@ -50,8 +51,8 @@ class Client(Background):
                     f"a client takes Workers, Limit, PubSub, Presence, Groups and registries, not {part!r}: write "
                     "zc.client(chats, pubsub). To run workers or a supervisor in this process, use zc.running"
                 )
-        self._parts, self._options = parts, node
-        super().__init__(shutdown_s=shutdown_s)
+        self._parts = parts
+        super().__init__(shutdown_s=shutdown_s, **node)
 
     def _reset(self) -> None:
         super()._reset()
@@ -105,8 +106,13 @@ class Client(Background):
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         return block[0] if (block := self._block) else super()._running_loop()
 
+    def _hosting_test(self) -> CurrentTest | None:
+        return self._given.hosting_test(is_client=True)
+
     def _running(self) -> AbstractAsyncContextManager[Node]:
-        options, shutdown_s = client_options(self._options)
+        if (test := self._hosting_test()) is not None:
+            return test.client(self._parts)
+        options, shutdown_s = client_options(self._given.options)
         node = Node(**options)
         node.capabilities = of_client(node.capabilities)
         return self._joined(node, shutdown_s if self._shutdown_s is None else self._shutdown_s)

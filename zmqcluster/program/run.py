@@ -22,7 +22,9 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Shutdown
 from zmqcluster.lazy_imports import import_all
 from zmqcluster.monitoring import inspect
+from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import complete
+from zmqcluster.runtime.current_test import current_test
 from zmqcluster.runtime.lifecycle.first_process import Main, run_tree, start_first_process, stop_remaining
 from zmqcluster.runtime.lifecycle.phase import set_phase
 from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop, stop_node
@@ -31,7 +33,7 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
 
-__all__ = ["SERVICES", "run", "running", "running_node"]
+__all__ = ["SERVICES", "run", "running", "running_node", "running_with"]
 
 SERVICES = (inspect.serve,)  # of every node with a name that ``run`` or ``running`` starts
 
@@ -84,7 +86,8 @@ def run(
     Raises:
         what ``main`` raises; ProgramExited when an exit signal ended it abnormally; ConfigError, NameInUse.
     """
-    options, shutdown_s = _completed(node, health, shutdown_s)
+    given = NodeArguments(node, health)
+    options, shutdown_s = _completed(given.options, given.health, shutdown_s)
     import_all()  # now, because later it would block the loop
     return run_in_new_loop(main, *arguments, loop_factory=loop_factory, shutdown_s=shutdown_s, freeze=freeze, **options)
 
@@ -107,8 +110,19 @@ def running(
     Raises:
         StartFailed, ConfigError, NameInUse: the block is not run. ProgramExited, after it: the tree had given up.
     """
-    options, shutdown_s = _completed(node, health, shutdown_s)
-    return running_node(Node(**options), tree, arguments, shutdown_s)
+    return running_with(NodeArguments(node, health), tree, arguments, shutdown_s)
+
+
+def running_with(
+    given: NodeArguments, tree: type[Any] | None, arguments: tuple[Any, ...], shutdown_s: float | None
+) -> AbstractAsyncContextManager[Node]:
+    """``running`` with arguments that were given earlier."""
+    if (test := given.hosting_test()) is not None and test.is_on_loop():
+        _check_tree(tree)
+        return test.running(tree, arguments)
+    options, shutdown_s = _completed(given.options, given.health, shutdown_s)
+    block = running_node(Node(**options), tree, arguments, shutdown_s)
+    return test.serving(block) if (test := current_test()) is not None and test.is_on_loop() else block
 
 
 @contextlib.asynccontextmanager
@@ -116,8 +130,7 @@ async def running_node(
     node: Node, tree: type[Any] | None, arguments: tuple[Any, ...], shutdown_s: float
 ) -> AsyncIterator[Node]:
     """``running`` with a node that is not started yet."""
-    if tree is not None and not getattr(tree, "is_supervisor", False):
-        raise ConfigError(f"running takes a Supervisor or Application class, not {tree!r}; spawn others in its block")
+    _check_tree(tree)
     time = ShutdownTime(shutdown_s)
     await node.start()
     try:
@@ -137,6 +150,11 @@ async def running_node(
                 await stop_remaining(node, first, time)
     finally:
         await stop_node(node, time)
+
+
+def _check_tree(tree: object) -> None:
+    if tree is not None and not getattr(tree, "is_supervisor", False):
+        raise ConfigError(f"running takes a Supervisor or Application class, not {tree!r}; spawn others in its block")
 
 
 async def _run_until_stopped(tree: Any, arguments: tuple[Any, ...], on_start: Callable[[], object]) -> None:

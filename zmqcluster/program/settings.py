@@ -22,6 +22,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.program.load import load
 from zmqcluster.program.typed_options import flag, list_of_texts, with_types
 from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.current_test import current_test
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions, SettingForm
 
@@ -63,7 +64,8 @@ def complete(node: NodeOptions) -> tuple[NodeOptions, ProgramSettings]:
     Raises:
         ConfigError: as ``find_settings``.
     """
-    found = {name: setting.value for name, setting in find_settings().items()}
+    environment = os.environ if (test := current_test()) is None else test.settings()
+    found = {name: setting.value for name, setting in find_settings(environment).items()}
     program = {field.name: found.pop(field.name) for field in fields(ProgramSettings) if field.name in found}
     return cast(NodeOptions, {**found, **node}), ProgramSettings(**program)
 

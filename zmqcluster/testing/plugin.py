@@ -13,6 +13,7 @@ copied as if every process were on another node. When the test returns, linked p
 or asyncio task that still exists then fails the test, and the failure shows the line that started it.
 Async fixtures that use ``node`` or ``cluster`` are processes too, which start before the test and end after it.
 A plain ``def`` test may use the fixtures too, and advances the time itself: ``cluster.run_ms(500)``.
+``zc.client``, ``zc.running``, ``Background`` and ``TestClient`` use the node of the test: see isolation/.
 The plugin is installed with the package. It changes only tests that use its fixtures or its mark.
 """
 
@@ -21,6 +22,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Generator, Iterator
 from functools import partial, wraps
+from pathlib import Path
 from types import MethodType
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
     from zmqcluster.otp.shared import Shared
     from zmqcluster.runtime.node import Node
     from zmqcluster.testing.environments import Environment
+    from zmqcluster.testing.isolation.isolated_test import IsolatedTest
     from zmqcluster.testing.simulation import Simulation
 
 __all__ = ["cluster", "node", "replace_shared"]
@@ -48,6 +51,7 @@ MARK_HELP = (
     "run an async test as a process, in virtual time; see zmqcluster.testing.plugin"
 )
 ENVIRONMENT = pytest.StashKey["Environment"]()
+ISOLATION = pytest.StashKey["IsolatedTest"]()
 FIXTURE = pytest.StashKey[str]()  # the fixture of this plugin that the test uses: node or cluster
 
 
@@ -77,6 +81,44 @@ def _uses_our_fixture(item: pytest.Function, name: str) -> bool:
         if name not in definition.argnames:
             return False
     return False
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
+    """Isolate our tests from the real settings, before their first fixture."""
+    if FIXTURE in item.stash and isinstance(item, pytest.Function):
+        from zmqcluster.testing.isolation.isolated_test import IsolatedTest  # most runs of pytest do not need it
+
+        fixtures = [each.func for found in item._fixtureinfo.name2fixturedefs.values() for each in found]
+        item.stash[ISOLATION] = IsolatedTest(
+            [item.obj, *fixtures], partial(_environment_of, item), partial(_is_temporary, item.config)
+        )
+    return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
+    try:
+        return (yield)
+    finally:
+        if isolation := item.stash.get(ISOLATION, None):
+            del item.stash[ISOLATION]
+            isolation.close()
+
+
+def _environment_of(item: pytest.Function) -> tuple[Environment, float]:
+    """Return it with the test's time limit. A fixture with a web client need not ask for ``node`` first."""
+    if ENVIRONMENT not in item.stash:
+        item._request.getfixturevalue(item.stash[FIXTURE])
+    return item.stash[ENVIRONMENT], _settings(item).get("within_s", WITHIN_S)
+
+
+def _is_temporary(config: Any, path: Path) -> bool:
+    return hasattr(config, "_tmp_path_factory") and path.is_relative_to(config._tmp_path_factory.getbasetemp())
+
+
+def _has_application(item: pytest.Item) -> bool:
+    return ISOLATION in item.stash and item.stash[ISOLATION].has_application
 
 
 @pytest.fixture
@@ -114,10 +156,14 @@ def _provide(request: pytest.FixtureRequest, environment: Environment, value: T)
         environment.close()
         raise pytest.UsageError("a test runs on a node or in a cluster: take one of the fixtures")
     stash[ENVIRONMENT] = environment
+    if ISOLATION in stash:
+        stash[ISOLATION].loop = environment.loop
     try:
         yield value
-        if not environment.has_run:  # a plain test, whose leaks were not checked yet
+        if not environment.has_run or _has_application(request.node):  # the leaks were not checked yet
             environment.end_fixtures()
+            if _has_application(request.node):
+                stash[ISOLATION].stop_application()
             _fail_for(environment.leaks())
     finally:
         del stash[ENVIRONMENT]
@@ -131,6 +177,9 @@ def pytest_fixture_setup(
     """Start the async fixtures of our tests as processes of the test's environment."""
     function: Callable[..., Any] = fixturedef.func
     our_fixture = request._pyfuncitem.stash.get(FIXTURE, None)
+    if fixturedef.scope != "function" and (isolation := request._pyfuncitem.stash.get(ISOLATION, None)):
+        with isolation.shared_fixture(fixturedef.argname):
+            return (yield)
     if our_fixture is None or not (inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)):
         return (yield)
     request.getfixturevalue(our_fixture)
@@ -159,7 +208,8 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
             _run_examples(environment, examples, partial(pyfuncitem.obj, **arguments), within_s)
         else:
             environment.run(partial(pyfuncitem.obj, **arguments), within_s)
-            _fail_for(environment.leaks())
+            if not _has_application(pyfuncitem):  # a plain fixture may still hold its lifespan open
+                _fail_for(environment.leaks())
     except Exception as error:
         if note := environment.failure_note():
             error.add_note(note)

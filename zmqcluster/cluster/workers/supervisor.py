@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Any
 
@@ -46,13 +46,15 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.remote.exported_functions import remote
 
-__all__ = ["WorkersSupervisor"]
+__all__ = ["RUNNING", "STAND_INS", "WorkersSupervisor"]
 
 InUse = tuple[int, tuple[int, ...]]  # see ``Directory.in_use``
 Refused = tuple[int, str]  # the ``queue_length`` and the ``cause`` of an Overloaded
 
 # The supervisors that have not taken the first two steps, by kind.
 RUNNING: NodeKey[dict[str, WorkersSupervisor]] = NodeKey("workers.running")
+# By kind: stops the workers that the test kit has started for a client, when the test starts them itself.
+STAND_INS: NodeKey[dict[str, Callable[[], Awaitable[None]]]] = NodeKey("workers.stand_ins")
 LIMITS_MAX = 4  # overall deadline, as a multiple of ``shutdown_s``: 20 s by default; Kubernetes kills after 30 s
 PAUSE_S_MIN, PAUSE_S_MAX = 0.001, 0.05
 
@@ -64,6 +66,8 @@ class WorkersSupervisor(Supervisor):
         self, children: list[Any], starter: WorkerStarter, shards: int
     ) -> Stop | None:
         kind = starter.kind
+        if stop_stand_in := current_scheduler().node_local.get(STAND_INS, {}).pop(kind, None):
+            await stop_stand_in()
         self._kind, self._scope, self._limit_s = kind, starter.supervisor.scope, starter.shutdown_s
         directory = self._directory = Directory(starter, shards)
         at_end(current_pid(), Directory, lambda _: directory.close())

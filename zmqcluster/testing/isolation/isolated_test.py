@@ -1,0 +1,156 @@
+"""One test with the fixture ``node`` or ``cluster``, from before its first fixture until after its last one."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from zmqcluster.errors import UsageError
+from zmqcluster.runtime.current_test import BACKGROUNDS, CURRENT, Callers
+from zmqcluster.runtime.node import Node
+from zmqcluster.testing.environments import Environment
+from zmqcluster.testing.isolation.application import Application
+from zmqcluster.testing.isolation.own_settings import OwnSettings
+from zmqcluster.testing.isolation.thread_bridge import ThreadBridge
+from zmqcluster.testing.virtual_loop import VirtualLoop
+
+__all__ = ["IsolatedTest"]
+
+SHARED = "the fixture {} outlasts the node of this test, so it cannot start the application: remove its scope="
+OTHER_LOOP = (
+    "the test's node cannot be reached from this event loop, and the real cluster is not joined: make the test "
+    "`async def` and await the code there, or set the topologies of a real cluster in the test"
+)
+ENDED = "the node of this test has stopped: add `node` or `cluster` to the parameters of this fixture"
+
+
+class IsolatedTest:
+    """Implements ``CurrentTest``, where its methods are described.
+
+    Args:
+        functions: the test and its fixtures.
+        environment: starts the test's node if needed; returns its environment, and the time limit in seconds.
+        is_temporary: whether a file is in a temporary directory of pytest.
+    """
+
+    def __init__(
+        self,
+        functions: list[Any],
+        environment: Callable[[], tuple[Environment, float]],
+        is_temporary: Callable[[Path], bool],
+    ) -> None:
+        _stop_backgrounds()  # an import or an earlier test has started them with the real settings
+        self.loop: VirtualLoop | None = None  # set by the fixture
+        self._codes = [getattr(inspect.unwrap(each), "__code__", None) for each in functions]
+        self._environment = environment
+        self._application: Application | None = None
+        self._attaching = threading.RLock()
+        self._shared_fixture = ""
+        self._patches = pytest.MonkeyPatch()
+        self._settings = OwnSettings(self._patches, self.is_among, is_temporary)
+        self._bridge = ThreadBridge(self._patches)
+        if find_spec("anyio") is not None:
+            from zmqcluster.testing.isolation.portal import patch_anyio  # AnyIO is no dependency of ours
+
+            patch_anyio(self._patches, self._loop_of_portal)
+        CURRENT.append(self)
+
+    @property
+    def has_application(self) -> bool:
+        return self._application is not None
+
+    @contextmanager
+    def shared_fixture(self, name: str) -> Iterator[None]:
+        """Around the setup of a fixture that later tests use too."""
+        outer, self._shared_fixture = self._shared_fixture, name
+        try:
+            yield
+        finally:
+            self._shared_fixture = outer
+
+    def stop_application(self) -> None:
+        self._wait_for(self._attached().stop())
+
+    def close(self) -> None:
+        CURRENT.remove(self)
+        self._patches.undo()
+        _stop_backgrounds()  # they have the settings of this test
+
+    # --- CurrentTest
+
+    def settings(self) -> dict[str, str]:
+        return self._settings.environment()
+
+    def is_among(self, callers: Callers) -> bool:
+        return any(each in self._codes for each in callers)
+
+    def is_on_loop(self) -> bool:
+        return self.loop is not None and asyncio._get_running_loop() is self.loop
+
+    def loop_with(self, owner: object, running: Callable[[], AbstractAsyncContextManager[Node]]) -> VirtualLoop:
+        if threading.get_ident() == self._bridge.thread and asyncio._get_running_loop() not in (None, self.loop):
+            raise UsageError(OTHER_LOOP)
+        if owner not in (application := self._attached()).blocks:
+            self._wait_for(application.enter(owner, running))
+        assert self.loop is not None
+        return self.loop
+
+    def stop(self, owner: object) -> None:
+        if self._application is not None and owner in self._application.blocks:
+            self._wait_for(self._attached().leave(owner))
+
+    def running(self, tree: type[Any] | None, arguments: tuple[Any, ...]) -> AbstractAsyncContextManager[Node]:
+        return self._attached().running(tree, arguments)
+
+    def client(self, parts: Sequence[Any]) -> AbstractAsyncContextManager[Node]:
+        if not self.is_on_loop():
+            raise UsageError(SHARED.format(self._shared_fixture) if self._shared_fixture else OTHER_LOOP)
+        return self._attached().client(parts)
+
+    @asynccontextmanager
+    async def serving(self, running: AbstractAsyncContextManager[Node]) -> AsyncIterator[Node]:
+        self._attached()
+        async with running as node:
+            self._bridge.schedulers.append(node.scheduler)
+            try:
+                yield node
+            finally:
+                self._bridge.schedulers.remove(node.scheduler)
+
+    # --- internal
+
+    def _attached(self) -> Application:
+        if self._shared_fixture:
+            raise UsageError(SHARED.format(self._shared_fixture))
+        if self.loop is not None and self.loop.is_closed():
+            raise UsageError(ENDED)
+        with self._attaching:
+            if self._application is None:
+                environment, within_s = self._environment()
+                self._bridge.attach(environment.loop, environment.node.scheduler, within_s)
+                self._application = Application(environment.node)
+            return self._application
+
+    def _wait_for(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        assert self.loop is not None
+        asyncio.run_coroutine_threadsafe(coroutine, self.loop).result()
+
+    def _loop_of_portal(self) -> VirtualLoop | None:
+        """Return None if the portal needs a real loop."""
+        if self not in CURRENT or self._shared_fixture or self._settings.need_sockets():
+            return None
+        self._attached()
+        return self.loop
+
+
+def _stop_backgrounds() -> None:
+    for background in list(BACKGROUNDS):
+        background.stop()

@@ -1,0 +1,60 @@
+"""The settings that a test has set itself, as opposed to those of the shell, the project and the application.
+
+A variable counts by who wrote it, not by when: an application that a test imports may load its ``.env`` file.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tomllib
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import pytest
+
+from zmqcluster.runtime.current_test import Callers, callers_of
+
+__all__ = ["OwnSettings"]
+
+PREFIX, FILE_VARIABLE, FILE = "ZMQCLUSTER_", "ZMQCLUSTER_CONFIG", "zmqcluster.toml"
+ENVIRON_MODULES = ("os", "collections.abc", "_collections_abc")
+PATCH_FUNCTIONS = (("_pytest.monkeypatch", "setitem"), ("unittest.mock", "_patch_dict"))  # not those that restore
+
+
+class OwnSettings:
+    def __init__(
+        self, patches: pytest.MonkeyPatch, is_test: Callable[[Callers], bool], is_temporary: Callable[[Path], bool]
+    ) -> None:
+        self._is_test, self._is_temporary = is_test, is_temporary
+        self._written: set[tuple[str, str]] = set()
+        self._putenv = os.putenv
+        patches.setattr(os, "putenv", self._on_putenv)
+
+    def environment(self) -> dict[str, str]:
+        """Return the variables of the test. They name its settings file, or else an empty one."""
+        found = {(name, os.environ[name]) for name in os.environ if name.startswith(PREFIX)}
+        has_own_file = os.path.isfile(FILE) and self._is_temporary(Path(FILE).resolve())
+        return {FILE_VARIABLE: FILE if has_own_file else os.devnull, **dict(found & self._written)}
+
+    def need_sockets(self) -> bool:
+        """Whether they ask for a node that cannot run in virtual time."""
+        environment = self.environment()
+        found = {name.removeprefix(PREFIX).lower(): value for name, value in environment.items() if value}
+        with suppress(OSError, ValueError):  # the start of the node explains what is wrong with the file
+            found = tomllib.loads(Path(environment[FILE_VARIABLE]).read_text("utf-8-sig")) | found
+        return bool(found.get("name") or found.get("topologies")) or str(found.get("store")).startswith("postgres")
+
+    def _on_putenv(self, name: Any, value: Any) -> None:
+        self._putenv(name, value)
+        if os.fsdecode(name).startswith(PREFIX) and self._is_written_by_test(sys._getframe(1)):
+            self._written.add((os.fsdecode(name), os.fsdecode(value)))
+
+    def _is_written_by_test(self, frame: FrameType) -> bool:
+        while frame.f_globals.get("__name__") in ENVIRON_MODULES and frame.f_back is not None:
+            frame = frame.f_back
+        writer = frame.f_globals.get("__name__"), frame.f_code.co_name
+        return writer in PATCH_FUNCTIONS or self._is_test(callers_of(frame))

@@ -1,0 +1,64 @@
+"""AnyIO on the loop of a test. Starlette's ``TestClient`` runs its application in a *blocking portal* of AnyIO.
+
+That is normally a new loop in a new thread, from which routes could not call the workers of the test's node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from typing import Any
+
+import anyio.from_thread
+import anyio.to_thread
+import pytest
+from anyio.from_thread import BlockingPortal
+
+from zmqcluster.testing.isolation.thread_bridge import real_time
+from zmqcluster.testing.virtual_loop import VirtualLoop
+
+__all__ = ["patch_anyio"]
+
+NO_THREAD = -1
+
+
+def patch_anyio(patches: pytest.MonkeyPatch, loop_of_portal: Callable[[], VirtualLoop | None]) -> None:
+    """Start portals on the loop that the function returns, if any, and let virtual time wait for ``def`` routes."""
+    plain_portal, plain_run_sync = anyio.from_thread.start_blocking_portal, anyio.to_thread.run_sync
+
+    def start_blocking_portal(backend: str = "asyncio", *arguments: Any, **options: Any) -> Any:
+        loop = loop_of_portal() if backend == "asyncio" else None
+        return plain_portal(backend, *arguments, **options) if loop is None else _portal_on(loop)
+
+    async def run_sync(*arguments: Any, **options: Any) -> Any:
+        loop = asyncio._get_running_loop()
+        if not isinstance(loop, VirtualLoop):
+            return await plain_run_sync(*arguments, **options)
+        with real_time(loop):
+            return await plain_run_sync(*arguments, **options)
+
+    patches.setattr(anyio.from_thread, "start_blocking_portal", start_blocking_portal)
+    patches.setattr(anyio.to_thread, "run_sync", run_sync)
+
+
+@contextmanager
+def _portal_on(loop: VirtualLoop) -> Iterator[BlockingPortal]:
+    started: Future[BlockingPortal] = Future()
+
+    async def serve() -> None:
+        async with BlockingPortal() as portal:
+            portal._event_loop_thread_id = NO_THREAD  # else it refuses calls from the test's thread
+            started.set_result(portal)
+            await portal.sleep_until_stopped()
+
+    ended = asyncio.run_coroutine_threadsafe(serve(), loop)
+    portal, has_failed = started.result(), True
+    try:
+        yield portal
+        has_failed = False
+    finally:
+        if not loop.is_closed():
+            asyncio.run_coroutine_threadsafe(portal.stop(has_failed), loop).result()
+            ended.result()

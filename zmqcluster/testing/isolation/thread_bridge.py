@@ -1,0 +1,136 @@
+"""Lets synchronous code use a virtual loop, which has no thread of its own.
+
+    any thread ──call_soon_threadsafe──> the loop <── runs it ── the test's thread, while it waits for a result
+
+Test clients wait in futures, queues and joins of their own, so the waits of ``threading`` are replaced during a test.
+They behave as before in other threads, and until an application uses the loop.
+Rule: while another thread may be working, virtual time passes no faster than real time, or its timeouts would expire.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import Context, copy_context
+from types import FrameType
+from typing import Any
+
+import pytest
+
+from zmqcluster.core import Scheduler
+from zmqcluster.testing.virtual_loop import VirtualLoop
+
+__all__ = ["ThreadBridge", "real_time"]
+
+STEP_S = 0.001
+POOL_THREAD = "AnyIO worker thread"  # idle except in ``real_time``: see portal.py
+
+
+class ThreadBridge:
+    """``schedulers`` is a stack: callbacks from outside of the nodes run on its last one."""
+
+    def __init__(self, patches: pytest.MonkeyPatch) -> None:
+        self.schedulers: list[Scheduler] = []
+        self.thread = threading.get_ident()
+        self._loop: VirtualLoop | None = None
+        self._within_s = math.inf
+        self._unrelated = set(threading.enumerate())
+        self._plain_wait, self._plain_join = threading.Condition.wait, threading.Thread.join
+        patches.setattr(threading.Condition, "wait", lambda condition, timeout=None: self._wait(condition, timeout))
+        patches.setattr(threading.Thread, "join", lambda thread, timeout=None: self._join(thread, timeout))
+
+    def attach(self, loop: VirtualLoop, scheduler: Scheduler, within_s: float) -> None:
+        """From now on run ``loop`` during each wait, for at most ``within_s``."""
+        self.schedulers.append(scheduler)
+        loop.call_soon_threadsafe = self._call_soon  # type: ignore[assignment, method-assign]
+        self._within_s, self._loop = within_s, loop
+
+    def _call_soon(self, function: Callable[..., object], *arguments: Any, context: Context | None = None) -> Any:
+        assert self._loop is not None
+        if threading.get_ident() != self.thread:
+            self._unrelated.discard(threading.current_thread())
+        context = copy_context() if context is None else context.copy()
+        if all(each is self.schedulers[0] for each in context.values() if isinstance(each, Scheduler)):
+            for variable, value in self.schedulers[-1].context.items():
+                if variable.name.startswith("zmqcluster."):
+                    context.run(variable.set, value)
+        return self._loop.call_soon(function, *arguments, context=context)
+
+    def _wait(self, condition: Any, timeout_s: float | None) -> bool:
+        """As ``Condition.wait``. Repeated short calls of that one could miss a notification."""
+        if not self._may_run_loop() or not condition._is_owned():
+            return self._plain_wait(condition, timeout_s)
+        waiter = threading.Lock()
+        waiter.acquire()
+        condition._waiters.append(waiter)
+        state = condition._release_save()
+        try:
+            return self._run_until(lambda limit_s: waiter.acquire(timeout=limit_s), timeout_s)
+        finally:
+            condition._acquire_restore(state)
+            with suppress(ValueError):  # a notification has removed it
+                condition._waiters.remove(waiter)
+
+    def _join(self, thread: threading.Thread, timeout_s: float | None) -> None:
+        def has_ended(limit_s: float | None) -> bool:
+            self._plain_join(thread, limit_s)
+            return not thread.is_alive()
+
+        if self._may_run_loop():
+            self._unrelated.discard(thread)
+            self._run_until(has_ended, timeout_s)
+        else:
+            has_ended(timeout_s)
+
+    def _may_run_loop(self) -> bool:
+        """Not while a thread starts: its creator does not expect other callbacks to run meanwhile."""
+        if threading.get_ident() != self.thread:
+            return False
+        frame: FrameType | None = sys._getframe()
+        while frame is not None and frame.f_globals.get("__name__") in (__name__, "threading"):
+            if frame.f_code.co_name == "start":
+                return False
+            frame = frame.f_back
+        return True
+
+    def _run_until(self, wait: Callable[[float], bool], timeout_s: float | None) -> bool:
+        until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        passed_s = 0.0
+        while True:
+            loop = None if self._loop is None or self._loop.is_closed() else self._loop
+            if loop is not None:
+                loop.run_ms(0)
+            is_real = loop is None or timeout_s is not None or self._has_other_threads()
+            if wait(STEP_S if is_real else 0):
+                return True
+            if time.monotonic() >= until_s:
+                return False
+            if passed_s > self._within_s:
+                raise AssertionError(f"the test has waited here for {self._within_s:g} virtual seconds")
+            if loop is not None:
+                step_s = STEP_S if is_real else max(STEP_S, passed_s / 100)
+                loop.run_ms(step_s * 1000)
+                passed_s += step_s
+
+    def _has_other_threads(self) -> bool:
+        return any(each not in self._unrelated and each.name != POOL_THREAD for each in threading.enumerate())
+
+
+@contextmanager
+def real_time(loop: VirtualLoop) -> Iterator[None]:
+    """Slow the clock of ``loop`` down to real time during the block."""
+
+    def tick() -> None:
+        nonlocal timer
+        time.sleep(STEP_S)
+        timer = loop.call_later(STEP_S, tick)
+
+    timer = loop.call_later(STEP_S, tick)
+    try:
+        yield
+    finally:
+        timer.cancel()
