@@ -52,6 +52,7 @@ MARK_HELP = (
 )
 ENVIRONMENT = pytest.StashKey["Environment"]()
 ISOLATION = pytest.StashKey["IsolatedTest"]()
+VARIABLES = pytest.StashKey[dict[object, set[tuple[str, str]]]]()  # what each fixture of a wider scope has set
 FIXTURE = pytest.StashKey[str]()  # the fixture of this plugin that the test uses: node or cluster
 
 
@@ -89,9 +90,13 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
     if FIXTURE in item.stash and isinstance(item, pytest.Function):
         from zmqcluster.testing.isolation.isolated_test import IsolatedTest  # most runs of pytest do not need it
 
-        fixtures = [each.func for found in item._fixtureinfo.name2fixturedefs.values() for each in found]
+        fixtures = [each for found in item._fixtureinfo.name2fixturedefs.values() for each in found]
+        variables = item.config.stash.setdefault(VARIABLES, {})
         item.stash[ISOLATION] = IsolatedTest(
-            [item.obj, *fixtures], partial(_environment_of, item), partial(_is_temporary, item.config)
+            [item.obj, *(each.func for each in fixtures)],
+            partial(_environment_of, item),
+            partial(_is_temporary, item.config),
+            {variable for each in fixtures for variable in variables.get(each, ())},
         )
     return (yield)
 
@@ -178,7 +183,7 @@ def pytest_fixture_setup(
     function: Callable[..., Any] = fixturedef.func
     our_fixture = request._pyfuncitem.stash.get(FIXTURE, None)
     if fixturedef.scope != "function" and (isolation := request._pyfuncitem.stash.get(ISOLATION, None)):
-        with isolation.shared_fixture(fixturedef.argname):
+        with isolation.shared_fixture(fixturedef.argname, request.config.stash[VARIABLES].setdefault(fixturedef, set())):
             return (yield)
     if our_fixture is None or not (inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)):
         return (yield)

@@ -24,7 +24,7 @@ from contextlib import suppress
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, NoReturn, TypeVar, TypeVarTuple
 
-from zmqcluster.core import call_outside
+from zmqcluster.core import call_outside, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.testing.callback_queue import Callback, CallbackQueue
 
@@ -174,6 +174,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         try:
             if self.is_running():
                 call_outside(self._run_once)
+                self._request_turn()
             else:
                 self.stop()  # after ``_run_once``, which runs all turns
                 self.run_forever()
@@ -181,6 +182,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self._run = outer
             timer.cancel()
         self._raise_failure()
+
+    def _request_turn(self) -> None:
+        """After a nested run its scheduler expects a turn to end, but a future resumes a process outside of one."""
+        with suppress(UsageError):  # the caller is on no node
+            scheduler = current_scheduler()
+            self.call_soon(scheduler.drain, context=scheduler.context)
 
     def _run_once(self) -> None:
         """Run all turns of the current run. Without one, ``run_forever`` calls this for each turn, until ``stop``."""

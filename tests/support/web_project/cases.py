@@ -73,7 +73,7 @@ async def test_workers_are_started_after_the_client(node, web):
 
 
 async def test_all_parts_are_started_before_the_client(node):
-    parts = [carts, shop.news, zc.Groups("g"), zc.Presence("p"), zc.ClusterRegistry("r"), zc.Limit("l", concurrency=1)]
+    parts = [carts, shop.news, zc.Groups("g"), zc.Presence("p"), zc.ClusterRegistry("r"), zc.Limit("l", running=1)]
     await zc.Supervisor.start_link(parts)
     async with zc.client(*parts):
         assert await carts["ada"].add("tea") == ["tea"]
@@ -160,6 +160,19 @@ def test_topologies_of_the_test_hold(node, monkeypatch):
 def test_variable_holds_also_with_the_value_of_the_shell(node, monkeypatch):
     monkeypatch.setenv("ZMQCLUSTER_STORE", os.environ["ZMQCLUSTER_STORE"])
     assert "real.db" in shop.background.run(lambda: repr(zc.node().store))
+
+
+class TestSharedSettings:
+    @pytest.fixture(scope="class", autouse=True)
+    @classmethod
+    def store(cls, tmp_path_factory):
+        with pytest.MonkeyPatch.context() as patches:
+            patches.setenv("ZMQCLUSTER_STORE", str(tmp_path_factory.mktemp("shared") / "own.db"))
+            yield
+
+    @pytest.mark.parametrize("count", [1, 2])
+    def test_they_hold_in_each_test(self, node, count):
+        assert shop.background.run(carts["ada"].add, "tea") == ["tea"] * count
 
 
 def test_client_on_another_loop_is_refused(node):

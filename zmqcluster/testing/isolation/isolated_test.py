@@ -39,6 +39,7 @@ class IsolatedTest:
         functions: the test and its fixtures.
         environment: starts the test's node if needed; returns its environment, and the time limit in seconds.
         is_temporary: whether a file is in a temporary directory of pytest.
+        shared_variables: what its fixtures of a wider scope have set for an earlier test.
     """
 
     def __init__(
@@ -46,6 +47,7 @@ class IsolatedTest:
         functions: list[Any],
         environment: Callable[[], tuple[Environment, float]],
         is_temporary: Callable[[Path], bool],
+        shared_variables: set[tuple[str, str]],
     ) -> None:
         _stop_backgrounds()  # an import or an earlier test has started them with the real settings
         self.loop: VirtualLoop | None = None  # set by the fixture
@@ -56,6 +58,7 @@ class IsolatedTest:
         self._shared_fixture = ""
         self._patches = pytest.MonkeyPatch()
         self._settings = OwnSettings(self._patches, self.is_among, is_temporary)
+        self._settings.written |= shared_variables
         self._bridge = ThreadBridge(self._patches)
         if find_spec("anyio") is not None:
             from zmqcluster.testing.isolation.portal import patch_anyio  # AnyIO is no dependency of ours
@@ -68,13 +71,15 @@ class IsolatedTest:
         return self._application is not None
 
     @contextmanager
-    def shared_fixture(self, name: str) -> Iterator[None]:
-        """Around the setup of a fixture that later tests use too."""
+    def shared_fixture(self, name: str, variables: set[tuple[str, str]]) -> Iterator[None]:
+        """Around the setup of a fixture that later tests use too. What it sets is added to ``variables``."""
+        before = set(self._settings.written)
         outer, self._shared_fixture = self._shared_fixture, name
         try:
             yield
         finally:
             self._shared_fixture = outer
+            variables |= self._settings.written - before
 
     def stop_application(self) -> None:
         self._wait_for(self._attached().stop())

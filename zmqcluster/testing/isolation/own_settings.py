@@ -30,7 +30,7 @@ class OwnSettings:
         self, patches: pytest.MonkeyPatch, is_test: Callable[[Callers], bool], is_temporary: Callable[[Path], bool]
     ) -> None:
         self._is_test, self._is_temporary = is_test, is_temporary
-        self._written: set[tuple[str, str]] = set()
+        self.written: set[tuple[str, str]] = set()
         self._putenv = os.putenv
         patches.setattr(os, "putenv", self._on_putenv)
 
@@ -38,7 +38,7 @@ class OwnSettings:
         """Return the variables of the test. They name its settings file, or else an empty one."""
         found = {(name, os.environ[name]) for name in os.environ if name.startswith(PREFIX)}
         has_own_file = os.path.isfile(FILE) and self._is_temporary(Path(FILE).resolve())
-        return {FILE_VARIABLE: FILE if has_own_file else os.devnull, **dict(found & self._written)}
+        return {FILE_VARIABLE: FILE if has_own_file else os.devnull, **dict(found & self.written)}
 
     def need_sockets(self) -> bool:
         """Whether they ask for a node that cannot run in virtual time."""
@@ -51,7 +51,7 @@ class OwnSettings:
     def _on_putenv(self, name: Any, value: Any) -> None:
         self._putenv(name, value)
         if os.fsdecode(name).startswith(PREFIX) and self._is_written_by_test(sys._getframe(1)):
-            self._written.add((os.fsdecode(name), os.fsdecode(value)))
+            self.written.add((os.fsdecode(name), os.fsdecode(value)))
 
     def _is_written_by_test(self, frame: FrameType) -> bool:
         while frame.f_globals.get("__name__") in ENVIRON_MODULES and frame.f_back is not None:
