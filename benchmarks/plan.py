@@ -72,6 +72,13 @@ MEASURES += [  # as between two hosts: what encryption costs
     Measure("tcp.payload_1m", RATE, "MB/s", ("plain",)),
 ]
 
+MEASURES += [  # a client over tcp. dial_back: with a connection in each direction
+    Measure("client.call", RATE, "calls/s", ("dial_back",)),
+    Measure("client.call_100", RATE, "calls/s", ("dial_back",)),
+    Measure("client.cast", RATE, "messages/s", ("dial_back",)),
+    Measure("client.stream", RATE, "items/s", ("dial_back",)),
+]
+
 UVLOOP_CALLS = ("uvloop.call_p50_us", "uvloop.call_p99_us")
 
 MEASURES += [  # what uvloop is good for, on which the others run where it is installed, as programs do

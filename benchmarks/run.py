@@ -55,6 +55,8 @@ MODULES = {
     ("link", OURS): "benchmarks.link_ours",
     ("tcp", OURS): "benchmarks.tcp_ours",
     ("tcp", "plain"): "benchmarks.tcp_plain",
+    ("client", OURS): "benchmarks.client_ours",
+    ("client", "dial_back"): "benchmarks.client_dial_back",
     ("uvloop", OURS): "benchmarks.uvloop_ours",
     ("uvloop", "asyncio"): "benchmarks.uvloop_asyncio",
     ("polling", OURS): "benchmarks.polling_ours",
