@@ -12,19 +12,21 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 from zmqcluster.commands.command import Command, Options, add_security, print_text, security_of
-from zmqcluster.errors import ConfigError, NoProcessError
+from zmqcluster.errors import ConfigError, ConnectionFailed, NoProcessError
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.connection_diagnosis import CAUSES, Diagnosis
 from zmqcluster.monitoring.hidden_node import PATIENT_TIMING, connect_to, full_name_of, run_hidden_node
+from zmqcluster.runtime.node_identity import is_client_name
 
 __all__ = ["DOCTOR", "EXIT_CODES"]
 
 EXIT_CODES: Mapping[str, int] = {cause: code for code, cause in enumerate(CAUSES, 10)}
-SETUP_MS = 12_000  # longer than the set-up time of the peer, so that it can report that it cannot dial back
+SETUP_MS = 12_000  # longer than the set-up time of a peer of 0.2, so that it can report that it cannot dial back
 ANSWER_S_MAX = 30.0
 
 
@@ -53,6 +55,10 @@ def _perform(options: Options) -> int:
 
 async def _diagnose_two(first: NodeName, other: NodeName) -> Diagnosis:
     """Return the diagnosis of ``first`` if it can be reached from here, else the reason why it cannot."""
+    if is_client_name(first):
+        with suppress(ConnectionFailed):  # the diagnosis reports that
+            await connect_to(other)
+            await connect_to(first, known_to=other)
     diagnosis = await inspect.diagnose_here(first)
     if diagnosis.cause is not None:
         return diagnosis

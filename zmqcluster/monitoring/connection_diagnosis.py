@@ -29,6 +29,7 @@ from zmqcluster.ids import NodeName
 from zmqcluster.protocol.session import handshake
 from zmqcluster.runtime.connections.network import dial_endpoints
 from zmqcluster.runtime.current_node import connect, node
+from zmqcluster.runtime.node_identity import is_client_name
 from zmqcluster.transport.addresses import is_loopback, resolve, tcp_address
 from zmqcluster.transport.run_directory import RunDirectories, is_of_this_host
 
@@ -54,7 +55,7 @@ VOTERS: Final = "voters"
 CAUSES: Mapping[str, str] = {
     NAME: "compare the name with `python -m zmqcluster ls` on its host",
     PORT: "start the node, or give its port in the name",
-    FIREWALL: "let both hosts reach each other's ports: each node dials the other. Does the node have an allow list?",
+    FIREWALL: "open the node's ports; two nodes each dial the other. Does the node have an allow list?",
     COOKIE: "give both nodes the same cookie and encryption; without encryption their clocks may differ by 2 minutes",
     VERSION: "upgrade the older node, one version at a time",
     CLUSTER: "give both nodes the same cluster=",
@@ -112,7 +113,7 @@ async def diagnose(
     """
     findings: list[str] = []
     try:
-        name = await _check_name(target, findings)
+        name = await (_check_client if is_client_name(target) else _check_name)(target, findings)
         await _check_connection(name, findings)
         await _check_clock(name, findings, clock_ms)
         await _check_voters(name, findings, voter_problems)
@@ -131,6 +132,17 @@ async def _check_name(target: str, findings: list[str]) -> NodeName:
     only_here = "; others cannot reach this loopback address" if _is_odd_loopback(name, address) else ""
     findings.append(f"{name} is at {address}, {port}{only_here}")
     return name
+
+
+async def _check_client(target: str, findings: list[str]) -> NodeName:
+    """A client of another host cannot be dialled by its name, so a failure would say nothing about ports."""
+    if any(entry.is_alive and entry.name == target for entry in list_entries(RunDirectories())):
+        return await _check_name(target, findings)
+    findings.append(f"{target} is a client: it dials the nodes, and needs no open port")
+    if target not in node().nodes():
+        advice = "run `doctor NODE CLIENT` with a node that lists it, or `doctor NODE` on the client's host"
+        raise CheckFailed(NAME, f"it is not connected to {node().name}, and has a new name at each start: {advice}")
+    return NodeName.parse(target)
 
 
 def _is_odd_loopback(name: NodeName, address: str) -> bool:

@@ -1,14 +1,14 @@
-"""Hidden node that a command starts to connect to a cluster, at any free port and with a ``Timing`` that suits all.
+"""Hidden node that a command starts to connect to a cluster, with a ``Timing`` that suits all.
 
     run_hidden_node(main, target, cookie=...)  ──>  hidden node  ──>  main(target) as its first process  ──>  result
 
-As in Erlang, its peers do not list a hidden node and do not announce it to others.
+As in Erlang, its peers do not list a hidden node and do not announce it to others. Like a client, this one only
+dials, and reaches clients through the nodes. It listens at a free port only because peers of 0.2 dial back.
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
 import shlex
 import socket
 from collections.abc import Awaitable, Callable
@@ -18,9 +18,12 @@ from zmqcluster.discovery.node_entries import NodeEntry, list_entries
 from zmqcluster.errors import ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.peer_endpoints import endpoints_of
+from zmqcluster.protocol.session.handshake import DIALS
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop
+from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_identity import unique_name
 from zmqcluster.transport.addresses import is_loopback, source_address
 from zmqcluster.transport.run_directory import RunDirectories
 
@@ -57,7 +60,7 @@ def run_hidden_node(
     """Start a hidden node, run ``main(*arguments)`` as its first process, and return the result.
 
     Args:
-        peer: a node that must be able to connect to the hidden one; None: all peers are on this host.
+        peer: a node that it will dial, which decides its own address; None: all peers are on this host.
         purpose: prefix of the hidden node's name, which its peers log.
         options: passed to ``Node``.
     Raises:
@@ -66,9 +69,15 @@ def run_hidden_node(
     """
     host = "127.0.0.1" if peer is None else own_address(peer.host)
     options = {"timing": PATIENT_TIMING, "hidden": True, "topologies": [AnyPort()], **options}
-    name = f"{purpose}-{os.getpid()}@{host}"
-    result: T = run_in_new_loop(main, *arguments, raises_on_signal=True, name=name, cookie=cookie, **options)
+    options.update(name=unique_name(purpose, host), cookie=cookie)
+    result: T = run_in_new_loop(main, *arguments, raises_on_signal=True, node_factory=_dialling_node, **options)
     return result
+
+
+def _dialling_node(**options: Any) -> Node:
+    made = Node(**options)
+    made.capabilities = (*made.capabilities, DIALS)
+    return made
 
 
 def own_address(host: str) -> str:

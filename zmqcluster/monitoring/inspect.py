@@ -410,9 +410,10 @@ class Inspector(SystemServer):
 
     @call
     def port_of(self, peer: str) -> int | None:
-        """Return the TCP port at which a connected node listens."""
+        """Return the TCP port at which a connected node listens, also of a client, which commands of 0.2 dial."""
         links = own_node().links
-        endpoints = links.up[peer].endpoints if links and peer in links.up else ()
+        record = links.peers.get(peer) if links and peer in links.up else None
+        endpoints = record.session.offer.node.endpoints if record and record.session.offer else ()
         return next((port for _, port in filter(None, map(tcp_address, endpoints))), None)
 
     @call

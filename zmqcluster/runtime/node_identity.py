@@ -2,16 +2,37 @@
 
 from __future__ import annotations
 
+import os
+import re
 import time
 from random import SystemRandom
+from secrets import token_hex
 
 from zmqcluster.ids import NodeName
 from zmqcluster.protocol.session.handshake import CLIENT, DIALS, HIDDEN, INDEXES, MESH, REQUIRED, WATCH
 
-__all__ = ["INCARNATION_RANDOM_BITS", "NO_NAME", "capabilities_of", "new_incarnation", "of_client"]
+__all__ = [
+    "INCARNATION_RANDOM_BITS",
+    "NO_NAME",
+    "capabilities_of",
+    "is_client_name",
+    "new_incarnation",
+    "of_client",
+    "unique_name",
+]
 
 NO_NAME = NodeName("nonode@nohost")  # Source: node/0
 INCARNATION_RANDOM_BITS = 8
+
+
+def unique_name(purpose: str, host: str) -> str:
+    """Return a name for a client or a command. Containers on two machines may have the same address and pid."""
+    return f"{purpose}-{os.getpid()}-{token_hex(3)}@{host}"
+
+
+def is_client_name(name: str) -> bool:
+    """Return whether a client has made up this name. For a connected peer, ask ``Node.is_client``."""
+    return re.match(r"client-\d+-[0-9a-f]{6}@", name) is not None
 
 
 def new_incarnation() -> int:

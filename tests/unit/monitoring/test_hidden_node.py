@@ -1,4 +1,4 @@
-"""Names that commands take for a node."""
+"""The node of a command, and the names that commands take for other nodes."""
 
 from __future__ import annotations
 
@@ -6,8 +6,24 @@ import shlex
 
 import pytest
 
+from tests.support.cookie import COOKIE
 from zmqcluster.errors import ConfigError, ConnectionFailed
-from zmqcluster.monitoring.hidden_node import connect_to, full_name_of
+from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
+from zmqcluster.protocol.session.handshake import DIALS, HIDDEN
+from zmqcluster.runtime import current_node
+from zmqcluster.runtime.node import Node
+
+
+def test_commands_only_dial_and_differ_in_name_with_one_pid_and_address() -> None:
+    async def own() -> Node:
+        return current_node.node()
+
+    first, second = (run_hidden_node(own, purpose="ls", cookie=COOKIE, freeze=False) for _ in range(2))
+    assert first.name != second.name and {DIALS, HIDDEN} <= set(first.capabilities)
+
+
+def test_a_hidden_node_of_the_user_is_dialled_back() -> None:
+    assert DIALS not in Node("own@127.0.0.1", cookie=COOKIE, hidden=True).capabilities
 
 
 def test_full_name_of_a_full_name_then_it_is_returned_unchanged() -> None:

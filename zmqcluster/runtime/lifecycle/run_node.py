@@ -42,6 +42,7 @@ def run_in_new_loop(
     shutdown_s: float = SHUTDOWN_S,
     freeze: bool = True,
     raises_on_signal: bool = False,
+    node_factory: Callable[..., Node] = Node,
     **node: Unpack[NodeOptions],
 ) -> Any:
     """Run ``main(*arguments)`` as the first process of a new node, and return its result.
@@ -55,6 +56,7 @@ def run_in_new_loop(
         freeze: hide what exists before the node starts, such as imported modules, from the garbage collector; then also
             each process and its server until they end. It also paces the collector: see collector.py.
         raises_on_signal: raise KeyboardInterrupt after a graceful shutdown on a signal, instead of returning None.
+        node_factory: makes the node from these arguments.
         node: the arguments of ``Node``: name, cookie, topologies, ... Without a name the node opens no socket.
     Raises:
         what ``main`` raises; ProgramExited when an exit signal ended it abnormally; ConfigError, NameInUse;
@@ -74,7 +76,7 @@ def run_in_new_loop(
         asyncio.Runner(loop_factory=loop_factory or fastest_loop()) as runner,
         paced_collections(runner.get_loop()) if freeze else contextlib.nullcontext(),
     ):
-        return runner.run(_run_to_the_end(Node(**node), main, arguments, shutdown_s, raises_on_signal))
+        return runner.run(_run_to_the_end(node_factory(**node), main, arguments, shutdown_s, raises_on_signal))
 
 
 def fastest_loop() -> LoopFactory | None:
