@@ -17,7 +17,7 @@ from benchmarks.limits_tasks import drain_s, enqueue, start_tree, until_waiting
 from benchmarks.plan import QUEUES
 from tests.support.postgres_server import new_database
 from zmqcluster.stores.postgres.store import PostgresStore
-from zmqcluster.stores.store import Change
+from zmqcluster.stores.store import Change, Key
 
 METHODS = ("save", "load", "read_mail")
 Requests = list[tuple[str, list[Any]]]
@@ -41,27 +41,32 @@ async def record(store: PostgresStore, tasks: zc.Workers, job: str, count: int) 
     return requests[:before_count], requests[before_count:]
 
 
-def of_one_writer(change: Change) -> Change:
-    """The new database has other revisions, so it would refuse the first change of a worker that has slept."""
-    copy = change._replace(writer="replay", loaded=0)
+def with_revision(change: Change, revisions: dict[Key, int]) -> Change:
+    """A worker that has slept loads another revision from the new database."""
+    copy = change._replace(loaded=revisions[change.key])
     getattr(copy, "__dict__", {}).update(getattr(change, "__dict__", {}))
     return copy
 
 
-async def replay_s(store: PostgresStore, recorded: Requests) -> float:
-    requests = [(name, [*map(of_one_writer, batch)] if name == "save" else batch) for name, batch in recorded]
-    began_s = time.perf_counter()
+async def replay_s(store: PostgresStore, requests: Requests, revisions: dict[Key, int]) -> float:
+    total_s = 0.0
     for name, batch in requests:
+        if name == "save":
+            batch = [with_revision(each, revisions) if each.loaded else each for each in batch]
+        began_s = time.perf_counter()
         answers = await getattr(store, name)(batch)
+        total_s += time.perf_counter() - began_s
+        if name == "load":
+            revisions.update((key, saved.revision) for key, saved in zip(batch, answers, strict=True))
         assert name != "save" or all(answers), "the new database has refused a recorded change"
-    return time.perf_counter() - began_s
+    return total_s
 
 
 async def replayed_drain_s(before: Requests, drain: Requests) -> float:
-    store = PostgresStore(new_database())
+    store, revisions = PostgresStore(new_database()), dict[Key, int]()
     try:
-        await replay_s(store, before)
-        return await replay_s(store, drain)
+        await replay_s(store, before, revisions)
+        return await replay_s(store, drain, revisions)
     finally:
         await store.close()
 
