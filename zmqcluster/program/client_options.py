@@ -5,12 +5,10 @@ It therefore takes a unique name and a free port, answers no health probes, and 
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from secrets import token_hex
 
 from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.static import Static
@@ -19,6 +17,7 @@ from zmqcluster.monitoring.hidden_node import AnyPort, own_address
 from zmqcluster.program.run import SERVICES
 from zmqcluster.program.settings import complete
 from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.node_identity import unique_name
 from zmqcluster.runtime.node_options import NodeOptions, checked_options
 from zmqcluster.runtime.topologies import Topology
 from zmqcluster.stores.open_store import COPIES
@@ -36,7 +35,7 @@ def client_options(given: NodeOptions) -> tuple[NodeOptions, float]:
     topologies = checked_options(name or "client", found).get("topologies") or [Local()]
     host = _own_host(topologies) if name is None else _bracketed(NodeName.parse(name).host)
     options: NodeOptions = {"services": SERVICES, **found, "topologies": [*topologies, AnyPort()], "hidden": False}
-    options["name"] = f"client-{os.getpid()}-{token_hex(3)}@{host}"  # processes in two containers may have one pid
+    options["name"] = unique_name("client", host)
     if "listen" not in given and (listen := found.get("listen")):
         options["listen"] = _bracketed(parse_listen_address(listen)[0])
     if not all(isinstance(each, Local) for each in topologies):  # a node that restarts does not find its clients
