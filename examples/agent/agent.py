@@ -3,10 +3,11 @@
 import asyncio
 import os
 from collections.abc import AsyncIterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Annotated
 
-from fastapi import Body, FastAPI, Header, sse
+from fastapi import Body, FastAPI, Header, responses
 
 import zmqcluster as zc
 
@@ -33,8 +34,9 @@ class Chat(zc.GenServer, durable="agent chats"):
     async def ask(self, question: str) -> None:
         self.answer.cancel()  # the one that may still be running
         self.events.append(("user", question))
-        history = [event for event in await self.events.last(5_000) if event[0] in ("user", "assistant")]
-        self.answer.start(history[-20:])  # the job is committed with the question
+        said = [event for event in await self.events.last(5_000) if event[0] in ("user", "assistant")]
+        answered = [event for pair in pairwise(said) if pair[1][0] == "assistant" != pair[0][0] for event in pair]
+        self.answer.start([*answered[-18:], said[-1]])  # the job is committed with the question
 
     @zc.job
     async def answer(chat: "Chat", history: list[Event]) -> None:  # after a kill, another node runs it from here
@@ -69,7 +71,9 @@ class Chat(zc.GenServer, durable="agent chats"):
 
 
 chats = zc.Workers(Chat)
-app = FastAPI(lifespan=zc.client(chats))
+cluster = zc.client(chats)
+app = FastAPI(lifespan=cluster)
+app.add_exception_handler(zc.NoMember, lambda request, error: responses.Response(status_code=503))
 app.frontend("/", directory="static")
 
 
@@ -88,10 +92,7 @@ async def cancel(key: str) -> None:
     await chats[key].cancel()
 
 
-@app.get("/chats/{key}/events", response_class=sse.EventSourceResponse)
-async def events(key: str, last_event_id: Annotated[str, Header()] = "") -> AsyncIterator[sse.ServerSentEvent]:
-    try:
-        async for position, event in chats[key].events.follow(after=last_event_id):
-            yield sse.ServerSentEvent(id=str(position), data=event)
-    except zc.PositionError:  # the page has seen another log, such as that of a deleted database
-        yield sse.ServerSentEvent(event="reset", data="reload")
+@app.get("/chats/{key}/events")
+async def follow(key: str, after: str = "", last_event_id: Annotated[str, Header()] = "") -> responses.Response:
+    events = await cluster.aevents(chats[key].events.follow, after=last_event_id or after)
+    return responses.StreamingResponse(events, headers=events.headers)

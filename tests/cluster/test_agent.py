@@ -37,6 +37,7 @@ fake_model = model
 
 
 async def model(history, ticket):
+    assert [role for role, _ in history] == ["user", "assistant"] * (len(history) // 2) + ["user"]
     async for token in fake_model(history, ticket):
         yield token
         if history[-1][1] == "fail":
@@ -87,7 +88,8 @@ def await_whole_answer(page: Any, question: str, ticket: Path) -> None:
 def read_events(address: str, last_event_id: str, last_text: str) -> list[str]:
     """Return the lines of the event stream before the one that has ``last_text``."""
     with httpx.stream("GET", address, headers={"Last-Event-ID": last_event_id}, timeout=30, trust_env=False) as stream:
-        return list(takewhile(lambda line: last_text not in line, filter(None, stream.iter_lines())))
+        lines = (line for line in stream.iter_lines() if line not in ("", ":"))
+        return list(takewhile(lambda line: last_text not in line, lines))
 
 
 def test_the_python_is_short() -> None:
@@ -135,6 +137,7 @@ def test_answer_survives_a_kill_and_a_reload_and_can_be_stopped(tmp_path: Path) 
         expect(page.locator(".question")).to_have_text([MARKUP, "reload", "stop", "fail"])
         assert page.locator(".answer").nth(2).text_content().endswith(" Kill ")
         assert opened.errors == []
+        await_text(folder / "log", "RuntimeError: the model is down")  # so the roles alternate after a Stop
 
         lines = read_events(f"{chat}/events", "", "The answer failed.")
         kinds = [json.loads(line.removeprefix("data: "))[0] for line in lines[::2]]
@@ -142,7 +145,7 @@ def test_answer_survives_a_kill_and_a_reload_and_can_be_stopped(tmp_path: Path) 
             "user tool tool assistant user tool assistant user tool stopped user tool"
         )
         assert read_events(f"{chat}/events", lines[1].removeprefix("id: "), "The answer failed.") == lines[2:]
-        assert read_events(f"{chat}/events", "garbage", "reload") == ["event: reset"]
+        assert read_events(f"{chat}/events", "garbage", "data") == ["event: reset"]
 
         node = httpx.get(chat, trust_env=False).json()["pid"]
         os.killpg(script.pid, signal.SIGINT)  # Ctrl-C, while the page is open

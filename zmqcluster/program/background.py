@@ -36,10 +36,13 @@ from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.daemon_threads import in_own_thread, is_late_thread
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.program.child_exit import call_at_child_exit
+from zmqcluster.program.event_stream.bodies import AsyncEvents, Events
+from zmqcluster.program.event_stream.response import Response
 from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.run import running_with
 from zmqcluster.program.settings import complete
+from zmqcluster.program.web_server import is_preloading, is_uvicorn
 from zmqcluster.runtime.current_test import BACKGROUNDS, CurrentTest, current_test
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
@@ -57,6 +60,10 @@ T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.node")
 
+PRELOADED = (
+    "start() runs this node in gunicorn's master, because of --preload, and each worker will start another one: "
+    "call it in the hook post_worker_init of gunicorn.conf.py instead"
+)
 TURN_S = 0.1  # at the shutdown deadline, a loop that does not respond within this time counts as blocked
 
 
@@ -187,8 +194,7 @@ class Background:
         call = _bound("iterate", function, arguments, keywords)
         iteration = Iteration[T](self._other_loop("iterate", "async for"), call)
         try:
-            while items := iteration.next().result():
-                yield items[0]
+            yield from iteration
             iteration.ended.result()
         finally:
             iteration.ended.cancel()
@@ -206,11 +212,34 @@ class Background:
         finally:
             iteration.ended.cancel()
 
+    def events(self, function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs) -> Events:
+        """Return a stream or a followed log as server-sent events: ``Response(events, headers=events.headers)``.
+
+        It waits for the first item, for at most 6 s. The body has heartbeats, and ends when the web server shuts down.
+
+        Raises:
+            as ``run``, until the response begins. NoMember: the log cannot be read.
+            UsageError: the server is uvicorn, which needs ``aevents``, or the first item has no form in JSON.
+        """
+        call = _bound("events", function, arguments, keywords)
+        if is_uvicorn():  # Django would collect the endless body in a list
+            raise UsageError("events needs a WSGI server: under uvicorn, await aevents in an async def")
+        return Events(Response(self._other_loop("events", "await aevents"), call))._begin()
+
+    async def aevents(
+        self, function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs
+    ) -> AsyncEvents:
+        """``events`` for an async route under ASGI."""
+        call = _bound("aevents", function, arguments, keywords)
+        return await AsyncEvents(Response(await self._loop_soon(), call))._begin()
+
     def start(self) -> None:
         """Start the node now, if needed, so that alarms fire and other nodes reach it before the first ``run``.
 
         Call it in the process that serves, so after a fork. Raises what the start of the node raises.
         """
+        if is_preloading():
+            log.warning(PRELOADED)
         self._loop()
 
     def __enter__(self) -> Self:

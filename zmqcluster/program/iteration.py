@@ -6,10 +6,13 @@ One task of that loop reads all items, each when it is asked for, so a slow read
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, Callable
-from concurrent.futures import Future, InvalidStateError
+import time
+from collections.abc import AsyncIterable, Callable, Iterator
+from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
 from typing import Generic, TypeVar
+
+from zmqcluster.program.web_server import CHECK_S, ServerShutdown, check_wsgi_response, is_gunicorn
 
 __all__ = ["Iteration"]
 
@@ -23,6 +26,7 @@ class Iteration(Generic[T]):
         self._loop = loop
         self._is_wanted = asyncio.Event()
         self._next: Future[list[T]] = Future()
+        self.source: AsyncIterable[T] | None = None  # once the function has returned it
         self.ended = asyncio.run_coroutine_threadsafe(self._read(function), loop)
         self.ended.add_done_callback(lambda _: self._answer([]))
 
@@ -35,13 +39,28 @@ class Iteration(Generic[T]):
             self._loop.call_soon_threadsafe(self._is_wanted.set)
         return self._next
 
+    def __iter__(self) -> Iterator[T]:
+        """Block for each item. The body of a response must not hold a web server's thread after its reader has left."""
+        shutdown, check_at_s = ServerShutdown(), time.monotonic() + CHECK_S
+        pending, is_checked = self.next(), is_gunicorn()
+        while True:
+            if not is_checked or wait([pending], CHECK_S).done:
+                if not (items := pending.result()):
+                    return
+                yield items[0]
+                pending = self.next()
+            if is_checked and time.monotonic() >= check_at_s:
+                check_at_s = time.monotonic() + CHECK_S
+                check_wsgi_response(shutdown)
+
     def _answer(self, items: list[T]) -> None:
         with suppress(InvalidStateError):  # the reader has not asked, or was cancelled
             self._next.set_result(items)
 
     async def _read(self, function: Callable[[], AsyncIterable[T]]) -> None:
         await self._is_wanted.wait()
-        items = aiter(function())
+        self.source = function()
+        items = aiter(self.source)
         try:
             async for item in items:
                 self._is_wanted.clear()

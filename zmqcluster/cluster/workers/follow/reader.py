@@ -92,6 +92,10 @@ class Reader(Iteration[tuple[Position, Any]]):
         if self._waiter is not None:
             self._waiter.finish(None)
 
+    def has_reached_store(self) -> bool:
+        """Return whether the first read has found the log idle, as opposed to having no answer. Safe in any thread."""
+        return (waiter := self._waiter) is not None and waiter.is_at_end
+
     async def _turn_page(self) -> None:
         if is_in_durable() and own_state("follow()").store_key == (self._kind, self._address[0]):
             raise UsageError(

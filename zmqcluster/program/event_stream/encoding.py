@@ -1,0 +1,62 @@
+"""The format of server-sent events. All data is JSON in ASCII, so no text of a user can end a line or add a field."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from datetime import date, time
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.rows.position import Position
+
+__all__ = ["END", "HEADERS", "HEARTBEAT", "RESET", "failed", "message"]
+
+HEADERS = {
+    "Content-Type": "text/event-stream",
+    "Cache-Control": "no-store, no-transform",
+    "Content-Encoding": "identity",  # compressing middleware, which may buffer, skips a response with an encoding
+    "X-Accel-Buffering": "no",  # for nginx
+}
+HEARTBEAT = b":\n\n"
+END = b"event: end\ndata: null\n\n"
+RESET = b"event: reset\ndata: null\nid:\n\n"  # the empty id clears the browser's Last-Event-ID
+
+
+def message(item: object) -> bytes:
+    """Return the event of an item; that of a Log has its position as the id. Raises UsageError."""
+    match item:
+        case (Position() as position, value):
+            return f"data: {_json(value)}\nid: {position!s}\n\n".encode()
+        case _:
+            return f"data: {_json(item)}\n\n".encode()
+
+
+def failed(cause: str) -> bytes:
+    return f"event: failed\ndata: {_json(cause)}\n\n".encode()
+
+
+def _json(value: object) -> str:
+    try:
+        return json.dumps(value, default=_plain, allow_nan=False)
+    except (TypeError, ValueError) as error:
+        raise UsageError(f"an event is sent as JSON: {error}. Convert the items in an async generator") from None
+
+
+def _plain(value: Any) -> object:
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, Decimal | UUID):
+        return str(value)
+    if isinstance(value, set | frozenset):
+        return list(value)
+    if hasattr(value, "model_dump"):  # pydantic
+        return value.model_dump(mode="json", by_alias=True)
+    if dataclasses.is_dataclass(value):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    raise TypeError(f"it has no form for {type(value).__name__}")
