@@ -12,6 +12,7 @@ encoded by itself, so one that either node cannot handle does not affect the oth
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache
@@ -26,6 +27,7 @@ from zmqcluster.native.wire_names import wire_name
 __all__ = ["RefusedCopy", "describe_error", "rebuild_error", "refusal_by_text"]
 
 Value = bytes | str  # encoded, or why it cannot be
+MISFIT = re.compile(r"\S+\(\) (got|takes|missing) ")  # Python's text for arguments that do not fit
 
 
 class ErrorDescription(NamedTuple):
@@ -47,6 +49,10 @@ class RefusedCopy(CallRefused):
 
     def __str__(self) -> str:
         return self._refused_text
+
+    def explain(self, cause: str) -> None:
+        """Append what the caller knows about the cause to the message."""
+        self._refused_text += f". {cause}"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _refused_copy, (self.original_class, *_state_of(self))
@@ -97,6 +103,9 @@ def _refusal(
 ) -> Exception:
     """Return ``refused`` as an instance of the first of ``classes`` that can be built."""
     fields = {**vars(refused), **attributes, "_refused_text": refused.text}
+    node = getattr(refused.server, "node", None)  # of a pid; for workers see cluster/workers/call.py
+    if node and refused.kind == "TypeError" and MISFIT.match(refused.text):
+        notes = [*notes, f"If the arguments fit the method of this program, {node} runs another release."]
     for cls in classes:
         if cls is not Exception:
             with suppress(Exception):  # its arguments have not arrived, or the class allows no subclass

@@ -51,7 +51,7 @@ MARK_HELP = (
     "run an async test as a process, in virtual time; see zmqcluster.testing.plugin"
 )
 ENVIRONMENT = pytest.StashKey["Environment"]()
-ISOLATION = pytest.StashKey["IsolatedTest"]()
+ISOLATION: pytest.StashKey[IsolatedTest] = pytest.StashKey()
 VARIABLES = pytest.StashKey[dict[object, set[tuple[str, str]]]]()  # what each fixture of a wider scope has set
 FIXTURE = pytest.StashKey[str]()  # the fixture of this plugin that the test uses: node or cluster
 
@@ -183,7 +183,8 @@ def pytest_fixture_setup(
     function: Callable[..., Any] = fixturedef.func
     our_fixture = request._pyfuncitem.stash.get(FIXTURE, None)
     if fixturedef.scope != "function" and (isolation := request._pyfuncitem.stash.get(ISOLATION, None)):
-        with isolation.shared_fixture(fixturedef.argname, request.config.stash[VARIABLES].setdefault(fixturedef, set())):
+        variables = request.config.stash[VARIABLES].setdefault(fixturedef, set())
+        with isolation.shared_fixture(fixturedef.argname, variables):
             return (yield)
     if our_fixture is None or not (inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)):
         return (yield)

@@ -10,12 +10,18 @@ from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import BoundCall, WorkerRequest, request_of, speed_up_calls
 from zmqcluster.errors import ClusterError, DecodeError, NoSuchMethod, Overloaded
+from zmqcluster.native.error_copies import RefusedCopy
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.retry_rules import is_misfit_error, misfit
 from zmqcluster.stores.store import Key
 
 __all__ = ["WorkerCall"]
+
+OTHER_RELEASE = (
+    "The arguments fit the method of this program, but the worker runs on {}, whose program is another release. "
+    "The method has not run: deploy a new parameter on all nodes before the code that passes it."
+)
 
 
 class WorkerCall:
@@ -67,6 +73,8 @@ async def call_worker(request: WorkerRequest) -> Any:
             if (steps := STEPS.get()) is not None and not steps.attempt.is_over and _is_other_release(request, error):
                 await steps.hold(f"it calls {request.starter.kind} {request.method.dest.key!r}: {str(error)!r:.300}")
             retries = retries or CallRetries(request)
+            if isinstance(error, RefusedCopy) and isinstance(error, TypeError) and _is_other_release(request, error):
+                error.explain(OTHER_RELEASE.format(retries.node or "another node"))
             if not isinstance(error, ClusterError) or not await retries.may_retry(error):
                 raise
 
@@ -79,7 +87,8 @@ def _is_other_release(request: WorkerRequest, error: Exception) -> bool:
     if isinstance(error, DecodeError):
         return error.problem.startswith("unknown tag")
     function = getattr(request.starter.server, name).function
-    return is_misfit_error(error, function) and not misfit(function, len(request.arguments), *request.keywords or ())
+    count = len(request.arguments) - name.startswith("@stream ")  # its first argument is the reader
+    return is_misfit_error(error, function) and not misfit(function, count, *request.keywords or ())
 
 
 call_worker.__qualname__ = "WorkerCall.__call__"  # in warnings, and see running_step.py

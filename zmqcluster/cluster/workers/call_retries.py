@@ -76,6 +76,11 @@ class CallRetries:
         self._ended: Place | None = None  # the instance that did not run the last try
         self._unsure: ClusterError | None = None  # the error of the first try that may have run
 
+    @property
+    def node(self) -> str | None:
+        """The node of the last try."""
+        return None if self._place is None else node_at(self._place)
+
     async def send(self) -> Any:
         """Send the call when the worker runs and its turn has come. Return what the caller awaits for the reply."""
         if self._tries_count:

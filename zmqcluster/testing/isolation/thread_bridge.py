@@ -13,6 +13,7 @@ import math
 import sys
 import threading
 import time
+from asyncio import TimerHandle
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, copy_context
@@ -123,6 +124,7 @@ class ThreadBridge:
 @contextmanager
 def real_time(loop: VirtualLoop) -> Iterator[None]:
     """Slow the clock of ``loop`` down to real time during the block."""
+    timer: TimerHandle
 
     def tick() -> None:
         nonlocal timer

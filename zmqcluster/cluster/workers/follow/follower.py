@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from itertools import count
 
+from zmqcluster.cluster.workers.follow.declared_logs import DeclaredLogs
 from zmqcluster.cluster.workers.follow.feed import Feed
 from zmqcluster.cluster.workers.follow.log_pages import Address
 from zmqcluster.cluster.workers.follow.publisher import FOLLOWER, PUBLISHER, Push, bytes_of, tell
@@ -66,6 +67,7 @@ class Follower:
         self._scheduler = scheduler = current_scheduler()
         self._versions = scheduler.node_local.setdefault(VERSIONS, count())
         self._reads = ReadQueue(kind)
+        self._declared = DeclaredLogs(kind, self.feeds)
         self._added: list[Address] = []  # not announced yet
         self._informed: dict[str, None] = {}  # the nodes that were told of all other feeds
         self._pushed_bytes = 0
@@ -82,8 +84,9 @@ class Follower:
     async def _run(self) -> None:
         register(FOLLOWER + self._kind)
         node().monitor_nodes(current_pid(), node_type="all")
-        reads = spawn_link(self._reads.run)
-        register(f"zmqcluster.log_reads:{reads!r}", reads)  # so a test does not report it as its own leak
+        children = spawn_link(self._reads.run), spawn_link(self._declared.run, CHECK_S)
+        for child in children:
+            register(f"zmqcluster.log_reads:{child!r}", child)  # so a test does not report it as its own leak
         self._check_later()
         try:
             while self.feeds:
@@ -93,8 +96,9 @@ class Follower:
             for feed in self.feeds.values():
                 feed.fail(STOPPED, "this node stops")
             self.feeds.clear()
-        unlink(reads)
-        exit(reads, Shutdown("no readers"))
+        for child in children:
+            unlink(child)
+            exit(child, Shutdown("no readers"))
 
     def _on_message(self, message: object) -> None:
         match message:
@@ -106,9 +110,11 @@ class Follower:
                     if (feed := self.feeds.get(address)) is not None:
                         feed.doubt()
             case ("started", str(peer)) | NodeUp(node=peer):
+                self._declared.forget(peer)
                 self._informed.pop(peer, None)
                 self._announce([])
             case NodeDown(node=peer):
+                self._declared.forget(peer)
                 self._informed.pop(peer, None)
                 if peer in self._reads.hosts:
                     del self._reads.hosts[peer]
