@@ -14,6 +14,7 @@ import zmqcluster as zc
 from zmqcluster.core import encode
 from zmqcluster.program.client import _catch_up
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
+from zmqcluster.protocol.session.session_events import ConnectRequested
 from zmqcluster.runtime.connections.relay import outbox
 from zmqcluster.runtime.connections.relay.protocol.send_window import WINDOW_BYTES
 from zmqcluster.runtime.fairness import wait_until
@@ -303,3 +304,17 @@ def test_a_malformed_packet_is_counted_and_ends_no_session(web: Web, fields: Any
         web.at(sender, partial(dial.frame_sender.push_bytes, outbox.RELAY + encode(fields)))
         web.run_ms(10)
         assert (web.node(receiver).links._counters["control_malformed"], web.sees(receiver, sender)) == (1, True)
+
+
+def test_a_frozen_client_is_noticed_if_only_its_half_of_the_session_is_a_tunnel(web: Web) -> None:
+    x, y = web.node("x").links, web.node("y").links
+    web.weather(latency_ms=(1, 1))
+    web.at("x", partial(web.node("x").disconnect, y.own.name))
+    web.run_ms(5)
+    web.at("x", partial(x._driver.handle, web.record("x", "y"), ConnectRequested(y.own.endpoints)))
+    web.run_ms(0.5)
+    web.at("y", partial(y.connect, x.own.name))
+    web.mesh()
+    assert (web.record("x", "y").is_relayed, web.record("y", "x").is_relayed) == (False, True)
+    web.stall("y")
+    web.eventually(lambda: not web.sees("x", "y"), web.timing.unreachable_ms)

@@ -214,7 +214,7 @@ class PeerConnections:
             return
         if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and RELAYED in known.endpoints:
             self._driver.handle(peer, ConnectRequested(known.endpoints))
-        elif peer.only_dials:
+        elif peer.only_dials and not (self.tunnels and endpoints):  # a node of 0.2 names those of a client
             peer.refusal = NO_ROUTE if self.tunnels else ONLY_DIALS
             self._driver.handle(peer, ConnectRequested(()))
         elif endpoints:
@@ -304,9 +304,15 @@ class PeerConnections:
         self._observer.on_neighbours([each for each in named if RELAYED not in each.endpoints])
 
     def _on_routes_lost(self, peer: str) -> None:
-        """End a session of which only the peer's half is a tunnel, as when both have dialled at once."""
+        """End a session of which only the peer's half is a tunnel, as when both have dialled at once.
+
+        After a rollback only nodes of 0.2 have the peer. Dial the port that they have named, with one retry.
+        """
         if peer in self.up and RELAYED in self.up[peer].endpoints:
             self.disconnect(peer, nodedown_reasons.CONNECTION_CLOSED)
+        if (record := self.peers.get(peer)) and record.only_dials and record.introduced:
+            for delay_ms in (0, self._timing.retry_ms_max):
+                self._loop.call_later(delay_ms / 1000, self._mesh, [record.introduced])
 
     def _is_repaired_by_mesh(self, peer: PeerRecord) -> bool:
         """Whether the peer dials again if it loses this session, which therefore needs no READY through the nodes."""
