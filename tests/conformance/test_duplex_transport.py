@@ -57,9 +57,9 @@ async def test_unread_answers_arrive_before_the_end_of_the_connection(network: T
     for number, frame in enumerate(frames, 1):
         assert answer.frame_sender.push_bytes(frame)
         if number % 500 == 0:
-            time.sleep(0.1)  # noqa: ASYNC251 - the client's loop is blocked
+            time.sleep(0.1)  # the client's loop is blocked
     await node.transport.close()
-    time.sleep(0.1)  # noqa: ASYNC251
+    time.sleep(0.1)
     await dial.until(DialEvent.DISCONNECTED)
     assert (client.frames, client.sources) == (frames, {b"node"})
 

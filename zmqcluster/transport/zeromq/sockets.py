@@ -102,8 +102,7 @@ SUBSCRIBING: dict[int, int] = CONNECTING | {
     zmq.TCP_KEEPALIVE_CNT: 5,
 }
 OPTIONS: dict[int, dict[int, int]] = {
-    zmq.DEALER: CONNECTING
-    | {zmq.IMMEDIATE: 1, zmq.SNDHWM: CONNECTION_FRAMES_MAX, zmq.MAXMSGSIZE: FRAME_BYTES_MAX},
+    zmq.DEALER: CONNECTING | {zmq.IMMEDIATE: 1, zmq.SNDHWM: CONNECTION_FRAMES_MAX, zmq.MAXMSGSIZE: FRAME_BYTES_MAX},
     # The SUB sends only its subscriptions: one for each topic and peer. None may be lost.
     zmq.SUB: SUBSCRIBING | {zmq.SNDHWM: 0, zmq.MAXMSGSIZE: GOSSIP_BYTES_MAX + HANDSHAKE_BYTES_MAX},
     zmq.ROUTER: ACCEPTING
