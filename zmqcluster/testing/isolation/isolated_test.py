@@ -87,6 +87,7 @@ class IsolatedTest:
     def close(self) -> None:
         CURRENT.remove(self)
         self._patches.undo()
+        self._bridge.close()
         _stop_backgrounds()  # they have the settings of this test
 
     # --- CurrentTest

@@ -4,7 +4,8 @@
 
 Test clients wait in futures, queues and joins of their own, so the waits of ``threading`` are replaced during a test.
 They behave as before in other threads, and until an application uses the loop.
-Rule: while another thread may be working, virtual time passes no faster than real time, or its timeouts would expire.
+Rule: while another thread may be working or a socket is open, virtual time passes no faster than real time in a wait,
+or their timeouts would expire.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from typing import Any
 import pytest
 
 from zmqcluster.core import Scheduler
+from zmqcluster.testing.isolation.real_sockets import RealSockets
 from zmqcluster.testing.virtual_loop import VirtualLoop
 
 __all__ = ["ThreadBridge", "real_time"]
@@ -38,6 +40,8 @@ class ThreadBridge:
         self.schedulers: list[Scheduler] = []
         self.thread = threading.get_ident()
         self._loop: VirtualLoop | None = None
+        self._sockets: RealSockets | None = None
+        self._waits_count = 0
         self._within_s = math.inf
         self._unrelated = set(threading.enumerate())
         self._plain_wait, self._plain_join = threading.Condition.wait, threading.Thread.join
@@ -48,7 +52,12 @@ class ThreadBridge:
         """From now on run ``loop`` during each wait, for at most ``within_s``."""
         self.schedulers.append(scheduler)
         loop.call_soon_threadsafe = self._call_soon  # type: ignore[assignment, method-assign]
+        self._sockets = RealSockets(loop, lambda: self._waits_count > 0)
         self._within_s, self._loop = within_s, loop
+
+    def close(self) -> None:
+        if self._sockets is not None:
+            self._sockets.close()
 
     def _call_soon(self, function: Callable[..., object], *arguments: Any, context: Context | None = None) -> Any:
         assert self._loop is not None
@@ -99,13 +108,21 @@ class ThreadBridge:
         return True
 
     def _run_until(self, wait: Callable[[float], bool], timeout_s: float | None) -> bool:
+        self._waits_count += 1
+        try:
+            return self._run_steps(wait, timeout_s)
+        finally:
+            self._waits_count -= 1
+
+    def _run_steps(self, wait: Callable[[float], bool], timeout_s: float | None) -> bool:
         until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
         passed_s = 0.0
         while True:
             loop = None if self._loop is None or self._loop.is_closed() else self._loop
             if loop is not None:
                 loop.run_ms(0)
-            is_real = loop is None or timeout_s is not None or self._has_other_threads()
+            has_sockets = loop is not None and self._sockets is not None and self._sockets.poll()
+            is_real = loop is None or has_sockets or timeout_s is not None or self._has_other_threads()
             if wait(STEP_S if is_real else 0):
                 return True
             if time.monotonic() >= until_s:
