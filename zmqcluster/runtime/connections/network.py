@@ -142,8 +142,8 @@ class Network:
             detector=self.detector,
             counters=self._counters,
         )
-        if self.connections.tunnels:
-            self.gossip.publishers.append(self.connections.tunnels.publish)
+        if self.connections.relay.tunnels:
+            self.gossip.publishers.append(self.connections.relay.tunnels.publish)
         self._is_open = True
         if self._run_dirs is not None:
             self._watchdog = Watchdog(name, self._timing.stalled_ms, self._transport.answer_udp_probes)
@@ -205,7 +205,8 @@ class Network:
         if is_hidden:
             self.hidden.add(peer)
         self._subscriptions.publish(self._scheduler, NodeUp(peer, "hidden" if is_hidden else "visible"))
-        self.connections.on_up(node)
+        self.connections.send_neighbours(peer)
+        self.connections.relay.on_up(node)
 
     def on_down(self, peer: str, reason: str) -> None:
         self.gossip.on_down(peer)
@@ -214,7 +215,7 @@ class Network:
         self.hidden.discard(peer)
         self._subscriptions.publish(self._scheduler, NodeDown(peer, reason, node_type))
         self._monitors.fire(self._scheduler, peer, reason, node_type)
-        self.connections.on_down(peer)
+        self.connections.relay.on_down(peer)
 
     def on_neighbours(self, neighbours: Sequence[Neighbour]) -> None:
         """A peer is connected to ``neighbours``: connect to them too, so that all nodes become one mesh."""

@@ -21,9 +21,9 @@ from functools import partial
 from itertools import count
 from random import Random
 
-from zmqcluster.constants import ACCEPTED, BUSY_BYTES, CONTROL_BYTES_MAX
+from zmqcluster.constants import BUSY_BYTES, CONTROL_BYTES_MAX
 from zmqcluster.core import PeerConnection, Scheduler
-from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed, DecodeError
+from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
 from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.failure_detector.probes import Probe
@@ -31,7 +31,6 @@ from zmqcluster.protocol.session import handshake, nodedown_reasons
 from zmqcluster.protocol.session.handshake import (
     DIALS,
     MESH,
-    RELAYED,
     Control,
     Hello,
     Neighbour,
@@ -44,12 +43,10 @@ from zmqcluster.protocol.session.handshake import (
 from zmqcluster.protocol.session.session import Session
 from zmqcluster.protocol.session.session_events import ConnectRequested, EndRequested, LeaveRequested
 from zmqcluster.protocol.timing import Timing
-from zmqcluster.runtime.connections.advertised_endpoints import moved_to
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
-from zmqcluster.runtime.connections.relay.outbox import RELAY, decode_packet
-from zmqcluster.runtime.connections.relay.protocol.packets import UP, Packet
-from zmqcluster.runtime.connections.relay.switchboard import Switchboard
-from zmqcluster.runtime.connections.relay.tunnels import NO_ROUTE, TUNNEL_SOURCE, Tunnels
+from zmqcluster.runtime.connections.relay.driver import RelayDriver
+from zmqcluster.runtime.connections.relay.outbox import RELAY
+from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE
 from zmqcluster.runtime.connections.session_driver import DIAL_SOURCE, SessionDriver, SessionObserver
 from zmqcluster.transport.interface import Transport
 from zmqcluster.wire.frames import Kind
@@ -65,7 +62,6 @@ OFFERS = (Kind.HELLO, Kind.WELCOME)
 READY = bytes((Kind.READY,))  # a frame begins with its kind
 OFFER_MS = 1_000  # minimum interval between equal offers on a connection; a correct peer sends each once
 OFFERS_MAX = 10_000  # offers accepted from all connections within OFFER_MS
-ONLY_DIALS = "it accepts no connections, and has not connected to this node again"
 
 Resolve = Callable[[NodeName], Awaitable[tuple[str, ...]]]
 
@@ -115,10 +111,7 @@ class PeerConnections:
         self._redials = RateLimit(timing.retry_ms, keys_max=REDIALS_MAX)
         self._offers = RateLimit(OFFER_MS, keys_max=OFFERS_MAX)
         self._is_leaving = False
-        self._switchboard = Switchboard(own, self.up, self._send_packet)
-        tunnels = Tunnels(own, self._send_packet, scheduler.feed_bytes, observer.on_gossip, self._on_routes_lost)
-        self.tunnels = self._driver.tunnels = tunnels if DIALS in own.capabilities else None
-        self._mesh_ms = 0
+        self.relay = RelayDriver(own, self.peers, self._driver, scheduler, observer, timing, counters, self._dial_named)
 
     def _make_session(self, name: str) -> Session:
         return Session(
@@ -146,6 +139,9 @@ class PeerConnections:
     def is_leaving(self) -> bool:
         """Whether the node is leaving: it opens no more sessions."""
         return self._is_leaving
+
+    def is_meshed(self) -> bool:
+        return self.relay.is_meshed()
 
     # --- connect and disconnect
 
@@ -212,15 +208,16 @@ class PeerConnections:
     def _start(self, peer: PeerRecord, endpoints: tuple[str, ...]) -> None:
         if not peer.is_idle:
             return
-        if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and RELAYED in known.endpoints:
-            self._driver.handle(peer, ConnectRequested(known.endpoints))
-        elif peer.only_dials and not (self.tunnels and endpoints):  # a node of 0.2 names those of a client
-            peer.refusal = NO_ROUTE if self.tunnels else ONLY_DIALS
-            self._driver.handle(peer, ConnectRequested(()))
+        if (relayed := self.relay.endpoints_of(peer, endpoints)) is not None:
+            self._driver.handle(peer, ConnectRequested(relayed))
         elif endpoints:
             self._driver.handle(peer, ConnectRequested(endpoints))
         else:
             peer.resolving = self._loop.create_task(self._resolve_and_connect(peer))
+
+    def _dial_named(self, named: Neighbour) -> None:
+        if self.is_wanted(named.name, named.incarnation) and (peer := self._peer(named.name)):
+            self._start(peer, named.endpoints)
 
     async def _resolve_and_connect(self, peer: PeerRecord) -> None:
         endpoints: tuple[str, ...] = ()
@@ -249,7 +246,7 @@ class PeerConnections:
         peer = self.peers.get(node)
         if peer is None or not peer.session.has_left or peer.session.offers.last is None:
             return True
-        if incarnation is None and self.tunnels and not peer.is_transient:
+        if incarnation is None and self.relay.tunnels and not peer.is_transient:
             return True
         if incarnation is not None and incarnation != peer.session.offers.last[0]:
             return True
@@ -259,16 +256,6 @@ class PeerConnections:
         """Return the visible nodes whose session ended without a goodbye; they may connect again."""
         lost = [peer for peer in self.peers.all() if peer.name not in self.up and not peer.session.has_left]
         return [peer.name for peer in lost if peer.session.offers.connected is not None and not peer.is_transient]
-
-    def on_up(self, node: NodeDescription) -> None:
-        peer = self.peers.get_or_add(node.name)
-        peer.only_dials = peer.dial is not None and peer.dial.endpoint in (ACCEPTED, RELAYED)
-        self.send_neighbours(node.name)
-        if self.tunnels is None:
-            self._switchboard.on_up(node)
-
-    def on_down(self, peer: str) -> None:
-        (self.tunnels or self._switchboard).on_down(peer)
 
     def is_duplex(self, peer: str) -> bool:
         """Whether ``peer`` answers on this node's own connection."""
@@ -287,55 +274,6 @@ class PeerConnections:
     def _can_mesh(self, their: NodeDescription) -> bool:
         """Return whether this node and a peer both want to mesh. One that only dials gets RELAY frames instead."""
         return MESH in self.own.capabilities and MESH in their.capabilities and DIALS not in their.capabilities
-
-    # --- peers that only dial
-
-    def is_meshed(self) -> bool:
-        """Return whether each peer that the nodes have named has a session, or a failed attempt at one."""
-        named = self.tunnels.mesh() if self.tunnels else ()
-        return all(each.name in self.up or each.name in self.problems for each in named)
-
-    def _mesh(self, named: list[Neighbour]) -> None:
-        """Connect to peers that the nodes have named. Tunnels are cheap, and do not queue behind other dials."""
-        for each in named:
-            is_wanted = RELAYED in each.endpoints and self.is_wanted(each.name, each.incarnation)
-            if is_wanted and (peer := self._peer(each.name)):
-                self._start(peer, each.endpoints)
-        self._observer.on_neighbours([each for each in named if RELAYED not in each.endpoints])
-
-    def _on_routes_lost(self, peer: str) -> None:
-        """End a session of which only the peer's half is a tunnel, as when both have dialled at once.
-
-        After a rollback only nodes of 0.2 have the peer. Dial the port that they have named, with one retry.
-        """
-        if peer in self.up and RELAYED in self.up[peer].endpoints:
-            self.disconnect(peer, nodedown_reasons.CONNECTION_CLOSED)
-        if (record := self.peers.get(peer)) and record.only_dials and record.introduced:
-            for delay_ms in (0, self._timing.retry_ms_max):
-                self._loop.call_later(delay_ms / 1000, self._mesh, [record.introduced])
-
-    def _is_repaired_by_mesh(self, peer: PeerRecord) -> bool:
-        """Whether the peer dials again if it loses this session, which therefore needs no READY through the nodes."""
-        return peer.is_relayed and peer.name in self.up and bool(self.tunnels and self.tunnels.mesh(peer.name))
-
-    def _send_packet(self, to: str, packet: Packet) -> None:
-        if (peer := self.peers.get(to)) and peer.outbox:
-            peer.outbox.send(packet)
-
-    def _on_packet(self, sender: PeerRecord, frame: bytes) -> None:
-        try:
-            packet = decode_packet(frame)
-        except DecodeError:
-            self._counters["control_malformed"] += 1
-            return
-        if self.tunnels is None:
-            self._switchboard.on_packet(sender.name, packet)
-        elif packet.kind == UP and sender.dial:
-            body = [packet.body[0], moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
-            self.tunnels.on_packet(sender.name, packet._replace(body=body))
-            self._mesh(self.tunnels.mesh(packet.peer))
-        else:
-            self.tunnels.on_packet(sender.name, packet)
 
     # --- for the failure detector
 
@@ -390,13 +328,7 @@ class PeerConnections:
         return any(connection and connection.buffered_bytes for connection in connections)
 
     async def _say_goodbye(self) -> None:
-        """The sessions in tunnels end first, because they need the others."""
-        relayed = [peer for peer in self.peers.all() if peer.is_relayed]
-        until_ms = self.now_ms() + self._timing.goodbye_ms // 2
-        for peer in relayed:
-            self._driver.handle(peer, LeaveRequested())
-        while any(peer.name in self.up for peer in relayed) and self.now_ms() < until_ms:
-            await asyncio.sleep(self._timing.tick_ms / 10_000)
+        await self.relay.say_goodbye()
         for peer in self.peers.all():
             is_up = peer.name in self.up
             self._driver.handle(peer, LeaveRequested() if is_up else EndRequested(nodedown_reasons.STOPPED))
@@ -413,7 +345,7 @@ class PeerConnections:
         sender = self.peers.by_source(source)
         if frame.startswith(RELAY):
             if sender and sender.name in self.up and not sender.is_relayed:
-                self._on_packet(sender, frame)
+                self.relay.on_frame(sender, frame)
             return
         if frame.startswith(READY) and sender and sender.name in self.up:
             return  # repeated by a peer that has the session too, as it should
@@ -454,7 +386,7 @@ class PeerConnections:
         if self._is_leaving:
             self._driver.send_back(source, Refused(offer.epoch, handshake.LEAVING))
             return
-        carrier = self.tunnels if self.tunnels and source.startswith(TUNNEL_SOURCE) else self._transport
+        carrier = self.relay.tunnels if self.relay.tunnels and source.startswith(TUNNEL_SOURCE) else self._transport
         identity = carrier.identity(source)
         if identity is not None and identity != (offer.node.name, offer.node.incarnation):
             self._driver.refuse_impostor(source, offer, f"{identity[0]} ({identity[1]})")
@@ -477,16 +409,12 @@ class PeerConnections:
         A session is verified only while its peer is watched. One that the peer has lost causes that: a PING or data
         gets no answer.
         """
-        if self.tunnels:
-            self.tunnels.check()
-            if now_ms >= self._mesh_ms:  # nobody else can repair a lost session
-                self._mesh_ms = now_ms + self._timing.retry_ms_max
-                self._mesh(self.tunnels.mesh())
+        self.relay.on_tick(now_ms)
         for peer in self.peers.except_for(self._observer.unwatched()):
             if peer.awaited_ms is not None:
                 self._drop_waiting(peer, now_ms)
             deadline_ms = peer.session.deadline_ms()
-            if deadline_ms is not None and now_ms >= deadline_ms and not self._is_repaired_by_mesh(peer):
+            if deadline_ms is not None and now_ms >= deadline_ms and not self.relay.is_repaired_by_mesh(peer):
                 self._driver.perform(peer, peer.session.on_tick(now_ms))
         return now_ms + self._timing.beat_ms - self._timing.tick_ms // 4  # ticks jitter
 

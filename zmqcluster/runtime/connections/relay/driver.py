@@ -1,0 +1,129 @@
+"""Connects the relay to the sessions: a node runs the switchboard, and a peer that only dials runs the tunnels."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+
+from zmqcluster.constants import ACCEPTED
+from zmqcluster.core import Scheduler
+from zmqcluster.errors import DecodeError
+from zmqcluster.protocol.session import nodedown_reasons
+from zmqcluster.protocol.session.handshake import DIALS, RELAYED, Neighbour, NodeDescription
+from zmqcluster.protocol.session.session_events import EndRequested, LeaveRequested
+from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.connections.advertised_endpoints import moved_to
+from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
+from zmqcluster.runtime.connections.relay.outbox import decode_packet
+from zmqcluster.runtime.connections.relay.protocol.packets import UP, Packet
+from zmqcluster.runtime.connections.relay.switchboard import Switchboard
+from zmqcluster.runtime.connections.relay.tunnels import NO_ROUTE, Tunnels
+from zmqcluster.runtime.connections.session_driver import SessionDriver, SessionObserver
+
+__all__ = ["RelayDriver"]
+
+ONLY_DIALS = "it accepts no connections, and has not connected to this node again"
+
+
+class RelayDriver:
+    """``dial`` connects to a peer that a node has named. For the other arguments see ``PeerConnections``."""
+
+    def __init__(
+        self,
+        own: NodeDescription,
+        peers: PeerRecords,
+        driver: SessionDriver,
+        scheduler: Scheduler,
+        observer: SessionObserver,
+        timing: Timing,
+        counters: Counter[str],
+        dial: Callable[[Neighbour], None],
+    ) -> None:
+        self._peers, self._driver, self._up = peers, driver, driver.up
+        self._observer, self._timing, self._counters, self._dial = observer, timing, counters, dial
+        self._loop = asyncio.get_running_loop()
+        self._switchboard = Switchboard(own, driver.up, self._send_packet)
+        tunnels = Tunnels(own, self._send_packet, scheduler.feed_bytes, observer.on_gossip, self._on_routes_lost)
+        self.tunnels = driver.tunnels = tunnels if DIALS in own.capabilities else None
+        self._mesh_ms = 0
+
+    def endpoints_of(self, peer: PeerRecord, given: tuple[str, ...]) -> tuple[str, ...] | None:
+        """Return the ways to a peer that only dials, and set its refusal if there are none. None: dial it as usual."""
+        if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and RELAYED in known.endpoints:
+            return known.endpoints
+        if peer.only_dials and not (self.tunnels and given):  # a node of 0.2 names those of a client
+            peer.refusal = NO_ROUTE if self.tunnels else ONLY_DIALS
+            return ()
+        return None
+
+    def on_up(self, node: NodeDescription) -> None:
+        peer = self._peers.get_or_add(node.name)
+        peer.only_dials = peer.dial is not None and peer.dial.endpoint in (ACCEPTED, RELAYED)
+        if self.tunnels is None:
+            self._switchboard.on_up(node)
+
+    def on_down(self, peer: str) -> None:
+        (self.tunnels or self._switchboard).on_down(peer)
+
+    def on_tick(self, now_ms: int) -> None:
+        if self.tunnels:
+            self.tunnels.check()
+            if now_ms >= self._mesh_ms:  # nobody else can repair a lost session
+                self._mesh_ms = now_ms + self._timing.retry_ms_max
+                self._mesh(self.tunnels.mesh())
+
+    async def say_goodbye(self) -> None:
+        """The sessions in tunnels end first, because they need the others."""
+        relayed = [peer for peer in self._peers.all() if peer.is_relayed]
+        until_ms = self._driver.now_ms() + self._timing.goodbye_ms // 2
+        for peer in relayed:
+            self._driver.handle(peer, LeaveRequested())
+        while any(peer.name in self._up for peer in relayed) and self._driver.now_ms() < until_ms:
+            await asyncio.sleep(self._timing.tick_ms / 10_000)
+
+    def is_meshed(self) -> bool:
+        """Return whether each peer that the nodes have named has a session, or a failed attempt at one."""
+        named = self.tunnels.mesh() if self.tunnels else ()
+        return all(each.name in self._up or each.name in self._driver.problems for each in named)
+
+    def _mesh(self, named: list[Neighbour]) -> None:
+        """Connect to peers that the nodes have named. Tunnels are cheap, and do not queue behind other dials."""
+        for each in named:
+            if RELAYED in each.endpoints:
+                self._dial(each)
+        self._observer.on_neighbours([each for each in named if RELAYED not in each.endpoints])
+
+    def _on_routes_lost(self, peer: str) -> None:
+        """End a session of which only the peer's half is a tunnel, as when both have dialled at once.
+
+        After a rollback only nodes of 0.2 have the peer. Dial the port that they have named, with one retry.
+        """
+        if peer in self._up and RELAYED in self._up[peer].endpoints:
+            self._driver.handle(self._peers.get_or_add(peer), EndRequested(nodedown_reasons.CONNECTION_CLOSED))
+        if (record := self._peers.get(peer)) and record.only_dials and record.introduced:
+            for delay_ms in (0, self._timing.retry_ms_max):
+                self._loop.call_later(delay_ms / 1000, self._mesh, [record.introduced])
+
+    def is_repaired_by_mesh(self, peer: PeerRecord) -> bool:
+        """Whether the peer dials again if it loses this session, which therefore needs no READY through the nodes."""
+        return peer.is_relayed and peer.name in self._up and bool(self.tunnels and self.tunnels.mesh(peer.name))
+
+    def _send_packet(self, to: str, packet: Packet) -> None:
+        if (peer := self._peers.get(to)) and peer.outbox:
+            peer.outbox.send(packet)
+
+    def on_frame(self, sender: PeerRecord, frame: bytes) -> None:
+        try:
+            packet = decode_packet(frame)
+        except DecodeError:
+            self._counters["control_malformed"] += 1
+            return
+        if self.tunnels is None:
+            self._switchboard.on_packet(sender.name, packet)
+        elif packet.kind == UP and sender.dial:
+            body = [packet.body[0], moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
+            self.tunnels.on_packet(sender.name, packet._replace(body=body))
+            self._mesh(self.tunnels.mesh(packet.peer))
+        else:
+            self.tunnels.on_packet(sender.name, packet)
