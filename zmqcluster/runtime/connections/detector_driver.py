@@ -286,9 +286,16 @@ class DetectorDriver:
 
     def _report(self, event: str, text: str, **fields: object) -> None:
         """Log ``text`` with the values of ``fields``, and emit the event with them."""
+        is_routine = event in ("suspect", "refuted") and self._lacks_gossip(str(fields["peer"]))
+        level = logging.DEBUG if is_routine else logging.INFO
         extra = log_fields(f"node.{event}", node=self._name, **fields)
-        log.info(f"%s: {text}", self._name, *fields.values(), extra=extra)
+        log.log(level, f"%s: {text}", self._name, *fields.values(), extra=extra)
         telemetry.emit(f"zmqcluster.node.{event}", node=self._name, **fields)
+
+    def _lacks_gossip(self, peer: str) -> bool:
+        """Behind a closed gossip port a peer is suspected every second. The end that dials it has one warning."""
+        known = self.core.peers.get(peer)
+        return known is not None and not known.heartbeat and peer not in self._without_heartbeat
 
     def _on_silent(self, event: PeerSilent) -> None:
         heard = f", though {', '.join(event.heard_by)} can hear it" if event.heard_by else ""

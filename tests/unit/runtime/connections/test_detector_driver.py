@@ -229,6 +229,16 @@ def test_session_without_heartbeats_then_the_gossip_port_is_logged_once(caplog: 
     assert node.ended == []
 
 
+def test_suspicions_are_not_logged_after_the_warning_about_the_gossip_port(caplog: pytest.LogCaptureFixture) -> None:
+    node = RecordingNode().up(B)
+    with caplog.at_level(logging.INFO, "zmqcluster"):
+        for now_ms in range(0, 20 * T, TIMING.tick_ms):
+            node.received[B] += 1
+            node.detector.on_tick(now_ms)
+    assert "nothing from" in caplog.messages[0] and "no heartbeats come" in caplog.messages[-1]
+    assert node.ended == []
+
+
 def test_blocked_peer_is_logged_in_the_words_of_the_watchdog(caplog: pytest.LogCaptureFixture) -> None:
     detector = RecordingNode().up(B).detector
     with caplog.at_level(logging.INFO, "zmqcluster"):
