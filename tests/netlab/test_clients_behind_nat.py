@@ -136,6 +136,11 @@ def test_calls_streams_and_find(site: Site) -> None:
     assert site.two.ask("find", "ada") == [f"ada{number}" for number in range(8)]
 
 
+def test_cookie_is_rotated_also_in_programs_that_never_mention_the_keyring(site: Site) -> None:
+    assert site.one.ask("rotate", COOKIE, "the next cookie") == ["4 of 4 nodes"] * 3
+    assert site.a.ask("rotate", "the next cookie", COOKIE) == ["4 of 4 nodes"] * 3
+
+
 def test_client_follows_the_casts_of_another(site: Site) -> None:
     site.two.tell("follow", "casts", 100)
     site.one.ask("cast", "casts", 100)

@@ -74,6 +74,9 @@ class Commands:
         for message in messages:
             chat.broadcast("news", message)
 
+    async def rotate(self, old: str, new: str) -> list[str]:
+        return [str(await zc.keyring.add(new)), str(await zc.keyring.use(new)), str(await zc.keyring.remove(old))]
+
     async def gossip(self, text: str) -> None:
         self._node.publish("rumours", text)
 
