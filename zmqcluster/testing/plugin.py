@@ -88,17 +88,21 @@ def _uses_our_fixture(item: pytest.Function, name: str) -> bool:
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
     """Isolate our tests from the real settings, before their first fixture."""
     if FIXTURE in item.stash and isinstance(item, pytest.Function):
-        from zmqcluster.testing.isolation.isolated_test import IsolatedTest  # most runs of pytest do not need it
-
-        fixtures = [each for found in item._fixtureinfo.name2fixturedefs.values() for each in found]
-        variables = item.config.stash.setdefault(VARIABLES, {})
-        item.stash[ISOLATION] = IsolatedTest(
-            [item.obj, *(each.func for each in fixtures)],
-            partial(_environment_of, item),
-            partial(_is_temporary, item.config),
-            {variable for each in fixtures for variable in variables.get(each, ())},
-        )
+        _isolate(item)
     return (yield)
+
+
+def _isolate(item: pytest.Function) -> None:
+    from zmqcluster.testing.isolation.isolated_test import IsolatedTest  # most runs of pytest do not need it
+
+    fixtures = [each for found in item._fixtureinfo.name2fixturedefs.values() for each in found]
+    variables = item.config.stash.setdefault(VARIABLES, {})
+    item.stash[ISOLATION] = IsolatedTest(
+        [item.obj, *(each.func for each in fixtures)],
+        partial(_environment_of, item),
+        partial(_is_temporary, item.config),
+        {variable for each in fixtures for variable in variables.get(each, ())},
+    )
 
 
 @pytest.hookimpl(wrapper=True)
@@ -150,6 +154,8 @@ def _make(request: pytest.FixtureRequest, kind: str, *names: str) -> Any:
     """Create an environment with the arguments ``names`` of the mark."""
     from zmqcluster.testing import environments  # most runs of pytest do not need it
 
+    if ISOLATION not in request.node.stash and isinstance(request.node, pytest.Function):  # by getfixturevalue
+        _isolate(request.node)
     settings = _settings(request.node)
     return getattr(environments, kind)(**{name: settings[name] for name in names if name in settings})
 

@@ -127,6 +127,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Close the loop, and drop the callbacks that coroutines schedule while they are garbage-collected."""
         self._callbacks.close()
         super().close()
+        vars(self).pop("call_soon_threadsafe", None)  # asyncio's raises: asgiref keeps a loop until it does
 
     # --- running
 

@@ -3,11 +3,14 @@
 import asyncio
 import os
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import django.test
 import httpx
 import pytest
 import shop
+from asgiref.sync import sync_to_async
+from django.db import connection
 from fastapi.testclient import TestClient
 from shop import carts
 
@@ -126,8 +129,42 @@ async def test_async_client_of_django(node, view):
     assert (await django.test.AsyncClient().post(f"/{view}/tea")).json() == ["tea"]
 
 
+def test_async_view_after_an_async_test(node):
+    """asgiref remembers the loop of that test, and uses it unless it refuses callbacks."""
+    assert django.test.Client().post("/async/tea").json() == ["tea"]
+
+
+def test_django_is_queried_from_the_node(node):
+    def query():
+        with connection.cursor() as cursor:
+            return cursor.execute("select 1").fetchone()
+
+    assert shop.client.run(sync_to_async(query)) == (1,)
+
+
 def test_variables_of_the_application_do_not_hold(node):
     shop.load_dotenv()
+    assert shop.client.run(carts["ada"].add, "tea") == ["tea"]
+
+
+def test_copy_of_the_environment_does_not_hold(node):
+    shop.load_dotenv()
+    saved = dict(os.environ)
+    with mock.patch.dict(os.environ, {**saved, "DEBUG": "1"}):
+        assert shop.client.run(carts["ada"].add, "tea") == ["tea"]
+    os.environ.clear()
+    os.environ.update(saved)
+    assert shop.client.run(carts["ada"].add, "jam") == ["tea", "jam"]
+
+
+def test_change_in_a_copy_of_the_environment_holds(node, tmp_path):
+    with mock.patch.dict(os.environ, {**os.environ, "ZMQCLUSTER_STORE": str(tmp_path / "own.db")}):
+        assert "own.db" in shop.background.run(lambda: repr(zc.node().store))
+
+
+@pytest.mark.parametrize("fixture", ["node", "cluster"])
+def test_fixture_that_is_requested_by_name(request, fixture):
+    request.getfixturevalue(fixture)
     assert shop.client.run(carts["ada"].add, "tea") == ["tea"]
 
 

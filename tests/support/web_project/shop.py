@@ -103,5 +103,6 @@ async def async_view(request, item):
 
 
 urlpatterns = [path("plain/<item>", plain_view), path("async/<item>", async_view)]
-settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["testserver"])
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["testserver"], DATABASES={"default": database})
 django.setup()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
@@ -31,6 +31,7 @@ class OwnSettings:
     ) -> None:
         self._is_test, self._is_temporary = is_test, is_temporary
         self.written: set[tuple[str, str]] = set()
+        self._foreign = set(os.environ.items())
         self._putenv = os.putenv
         patches.setattr(os, "putenv", self._on_putenv)
 
@@ -50,11 +51,20 @@ class OwnSettings:
 
     def _on_putenv(self, name: Any, value: Any) -> None:
         self._putenv(name, value)
-        if os.fsdecode(name).startswith(PREFIX) and self._is_written_by_test(sys._getframe(1)):
-            self.written.add((os.fsdecode(name), os.fsdecode(value)))
+        variable = os.fsdecode(name), os.fsdecode(value)
+        if variable[0].startswith(PREFIX):
+            (self.written if self._is_written_by_test(variable, sys._getframe(1)) else self._foreign).add(variable)
 
-    def _is_written_by_test(self, frame: FrameType) -> bool:
+    def _is_written_by_test(self, variable: tuple[str, str], frame: FrameType) -> bool:
         while frame.f_globals.get("__name__") in ENVIRON_MODULES and frame.f_back is not None:
+            if variable in self._foreign and _writes_copy(frame):
+                return False
             frame = frame.f_back
         writer = frame.f_globals.get("__name__"), frame.f_code.co_name
         return writer in PATCH_FUNCTIONS or self._is_test(callers_of(frame))
+
+
+def _writes_copy(frame: FrameType) -> bool:
+    """Whether this is ``os.environ.update`` with a copy of the whole environment, which is recognized by its PATH."""
+    other = frame.f_locals.get("other") if frame.f_code.co_name == "update" else None
+    return isinstance(other, Mapping) and "PATH" in other

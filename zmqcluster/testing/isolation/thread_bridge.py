@@ -10,6 +10,7 @@ or their timeouts would expire.
 
 from __future__ import annotations
 
+import asyncio
 import math
 import sys
 import threading
@@ -18,6 +19,7 @@ from asyncio import TimerHandle
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, copy_context
+from functools import partial
 from types import FrameType
 from typing import Any
 
@@ -52,6 +54,7 @@ class ThreadBridge:
         """From now on run ``loop`` during each wait, for at most ``within_s``."""
         self.schedulers.append(scheduler)
         loop.call_soon_threadsafe = self._call_soon  # type: ignore[assignment, method-assign]
+        loop.run_in_executor = partial(_run_as_in_thread, loop)  # type: ignore[method-assign]
         self._sockets = RealSockets(loop, lambda: self._waits_count > 0)
         self._within_s, self._loop = within_s, loop
 
@@ -109,8 +112,10 @@ class ThreadBridge:
 
     def _run_until(self, wait: Callable[[float], bool], timeout_s: float | None) -> bool:
         self._waits_count += 1
+        is_nested = self._loop is not None and self._loop.is_running()  # perhaps hidden by ``_run_as_in_thread``
         try:
-            return self._run_steps(wait, timeout_s)
+            with _as_running_loop(self._loop if is_nested else asyncio._get_running_loop()):
+                return self._run_steps(wait, timeout_s)
         finally:
             self._waits_count -= 1
 
@@ -136,6 +141,22 @@ class ThreadBridge:
 
     def _has_other_threads(self) -> bool:
         return any(each not in self._unrelated and each.name != POOL_THREAD for each in threading.enumerate())
+
+
+def _run_as_in_thread(loop: VirtualLoop, executor: object, function: Callable[..., Any], *arguments: Any) -> Any:
+    """Hide the loop from ``function``, or Django would refuse the queries in ``sync_to_async`` and ``to_thread``."""
+    with _as_running_loop(None):
+        return VirtualLoop.run_in_executor(loop, executor, function, *arguments)
+
+
+@contextmanager
+def _as_running_loop(loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
+    outer = asyncio._get_running_loop()
+    asyncio._set_running_loop(loop)
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(outer)
 
 
 @contextmanager
