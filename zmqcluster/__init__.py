@@ -92,7 +92,7 @@ NAMES_OF_MODULES = {
     "otp.task_stream": "stream_tasks",
     "otp.task_supervisor": "TaskServer TaskSupervisor",
     "otp.shared": "Shared shared",
-    "program.background": "Background",
+    "program.background": "Background aevents",
     "program.client": "Client client",
     "program.run": "run running",
     "cluster.supervisor.protocol.placement": (

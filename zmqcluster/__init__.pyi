@@ -101,7 +101,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.otp.task import Exited, Finished, Task, TaskResult
 from zmqcluster.otp.task_stream import stream_tasks
 from zmqcluster.otp.task_supervisor import TaskServer, TaskSupervisor
-from zmqcluster.program.background import Background
+from zmqcluster.program.background import Background, aevents
 from zmqcluster.program.client import Client, client
 from zmqcluster.program.run import run, running
 from zmqcluster.protocol.node_events import Gossip, NodeDown, NodeUp
@@ -269,6 +269,7 @@ __all__ = [
     "Via",
     "Workers",
     "abcast",
+    "aevents",
     "alias",
     "asend",
     "call",

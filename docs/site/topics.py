@@ -32,7 +32,7 @@ TOPICS = {
     ),
     "Nodes": (
         "client Client shared Shared "
-        "run running run_node Background Node node nodes connect disconnect joined node_state monitor_node "
+        "run running run_node Background aevents Node node nodes connect disconnect joined node_state monitor_node "
         "monitor_nodes NodeUp NodeDown Gossip NodeName Timing set_cookie keyring Keyring"
     ),
     "Discovery": (

@@ -51,9 +51,17 @@ from django.urls import path
 def naive(request, key):
     return StreamingHttpResponse(f"{int(position)}\\n" for position, _ in cluster.iterate(chats[key].lines.follow))
 
+def own(request, key):
+    async def converted():
+        async for position, line in chats[key].lines.follow():
+            yield position, line.upper()
+
+    return StreamingHttpResponse(cluster.events(converted))
+
 middleware = ["django.middleware.gzip.GZipMiddleware", "views.Unavailable"]
 settings.configure(ROOT_URLCONF="project", ALLOWED_HOSTS=["*"], LOGGING_CONFIG=None, MIDDLEWARE=middleware)
 urlpatterns = [path("wsgi/<key>", views.lines_wsgi), path("asgi/<key>", views.lines_asgi), path("naive/<key>", naive)]
+urlpatterns.append(path("own/<key>", own))
 wsgi, asgi = get_wsgi_application(), cluster.wrap(get_asgi_application())
 """
 SAY = "import sys; from chat import *; cluster.run(chats['a'].say.within(40), sys.argv[1])"
@@ -129,6 +137,10 @@ class Site:
     def url(self, name: str, path: str = "") -> str:
         return f"http://127.0.0.1:{self.ports[name]}/{path or PATHS[name]}/a"
 
+    def status(self, url: str) -> int:
+        with self.http.stream("GET", url) as response:
+            return response.status_code
+
     def first_lines(self, url: str, count: int, last_event_id: str = "") -> list[str]:
         """Open a tab, read from it, and close it."""
         headers = {"Last-Event-ID": last_event_id, "Accept-Encoding": "identity" if "naive" in url else "gzip"}
@@ -176,7 +188,8 @@ def test_routes_refuse_resume_free_their_threads_and_shut_down(site: Site) -> No
     for name, command in {**SERVERS, "naive": SERVERS["django_wsgi"]}.items():
         site.serve(name, command)
     with ThreadPoolExecutor(5) as pool:
-        assert list(pool.map(lambda name: site.http.get(site.url(name)).status_code, SERVERS)) == [503] * 4
+        urls = [*map(site.url, SERVERS), site.url("naive", "own")]
+        assert list(pool.map(site.status, urls)) == [503] * 5
         site.start_node()
         site.say(TEXT)
         assert site.http.get(site.url("django_asgi", "wsgi")).status_code == 500  # the wrong view does not hang

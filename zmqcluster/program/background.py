@@ -53,7 +53,7 @@ from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.thread_pool import use_daemon_threads
 from zmqcluster.runtime.thread_stack import calls_of
 
-__all__ = ["Background"]
+__all__ = ["Background", "aevents"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -341,6 +341,14 @@ class Background:
                 left.begin()
         finally:
             await end_tasks_and_threads(left, threads)
+
+
+async def aevents(
+    function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs
+) -> AsyncEvents:
+    """``Background.aevents`` for a route whose event loop has the node, as with ``zc.running`` in the lifespan."""
+    call = _bound("aevents", function, arguments, keywords)
+    return await AsyncEvents(Response(asyncio.get_running_loop(), call))._begin()
 
 
 def check_threads() -> None:

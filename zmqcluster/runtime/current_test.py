@@ -20,6 +20,11 @@ Callers = tuple[CodeType, ...]
 
 
 class CurrentTest(Protocol):
+    @property
+    def loop(self) -> AbstractEventLoop | None:
+        """The event loop of the test's node, whose time is virtual."""
+        ...
+
     def settings(self) -> Mapping[str, str]:
         """Return an environment with only the settings that the test has set."""
         ...

@@ -12,6 +12,7 @@ from decimal import Decimal
 from typing import Any
 
 import flask
+import httpx
 import pytest
 import uvicorn
 from fastapi import FastAPI
@@ -160,3 +161,49 @@ def test_routes_run_on_the_node_of_a_test(node: object) -> None:
     with TestClient(asgi) as web:
         assert web.get("/").content.replace(HEARTBEAT, b"") == b"data: 1\n\n" + END
     assert wsgi.test_client().get("/").data.replace(HEARTBEAT, b"") == b"data: 1\n\n" + END
+
+
+class Room(zc.GenServer, durable="rooms_of_events"):
+    lines: zc.Log[str]
+
+    @zc.call
+    def say(self, text: str) -> None:
+        self.lines.append(text)
+
+
+rooms = zc.Workers(Room)
+
+
+def test_body_of_a_log_ends_in_the_virtual_time_of_a_test(node: zc.Node) -> None:
+    client = zc.client(rooms)
+    client.run(rooms["a"].say, "hello")
+    first, *others = client.events(rooms["a"].lines.follow)
+    assert first.startswith(b'data: "hello"\nid: ') and set(others) == {HEARTBEAT}
+    assert len(others) == pytest.approx(response.TEST_IDLE_S_MAX, abs=2)
+
+
+def test_generator_that_drops_all_items_has_reached_its_log(node: zc.Node) -> None:
+    client = zc.client(rooms)
+    client.run(rooms["a"].say, "")
+
+    async def not_empty() -> AsyncIterator[str]:
+        async for _, line in rooms["a"].lines.follow():
+            if line:
+                yield line
+
+    chunks = client.events(not_empty)
+    client.run(rooms["a"].say, "hello")
+    assert [chunk for chunk in chunks if chunk != HEARTBEAT] == [b'data: "hello"\n\n']
+
+
+async def test_route_without_a_client(node: zc.Node) -> None:
+    app = FastAPI()
+
+    @app.get("/")
+    async def lines() -> StreamingResponse:
+        events = await zc.aevents(rooms["a"].lines.follow)
+        return StreamingResponse(events, headers=events.headers)
+
+    async with zc.running(zc.Supervisor, [rooms]), httpx.AsyncClient(transport=httpx.ASGITransport(app)) as web:
+        await rooms["a"].say("hello")
+        assert (await web.get("http://test/")).text.startswith('data: "hello"\nid: ')

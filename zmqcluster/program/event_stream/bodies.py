@@ -36,7 +36,7 @@ class Events(_Body):
         with ExitStack() as on_error:
             on_error.callback(self.close)
             while not self._response.first_chunk:
-                futures.wait([self._response.pending], CHECK_S)
+                self._wait()
                 self._response.begin()
             on_error.pop_all()
         return self
@@ -45,8 +45,16 @@ class Events(_Body):
         with closing(self._response) as response:
             yield response.first_chunk
             while not response.is_closed:
-                futures.wait([response.pending], CHECK_S)
+                self._wait()
                 yield response.next_chunk()
+
+    def _wait(self) -> None:
+        pending, test_loop = self._response.pending, self._response.test_loop
+        if test_loop is None:
+            futures.wait([pending], CHECK_S)
+        else:  # in virtual time
+            wait = asyncio.wait([asyncio.wrap_future(pending, loop=test_loop)], timeout=CHECK_S)
+            asyncio.run_coroutine_threadsafe(wait, test_loop).result()
 
 
 class AsyncEvents(_Body):

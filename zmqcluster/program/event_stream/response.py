@@ -10,39 +10,45 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterable, Callable
+from functools import partial
 
-from zmqcluster.cluster.workers.follow.reader import Reader
+from zmqcluster.cluster.workers.follow.reader import ON_FOLLOW, Reader
 from zmqcluster.errors import NoMember, PositionError
 from zmqcluster.program.event_stream.encoding import END, HEARTBEAT, RESET, failed, message
 from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.web_server import GRACE_S, ServerShutdown
+from zmqcluster.runtime.current_test import current_test
 
 __all__ = ["Response"]
 
 log = logging.getLogger("zmqcluster.node")
 
 BEGIN_S_MAX = 6.0  # above the default timeout of a call, so a stream that cannot be opened has raised by then
+TEST_IDLE_S_MAX = 60.0  # in a test, the response of an idle Log ends, because test clients wait for the whole body
 
 
 class Response:
     """``pending`` is the future of the next item. ``first_chunk`` is empty until the response may begin."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, function: Callable[[], AsyncIterable[object]]) -> None:
-        self._iteration = Iteration(loop, function)
+        self.test_loop = loop if (test := current_test()) is not None and test.loop is loop else None
+        self._now_s: Callable[[], float] = time.monotonic if self.test_loop is None else loop.time
+        self._reader: Reader | None = None  # the source, or the first one that it reads
+        self._iteration = Iteration(loop, partial(self._open, function))
         self._shutdown = ServerShutdown()
-        self._begin_by_s = time.monotonic() + BEGIN_S_MAX
+        self._idle_since_s = self._now_s()
         self.pending = self._iteration.next()
         self.first_chunk = b""
         self.is_closed = False
 
     def begin(self) -> None:
         """Set ``first_chunk`` if it is time. Raises what the source raises, and NoMember for an unreadable Log."""
-        source = self._iteration.source
-        if self.pending.done() or (isinstance(source, Reader) and source.has_reached_store()):
+        reader = self._reader
+        if self.pending.done() or (reader is not None and reader.has_reached_store()):
             self.first_chunk = self._take()
-        elif time.monotonic() >= self._begin_by_s:
-            if isinstance(source, Reader):
-                raise NoMember(f"{source!r} has reached neither a store nor a node within {BEGIN_S_MAX:g} s")
+        elif self._is_idle_for(BEGIN_S_MAX):
+            if reader is not None:
+                raise NoMember(f"{reader!r} has reached neither a store nor a node within {BEGIN_S_MAX:g} s")
             self.first_chunk = HEARTBEAT
 
     def next_chunk(self) -> bytes:
@@ -50,6 +56,8 @@ class Response:
         can_resume = isinstance(self._iteration.source, Reader)
         if self._shutdown.has_lasted(0 if can_resume else GRACE_S):
             return self._last(HEARTBEAT if can_resume else failed("Shutdown"))
+        if self.test_loop is not None and self._reader is not None and self._is_idle_for(TEST_IDLE_S_MAX):
+            return self._last(HEARTBEAT)
         try:
             return self._take()
         except Exception as error:
@@ -60,12 +68,24 @@ class Response:
         self.is_closed = True
         self._iteration.ended.cancel()
 
+    def _open(self, function: Callable[[], AsyncIterable[object]]) -> AsyncIterable[object]:
+        ON_FOLLOW.set(self._on_follow)
+        return function()
+
+    def _on_follow(self, reader: Reader) -> None:
+        if self._reader is None:
+            self._idle_since_s, self._reader = self._now_s(), reader
+
+    def _is_idle_for(self, duration_s: float) -> bool:
+        return not self.pending.done() and self._now_s() - self._idle_since_s >= duration_s
+
     def _take(self) -> bytes:
         if not self.pending.done():
             return HEARTBEAT
         if items := self.pending.result():
             chunk = message(items[0])  # first, because the source may change the item when it continues
             self.pending = self._iteration.next()
+            self._idle_since_s = self._now_s()
             return chunk
         try:
             self._iteration.ended.result()

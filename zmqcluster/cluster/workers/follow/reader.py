@@ -6,6 +6,8 @@ It is no generator, which ``break`` would leave to a finalizer task, and which a
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any, NoReturn
 from zlib import crc32
 
@@ -20,7 +22,10 @@ from zmqcluster.otp.durable.rows.collection import Iteration
 from zmqcluster.otp.durable.rows.position import Mark, Position, parse_position
 from zmqcluster.otp.durable.rows.stored_format import decode_value
 
-__all__ = ["Reader", "WorkerLog", "log_properties"]
+__all__ = ["ON_FOLLOW", "Reader", "WorkerLog", "log_properties"]
+
+# Is told each reader that this task begins to read, so that a web response sees the one inside a user's generator.
+ON_FOLLOW: ContextVar[Callable[[Reader], None]] = ContextVar("on_follow")
 
 
 def log_properties(server: type[Any]) -> dict[str, property]:
@@ -67,7 +72,7 @@ class Reader(Iteration[tuple[Position, Any]]):
         self._taken_count = 0  # of its items
         self._version = UNCHECKED
         self._waiter: Waiter | None = None
-        self._is_waiting = self._is_closed = False
+        self._is_waiting = self._is_closed = self._has_answer = False
 
     async def __anext__(self) -> tuple[Position, Any]:
         if self._is_waiting:
@@ -93,8 +98,8 @@ class Reader(Iteration[tuple[Position, Any]]):
             self._waiter.finish(None)
 
     def has_reached_store(self) -> bool:
-        """Return whether the first read has found the log idle, as opposed to having no answer. Safe in any thread."""
-        return (waiter := self._waiter) is not None and waiter.is_at_end
+        """Return whether the first read has an answer, if only that the log is idle. Safe in any thread."""
+        return ((waiter := self._waiter) is not None and waiter.is_at_end) or self._has_answer
 
     async def _turn_page(self) -> None:
         if is_in_durable() and own_state("follow()").store_key == (self._kind, self._address[0]):
@@ -102,6 +107,8 @@ class Reader(Iteration[tuple[Position, Any]]):
                 f"a handler cannot follow its own {self._log}, which gets no item while it waits: read "
                 f"self.{self._address[1]}, or follow it in a job or in the caller"
             )
+        if not self._has_answer and (on_follow := ON_FOLLOW.get(None)):
+            on_follow(self)
         if self._page.values:
             self._page, self._taken_count = LogPage(self._page.cursor.after(self._page.values), []), 0
         if self._waiter is None:
@@ -114,6 +121,7 @@ class Reader(Iteration[tuple[Position, Any]]):
                 await waiter.woken
             finally:
                 waiter.woken, self._is_waiting = None, False
+        self._has_answer |= waiter.is_at_end or waiter.page is not None
         self._waiter, self._version = None, waiter.version
         if waiter.page is not None and waiter.page.problem:
             self._version = UNCHECKED
