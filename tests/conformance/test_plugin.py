@@ -9,7 +9,7 @@ from zmqcluster.testing import plugin
 
 pytest_plugins = ["pytester"]
 
-LOADED = (zmqcluster, plugin)  # imported here, because the runs below restore sys.modules
+zmqcluster.load_all()  # the runs below restore sys.modules, so a lazy import in one of them would be repeated
 HEAD = """
 import asyncio
 import pytest
