@@ -7,7 +7,7 @@ import signal
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -89,6 +89,7 @@ def test_dataclass_keeps_its_cents() -> None:
         amount: Decimal
         day: date
 
+    assert message(timedelta(minutes=1)) == b"data: 60.0\n\n"
     assert message(Gift(Decimal("0.10"), date(2020, 1, 2))) == b'data: {"amount": "0.10", "day": "2020-01-02"}\n\n'
 
 
