@@ -1,4 +1,4 @@
-"""What ``Limit.status`` returns."""
+"""The result of ``Limit.status``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an application runs on the node of a test: the trees of ``zc.running``, and the parts of its clients."""
+"""An application on the node of a test: the trees of ``zc.running``, and the parts of its clients."""
 
 from __future__ import annotations
 

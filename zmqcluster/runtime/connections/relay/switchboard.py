@@ -1,4 +1,4 @@
-"""What a node does for the peers that only dial: it tells them who else is connected, and forwards their packets."""
+"""The relay of a node, for peers that only dial: it tells them who else is connected, and forwards their packets."""
 
 from __future__ import annotations
 

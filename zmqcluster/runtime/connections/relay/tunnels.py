@@ -1,4 +1,4 @@
-"""What a peer that only dials knows from the nodes: whom else to dial, and which of them can carry a tunnel to whom."""
+"""Routing table of a peer that only dials: whom else to dial, and which nodes can carry a tunnel to whom."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How an attempt waits for its permits, and gives them back."""
+"""Acquisition and release of permits by an attempt."""
 
 from __future__ import annotations
 

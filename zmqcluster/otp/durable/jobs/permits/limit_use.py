@@ -1,4 +1,4 @@
-"""Whether a limit is in use. ``forget`` refuses such a one, which would lose its holders, backlog and overrides."""
+"""The check by which ``forget`` refuses a limit in use, which would lose its holders, backlog and overrides."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What one node knows of limits."""
+"""Per-node state of limits: tickets, lock order and pacing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a job asks of a limit, and the messages between the two. Letters and calls carry them as plain tuples."""
+"""The terms of a permit, and the messages between job and limit. Letters and calls carry them as plain tuples."""
 
 from __future__ import annotations
 
