@@ -226,7 +226,7 @@ QUEUES, BUSY = (tuple(f"limits.{row}_{each}" for each in LIMITED) for row in ("q
 BACKLOGS = {name: (f"{name}_grant", f"{name}_memory") for name in ("limits.one_group", "limits.many_groups")}
 
 MEASURES += [
-    Measure("limits.queue", RATE, "jobs/s", ("dbos", "no_limit"), names=QUEUES, needs="initdb"),
+    Measure("limits.queue", RATE, "jobs/s", ("dbos", "no_limit", "store_alone"), names=QUEUES, needs="initdb"),
     Measure("limits.busy", RATE, "x", ("goal", "no_limit"), names=BUSY, needs="initdb"),
     *(Measure(name, SIZE, "x", ("goal",), names=names, needs="initdb", fresh=True) for name, names in BACKLOGS.items()),
     Measure("limits.small_tenant", TIME, "grants", ("goal",), needs="initdb"),

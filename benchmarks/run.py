@@ -91,6 +91,7 @@ MODULES = {
     ("limits", OURS): "benchmarks.limits_ours",
     ("limits", "dbos"): "benchmarks.limits_dbos",
     ("limits", "no_limit"): "benchmarks.limits_no_limit",
+    ("limits", "store_alone"): "benchmarks.limits_store_alone",
     ("collector", OURS): "benchmarks.collector_ours",
     ("follow", OURS): "benchmarks.follow_ours",
     ("copies", OURS): "benchmarks.copies_ours",
