@@ -199,6 +199,10 @@ def figures() -> dict[str, list[float]]:
         "events on the dashboard": [of("dashboard.merged_events.EVENTS_MAX")],
         "history of": [of("dashboard.cluster_history.SAMPLES_MAX"), of("dashboard.call_history.SPAN_MS") / 1000],
         "methods whose calls": [of("constants.CALL_METHODS_MAX")],
+        "stored [traces]": [
+            of("otp.durable.alarm_traces.TRACES_MAX"),
+            *(of(f"monitoring.work_tracer.{name}") for name in ("TRACESTATE_LENGTH_MAX", "HOPS_MAX")),
+        ],
         "subjects of one reason": [of("runtime.overload.SUBJECTS_MAX")],
     }
 

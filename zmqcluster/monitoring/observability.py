@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from zmqcluster.core import set_tracer
+from zmqcluster.otp.durable import tracing
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.extras import needs_extra
 from zmqcluster.runtime.node import Node
@@ -33,7 +34,7 @@ def metrics_collector(node: Node | None = None) -> Collector:
 
 
 def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True) -> None:
-    """Make spans of the calls and casts between nodes, and pass the context of each trace on to the handlers.
+    """Make spans of the calls and casts between nodes, and continue each trace in letters, jobs, signals and alarms.
 
     This concerns all nodes of the program. Other nodes see the context if they trace too.
 
@@ -46,6 +47,9 @@ def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True)
     if enabled:
         with needs_extra("opentelemetry"):
             from zmqcluster.monitoring.opentelemetry import CallTracer
+            from zmqcluster.monitoring.work_tracer import WorkTracer
         set_tracer(CallTracer(provider))
+        tracing.tracer = WorkTracer(provider)
     else:
         set_tracer(None)
+        tracing.tracer = None

@@ -24,7 +24,7 @@ from zmqcluster.errors import ConfigError, Refusal, find_process_exit
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import NodeName
 
-__all__ = ["CallSpan", "CallTracer"]
+__all__ = ["SYSTEM", "CallSpan", "CallTracer", "messaging_attributes"]
 
 SYSTEM = "zmqcluster"
 FUNCTION_CALLS = ("$call", "$spawn")  # of remote functions, whose name is the first part of the request
@@ -51,7 +51,7 @@ class CallTracer:
     def start_cast(self, method: str | None, node: str) -> CallSpan:
         """Start the span of a cast to another node."""
         name = method or "handle_cast"
-        return self._start(f"send {name}", SpanKind.PRODUCER, {**_messaging("send", name), **_address(node)})
+        return self._start(f"send {name}", SpanKind.PRODUCER, {**messaging_attributes("send", name), **_address(node)})
 
     def start_handler(self, context: Any, name: str, is_call: bool) -> CallSpan:
         """Start the span of a handler on this node, for a message with the carrier or the local ``context``."""
@@ -60,7 +60,7 @@ class CallTracer:
         parent = propagate.extract(context, Context())
         if is_call:
             return self._start(name, SpanKind.SERVER, _rpc(name), parent)
-        return self._start(f"process {name}", SpanKind.CONSUMER, _messaging("process", name), parent)
+        return self._start(f"process {name}", SpanKind.CONSUMER, messaging_attributes("process", name), parent)
 
     def _start(self, name: str, kind: SpanKind, attributes: dict[str, Any], parent: Context | None = None) -> CallSpan:
         span = self._tracer.start_span(name, parent, kind, attributes)
@@ -122,10 +122,10 @@ def _rpc(name: str) -> dict[str, Any]:
     return {"rpc.system.name": SYSTEM, "rpc.method": name}
 
 
-def _messaging(operation: str, name: str) -> dict[str, Any]:
+def messaging_attributes(operation: str, name: str, sort: str = "cast") -> dict[str, Any]:
     return {
         "messaging.system.name": SYSTEM,
-        "messaging.operation.name": "cast",
+        "messaging.operation.name": sort,
         "messaging.operation.type": operation,
         "messaging.destination.name": name,
     }

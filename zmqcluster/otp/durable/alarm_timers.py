@@ -15,8 +15,10 @@ from typing import Any
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import hide_from_collector, message
 from zmqcluster.errors import CommitTooLarge
+from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.agenda import SKEW_MS, Work
 from zmqcluster.otp.durable.alarm_schedule import Schedule
+from zmqcluster.otp.durable.alarm_traces import TRACES, drop_stale_traces, save_trace, trace_of
 from zmqcluster.otp.durable.due_times import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
 from zmqcluster.otp.durable.durable_timers import DurableTimers
 from zmqcluster.otp.durable.idle_round import ASLEEP
@@ -79,6 +81,8 @@ class Alarms(DurableTimers):
             else:
                 log.warning(CONTINUED, *state.store_key, name)
                 self._put(name, Schedule(*schedule).next_after(at_ms), Schedule(*schedule))
+        if TRACES in state.extra_fields:
+            drop_stale_traces(state)
         self._loaded = set(self._saved)
 
     def begin(self) -> None:
@@ -102,7 +106,10 @@ class Alarms(DurableTimers):
                 self._state.put(REPEATS, name, schedule and [at_ms, *schedule])
                 return
         self._may_loop |= self._restarted_ms > 0 and wake_ms < self._restarted_ms + LOOP_MS
+        is_ringing = name == self._ringing
         self._put(name, wake_ms, schedule)
+        if tracing.tracer is not None or TRACES in self._state.extra_fields:
+            save_trace(self._state, name, is_ringing)
 
     def cancel(self, name: str) -> None:
         self._put(name, None, None)
@@ -135,6 +142,8 @@ class Alarms(DurableTimers):
         self._size_bytes += _bytes_of(name) * ((wake_ms is not None) - (name in saved))
         self._reset(name, wake_ms)
         self._state.put(REPEATS, name, schedule and [wake_ms, *schedule])
+        if wake_ms is None and TRACES in self._state.extra_fields:
+            self._state.put(TRACES, name, None)
         if self._state.has_begun and (may_be_first or wake_ms is not None):
             self._state.agenda.plan(None if may_be_first else wake_ms)
 
@@ -191,7 +200,11 @@ class Alarms(DurableTimers):
         self._on_attempt(name)
         self._ringing = name
         at_ms, failures = attempts_of(self._state.extra_fields, ALARMS, name, self._saved[name])
-        return server.handle_info(Alarm(name, at_ms, failures + 1))
+        alarm = Alarm(name, at_ms, failures + 1)
+        if (tracer := tracing.tracer) is None or not (trace := trace_of(self._state, name)):
+            return server.handle_info(alarm)
+        to = tracing.Destination("alarm", self._state.store_key, name, attempt=alarm.attempt)
+        return tracer.process(to, trace, partial(server.handle_info, alarm))
 
     def _finish(self, result: Any) -> Any:
         """Remove or advance the alarm after its handler has returned, unless the handler has reset or postponed it."""

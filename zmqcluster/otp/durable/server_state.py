@@ -28,6 +28,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.durable.agenda import AgendaDue, Feature
 from zmqcluster.otp.durable.alarm_timers import Alarms
+from zmqcluster.otp.durable.alarm_traces import TRACES
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, MARKS, REPEATS, RETRIES, next_wake_ms
 from zmqcluster.otp.durable.expiry.start_gate import start_gate
@@ -63,7 +64,7 @@ __all__ = [
 
 # A server whose state has one of these entries starts with that feature.
 FEATURES: dict[str, Callable[[SavedState], Feature]] = {
-    **dict.fromkeys((ALARMS, REPEATS, RETRIES[ALARMS], MARKS[ALARMS]), Alarms),
+    **dict.fromkeys((ALARMS, REPEATS, RETRIES[ALARMS], MARKS[ALARMS], TRACES), Alarms),
     **dict.fromkeys((JOBS, FAILED), ServerJobs),
     DEADLINE: Retention,
 }

@@ -135,7 +135,7 @@ class Enqueue:
         if (step := STEP.get()) is not None and step.is_running:  # see ``RunningStep.counted``
             once_key = step.key_by_order(to, name, arguments, keywords) if once_key is None else once_key
             timeout_s = None if timeout_s is DEFAULT_TIMEOUT_S else timeout_s
-        body = new_body(name, arguments, keywords, once_key)
+        body = new_body(name, arguments, keywords, once_key, to=to)
         waker_of(to.kind).inboxes.admit(to.name)
         for refusals_count in itertools.count(1):
             try:

@@ -14,6 +14,7 @@ from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_key
 from zmqcluster.errors import MailboxFull, NoProcessError, NotSaved, Overloaded, ProcessExit, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.jobs.permits.terms import Pace, Terms
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, Status, StepRecord
 from zmqcluster.otp.durable.saved_state import SavedState
@@ -119,6 +120,7 @@ class Attempt(UndroppableMessage):
         last_rows: of steps, to commit with its ending.
         signals: those that are committed, by the step that waits for them. It moves them to ``received``.
         grants: those whose tries have not begun, by step.
+        trace: that of its job, if the program traces.
     """
 
     def __init__(
@@ -132,6 +134,7 @@ class Attempt(UndroppableMessage):
         self.id = job_id
         self.number = number
         self.origin = origin
+        self.trace = ""
         self.cls: type[Any] = state.fields.cls
         self.key = state.store_key
         self.kind = self.key.kind
@@ -150,7 +153,8 @@ class Attempt(UndroppableMessage):
     # --- called by its server
 
     def spawn(self) -> None:
-        self._pid = spawn(self.function.run, self)
+        tracer = tracing.tracer
+        self._pid = spawn(self.function.run, self) if tracer is None else spawn(_run_traced, self, tracer)
         at_end(self._pid, Attempt, self._on_exit)
 
     def stop(self) -> None:
@@ -290,6 +294,20 @@ class Attempt(UndroppableMessage):
         else:
             self._held_casts.clear()
             self.pause(self.interruption())  # the next attempt sends them again
+
+
+async def _run_traced(attempt: Attempt, tracer: tracing.Tracer) -> None:
+    """Also for a job without a trace: its process may have inherited that of the job whose place it takes."""
+
+    async def run() -> None:
+        try:
+            await attempt.function.run(attempt)
+        finally:
+            if isinstance(attempt.ending, Failure):
+                tracer.fail(attempt.ending.error_type, attempt.ending.text)
+
+    to = tracing.Destination("job", attempt.key, attempt.function.name, attempt.id, attempt.number)
+    await tracer.process(to, attempt.trace, run)
 
 
 def _is_about(error: Overloaded | MailboxFull, server: Pid) -> bool:

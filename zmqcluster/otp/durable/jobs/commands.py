@@ -8,6 +8,7 @@ from typing import Any
 
 from zmqcluster.core import encode
 from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.jobs.entry import NAME, STATUS, details_of, put_row
 from zmqcluster.otp.durable.jobs.failed_jobs import discard_failed, find_failed, reopen_failed
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
@@ -72,10 +73,13 @@ def signal(state: SavedState, method: str | None, name: str, value: object = Non
     if not takers:  # nothing has changed, so a letter can be refused without a restart
         return False
     writes = state.pending_rows().reserve(len(takers) * len(record.value), "the signal", name)
+    if (tracer := tracing.tracer) is not None:
+        record = record._replace(trace=tracer.send(tracing.Destination("signal", state.store_key, name)))
+    row = encode(tuple(record) if record.trace else record[:5])
     for each, entry in takers.items():
         signals = Signals(details_of(entry))
         is_awaited, step = name in signals.awaited(), signals.take(name)
-        put_row(state, each, entry, encode_name(row_name("signal", step)), encode(record[:5]))
+        put_row(state, each, entry, encode_name(row_name("signal", step)), row)
         writes.callbacks.append(partial(jobs.on_signal, each, step, record))
         if is_awaited and entry[STATUS] == "suspended":
             jobs.resume_soon(each, entry)

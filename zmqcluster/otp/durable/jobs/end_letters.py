@@ -9,6 +9,7 @@ import logging
 from typing import Any
 
 from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.jobs.entry import Entry, trace_of
 from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.letters.inbox import MailHint
@@ -27,11 +28,12 @@ TELL_END = "@job ended"  # the method of the letter
 HANDLER = "handle_job_ended"
 
 
-def tell_end(state: SavedState, job: JobInfo) -> None:
+def tell_end(state: SavedState, job: JobInfo, entry: Entry) -> None:
     """Add the letter to the running handler's change, if the class takes it."""
     if state.fields.cls._handles_job_ends():
         rows, now_ms = state.pending_rows(), state.writer.clock.unix_ms()
         clock, body = state.extra_fields.setdefault(CLOCK, [0, 0]), new_body(TELL_END, (job,), {})
+        body = body._replace(trace=trace_of(entry))
         rows.writes().send(new_letter(Key(JOBS, job.id), rows.life, clock, state.store_key, body, now_ms))
         rows.writes().callbacks.append(lambda: hint_own_inbox(state))
 

@@ -8,6 +8,7 @@ from zmqcluster.otp.durable.jobs.signals import Signals
 from zmqcluster.otp.durable.jobs.stored_format import (
     INLINE_JOBS_MAX,
     JOBS,
+    TRACE,
     WAIT,
     JobRecord,
     StepRecord,
@@ -18,7 +19,7 @@ from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = [
     "ATTEMPT", "DETAILS", "HOLDS", "INLINE", "LOSSES", "NAME", "PROBLEM", "ROOM_BYTES", "STARTED_MS",
-    "STATUS", "WAKE_MS", "Entry", "details_of", "put_row", "put_rows",
+    "STATUS", "WAKE_MS", "Entry", "details_of", "put_row", "put_rows", "trace_of",
 ]
 
 # Positions in the saved list of a JobRecord, which is changed in place.
@@ -32,6 +33,11 @@ def details_of(entry: Entry) -> dict[str, Any]:
         entry[: DETAILS + 1] = JobRecord.of(entry)._replace(details={})
     details: dict[str, Any] = entry[DETAILS]
     return details
+
+
+def trace_of(entry: Entry) -> str:
+    trace = (JobRecord.of(entry).details or {}).get(TRACE)
+    return trace if isinstance(trace, str) else ""
 
 
 def put_row(state: SavedState, job_id: str, entry: Entry, name: bytes, row: bytes) -> None:

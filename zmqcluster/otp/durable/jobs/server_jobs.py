@@ -13,6 +13,7 @@ from typing import Any
 
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
+from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.due_times import TIMEOUTS
 from zmqcluster.otp.durable.idle_round import ASLEEP
@@ -35,6 +36,7 @@ from zmqcluster.otp.durable.jobs.entry import (
     details_of,
     put_row,
     put_rows,
+    trace_of,
 )
 from zmqcluster.otp.durable.jobs.failed_jobs import keep_failed
 from zmqcluster.otp.durable.jobs.listing import info_of, info_of_failed
@@ -53,6 +55,7 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     JOBS,
     NEVER_MS,
     RETRYING,
+    TRACE,
     FailedJob,
     JobRecord,
     Outcome,
@@ -142,6 +145,9 @@ class ServerJobs(Feature):
         table = fields.setdefault(JOBS, {})
         entry = table[job_id] = [function.name, "running", 1, now_ms, now_ms, 0, "", {}, INLINE_BYTES_MAX]
         put_row(self._state, job_id, entry, b"", arguments)
+        tracer = tracing.tracer
+        if tracer and (trace := tracer.send(tracing.Destination("job", state.store_key, function.name, job_id))):
+            details_of(entry)[TRACE] = trace
         if terms is None or why_unusable(terms.limit, state.store_key.kind):  # which holds it
             self._begin_attempt(function, job_id, 1, arguments)
         else:
@@ -296,6 +302,8 @@ class ServerJobs(Feature):
         writes = state.pending_rows().writes()
         attempt = self._attempts[job_id] = Attempt(state, self._node_jobs, function, job_id, number, origin)
         attempt.is_draining = self._is_moving
+        if tracing.tracer is not None:
+            attempt.trace = trace_of(self.table[job_id])
         writes.callbacks.append(partial(self._node_jobs.on_committed, attempt))
 
     def end(self, job_id: str, ending: Outcome | Failure, attempt: Attempt | None) -> None:
@@ -311,13 +319,13 @@ class ServerJobs(Feature):
             outcome = Outcome(entry[NAME], "failed", ending[:2])
             failed = FailedJob(JobRecord.of(entry), state.writer.clock.unix_ms(), **ending._asdict())
             keep_failed(state, job_id, failed)
-            tell_end(state, info_of_failed(job_id, failed))
+            tell_end(state, info_of_failed(job_id, failed), entry)
         else:
             outcome = ending
             if len(entry) <= ROOM_BYTES or entry[ROOM_BYTES] < 0:
                 writes.delete_range(JOBS, *row_range(job_id))
             if outcome.status == "cancelled":
-                tell_end(state, replace(info_of(job_id, JobRecord.of(entry)), status="cancelled", wake_ms=None))
+                tell_end(state, replace(info_of(job_id, JobRecord.of(entry)), status="cancelled", wake_ms=None), entry)
         self.outcomes.write(writes, job_id, outcome)
         writes.callbacks.append(partial(self._on_ended, job_id, outcome))
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from typing import Any
 
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import find_process_exit
+from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits
 from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
@@ -53,7 +55,10 @@ async def run_function(order: Sequencer, step: OpenStep, call: StepFunction, per
         running = RunningStep(attempt.key, attempt.id, step.name, tries.failed_count if tries else 0, repeat)
         token = STEP.set(running)
         try:
-            return await call.try_once(step.name, permits is not None and permits.covers(call.terms))
+            has_permit = permits is not None and permits.covers(call.terms)
+            if (tracer := tracing.tracer) is None:
+                return await call.try_once(step.name, has_permit)
+            return await tracer.step(step.name, running.retry + 1, partial(call.try_once, step.name, has_permit))
         except Exception as error:
             if find_process_exit(error) is not None or not call.is_retried(error, running.retry + 1):
                 raise

@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 
 from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
+from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.history import History
@@ -113,6 +114,8 @@ class Steps:
         except DecodeError as error:
             await self.hold(f"the value of its signal {signal!r} cannot be read: {error}")
         self.attempt.received[step.name] = None
+        if (tracer := tracing.tracer) is not None and not step.is_replayed:
+            tracer.receive(tracing.Destination("signal", self.attempt.key, signal), taken.trace)
         return value
 
     async def hold(self, problem: str) -> NoReturn:

@@ -49,6 +49,7 @@ __all__ = [
     "RETRYING",
     "SIGNALS",
     "SLEEP",
+    "TRACE",
     "UNRECEIVED",
     "VALUE_BYTES_MAX",
     "WAIT",
@@ -91,6 +92,7 @@ REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated i
 FIRST_RUNS = "first_runs"  # {encoded name of a step that a retry has removed: Unix time in ms of its first try}
 WAITERS = "waiters"  # [[kind, key, id]] of the jobs that wait for its result: see waiters.py
 ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a retry
+TRACE = "trace"  # of the handler that has started it: see ../tracing.py
 
 Status = Literal["running", "sleeping", "suspended", "interrupted", "waiting"]
 
@@ -132,6 +134,7 @@ class StepRecord(NamedTuple):
     lag_ms: int = 0  # how long the job may take to ask for both, or to cancel this one
     seen: int = -1  # the number of the last end that the job had seen when it asked
     expired: tuple[bool, ...] = ()  # of a cancelled one: which of the asyncio timeouts around it had expired
+    trace: str = ""  # of the sender of a signal
 
     @property
     def has_ended(self) -> bool:

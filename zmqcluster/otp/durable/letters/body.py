@@ -38,6 +38,7 @@ class Body(NamedTuple):
     problem: str = ""  # why it waits or is parked
     error: bytes = b""  # only of an Undelivered: the encoded result of ``failure_code``
     format: int = FORMAT
+    trace: str = ""  # see tracing.py
     unknown: tuple[tuple[str, Any], ...] = ()
 
     def encoded(self) -> bytes:

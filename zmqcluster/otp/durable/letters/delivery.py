@@ -19,12 +19,14 @@ from typing import Any
 from zmqcluster.core import CallMethod, CastMethod, decode, encode, failure_code, failure_error
 from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.otp.durable.letters.body import FORMAT, Body, body_of, with_body
+from zmqcluster.otp.durable.letters.descriptions import short_id
 from zmqcluster.otp.durable.letters.posting import post_body
 from zmqcluster.otp.durable.once import call_once
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.retry_rules import backoff_ms, misfit, spread_backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_entries import FORMER_LIVES
+from zmqcluster.otp.durable.tracing import Destination, Tracer
 from zmqcluster.stores.row_store import Letter
 
 __all__ = ["MISFITS", "Delivery", "Undelivered"]
@@ -91,6 +93,13 @@ class Delivery:
                 call_once, {body.method: function}, server, body.method, body.once_key, *arguments, **keywords
             )
         return partial(function, server, *arguments, **keywords)
+
+    def run_traced(self, tracer: Tracer, handler: Callable[[], Any]) -> Any:
+        body, letter = self.body, self.letter
+        if not body.trace:
+            return handler()
+        name, attempt = "handle_undelivered" if body.error else body.method, body.attempts + (not self.is_counted)
+        return tracer.process(Destination("letter", letter.to, name, short_id(letter), attempt), body.trace, handler)
 
     def _returned_error(self) -> Exception:
         try:
@@ -163,7 +172,8 @@ class Delivery:
         else:
             self.consume()
             failure = encode(failure_code(error, True, is_declared))
-            post_body(self._state, sender, Body(body.method, body.arguments, body.life, error=failure))
+            returned = Body(body.method, body.arguments, body.life, error=failure, trace=body.trace)
+            post_body(self._state, sender, returned)
 
     def _replace(self, due_ms: int | None = 0, **fields: Any) -> None:
         self.body = self.body._replace(**fields)

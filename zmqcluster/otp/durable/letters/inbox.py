@@ -34,6 +34,7 @@ from zmqcluster.core import (
 )
 from zmqcluster.errors import CallRefused, DecodeError, Refusal
 from zmqcluster.exits import Crashed
+from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.letters.body import time_of
@@ -246,7 +247,7 @@ class Inbox(Feature):
         agenda.attempting, agenda.has_attempted = self, True
         self.running, self._state.is_in_once = delivery, True  # nothing is settled before ``_finish``
         try:
-            result = handler()
+            result = handler() if (tracer := tracing.tracer) is None else delivery.run_traced(tracer, handler)
         except Refusal as refusal:
             result = refusal
         if isinstance(result, CoroutineType):

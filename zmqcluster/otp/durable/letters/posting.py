@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.letters.body import Body, encode_arguments, letter_id, plain_body
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Letter, Stage
@@ -20,10 +21,17 @@ CLOCK = "zc.clock"  # entry of the state: [Unix time in ms, letters sent]
 
 
 def new_body(
-    method: str, arguments: tuple[Any, ...], keywords: dict[str, Any], once_key: str | None = None, life: int = 0
+    method: str,
+    arguments: tuple[Any, ...],
+    keywords: dict[str, Any],
+    once_key: str | None = None,
+    life: int = 0,
+    to: Key | None = None,
 ) -> Body:
-    """Return the body of a new letter. Raises EncodeError."""
+    """Return the body of a new letter. With ``to``, it continues the trace of the running code. Raises EncodeError."""
     body = plain_body(method, encode_arguments(method, arguments, keywords), life)
+    if (tracer := tracing.tracer) is not None and to is not None:
+        body = body._replace(trace=tracer.send(tracing.Destination("letter", to, method)))
     return body if once_key is None else body._replace(once_key=once_key, has_once_key=True)
 
 
@@ -59,7 +67,7 @@ def post(
     if writer.stage is Stage.NO_ROWS:
         raise ConfigError(f"{writer.store!r} cannot hold messages between workers: use SQLite or PostgreSQL")
     rows = state.pending_rows()
-    body = new_body(method, arguments, keywords, once_key, rows.life)
+    body = new_body(method, arguments, keywords, once_key, rows.life, to)
     rows.reserve(len(to.name) + len(body.arguments), "a message for", method)
     post_body(state, to, body, writer.clock.unix_ms_after(delay_s) if delay_s > 0 else 0)
 
