@@ -39,6 +39,7 @@ GOALS = {
     "overload.starts_10x_shards": 0.8,
     "strong.idle_messages": 10.0,
     "strong.takeover_leases": 1.25,
+    "using.handler_commits": 10.0,
     "workers.change_handles": 1.25,
     "workers.change_handles_shards": 1.25,
     "workers.read_calls": 2.5,

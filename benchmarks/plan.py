@@ -197,6 +197,11 @@ MEASURES += [  # plain: a loop that commits the same rows; changes: 1,000 worker
     Measure("commit.lone_send_postgres", TIME, "x", ("goal",), needs="initdb"),
 ]
 
+MEASURES += [  # from the commit of a user's transaction to the handler
+    Measure("using.handler_ms", TIME, "ms", ("dbos",), needs="initdb"),
+    Measure("using.handler_commits", TIME, "x", ("goal",), needs="initdb"),
+]
+
 STORES = {"sqlite": "", "postgres": "initdb"}  # with what each needs
 
 for store, needs in STORES.items():
@@ -314,6 +319,7 @@ FLOORS: dict[tuple[str, str], float] = {
     ("commit.transfers_2_sqlite", "changes"): 0.25,
     ("commit.transfers_2_postgres", "changes"): 0.25,
     ("commit.transfers_2_postgres", "dbos"): 15,
+    ("using.handler_ms", "dbos"): 1,
     ("index.backfill_rate_sqlite", "queue_calls"): 0.09,
     ("index.backfill_rate_postgres", "queue_calls"): 0.09,
     ("jobs.three_steps_postgres", "dbos"): 25,

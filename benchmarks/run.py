@@ -84,6 +84,8 @@ MODULES = {
     ("commit", "plain"): "benchmarks.commit_plain",
     ("commit", "changes"): "benchmarks.commit_changes",
     ("commit", "dbos"): "benchmarks.commit_dbos",
+    ("using", OURS): "benchmarks.using_ours",
+    ("using", "dbos"): "benchmarks.using_dbos",
     ("index", OURS): "benchmarks.index_ours",
     ("jobs", OURS): "benchmarks.jobs_ours",
     ("jobs", "dbos"): "benchmarks.jobs_dbos",

@@ -113,6 +113,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "large casts": [of("cluster.workers.route.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
         "messages of `on_commit` and `enqueue` that are due": [of("cluster.workers.mail.inbox_scan.INBOX_MAX")],
+        "messages of `enqueue.using`": [of("cluster.workers.mail.transactional.outbox.POLLED_MAX")],
         "messages of `enqueue` that wait": [of("cluster.workers.mail.enqueuer.WAITING_BYTES_MAX") / MIB],
         "messages that `forget": [of("otp.durable.letters.inbox_removal.HELD_BYTES_MAX") / MIB],
         "messages that a worker has read": [

@@ -32,6 +32,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
+from zmqcluster.cluster.workers.mail.transactional.node_lookup import LAZY_NODES
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.daemon_threads import in_own_thread, is_late_thread
 from zmqcluster.errors import ConfigError, UsageError
@@ -134,6 +135,7 @@ class Background:
         self._shutdown_s = shutdown_s
         self._reset()
         BACKGROUNDS.add(self)
+        LAZY_NODES.append(self)
         os.register_at_fork(after_in_child=self._reset)
         atexit.register(self._stop_at_exit)
         if tree is not None and threading.main_thread().is_alive():
@@ -281,6 +283,10 @@ class Background:
         """Return the loop of the node; None if it has to be started, or is being started or stopped."""
         started = None if self._is_stopping else self._node_thread
         return started.loop if started is not None and started.thread.is_alive() else None
+
+    def _client_kinds(self) -> list[str] | None:
+        """Return the kinds of workers that a client lists; None if this is no client."""
+        return None
 
     def _hosting_test(self) -> CurrentTest | None:
         return self._given.hosting_test()

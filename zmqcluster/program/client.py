@@ -106,6 +106,9 @@ class Client(Background):
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         return block[0] if (block := self._block) else super()._running_loop()
 
+    def _client_kinds(self) -> list[str]:
+        return [part.names.scope for part in self._parts if isinstance(part, Workers)]
+
     def _hosting_test(self) -> CurrentTest | None:
         return self._given.hosting_test(is_client=True)
 

@@ -27,6 +27,7 @@ from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.call_starts import start_for_call
 from zmqcluster.cluster.workers.directory import Directory, directory_of
 from zmqcluster.cluster.workers.job_calls import wake_job, wakeups_in_flight
+from zmqcluster.cluster.workers.mail.transactional.node_lookup import SCHEDULERS
 from zmqcluster.cluster.workers.remote_start import START_FOR_CALL, START_FOR_CLIENT
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
@@ -77,6 +78,7 @@ class WorkersSupervisor(Supervisor):
             at_end(current_pid(), AwakeLimit, AwakeLimit(kind, starter.max_awake).close)
         self._has_given_up = False  # whether a wait for its casts has failed already
         waker_of(kind).has_workers = True  # before the first worker starts
+        SCHEDULERS[kind] = current_scheduler()
         node_jobs().drain.open(kind, starter.shutdown_s)
         current_scheduler().node_local[WAKE_JOB] = wake_job
         stop = await super().init(children)

@@ -20,6 +20,7 @@ from typing import TypeVar
 from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
+from zmqcluster.stores.mail_insert import MailLocation
 from zmqcluster.stores.migrations import MIGRATIONS
 from zmqcluster.stores.postgres import leftover_mail, migration_sql, row_queries
 from zmqcluster.stores.postgres.batch import LETTER_IS_GONE, is_committed, statements_for, writer_in
@@ -27,6 +28,7 @@ from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.failures import LOCK_TIMEOUT, Rejected, Unfinished
 from zmqcluster.stores.postgres.indexes import PostgresIndexes
+from zmqcluster.stores.postgres.mail_location import find_mail_table
 from zmqcluster.stores.postgres.migrator import Migrator
 from zmqcluster.stores.postgres.row_queries import is_full, size_of
 from zmqcluster.stores.postgres.schema import HAS_ROWS, IDENTITY, NEW_IDENTITY, STAGE, applied_count
@@ -322,6 +324,10 @@ class PostgresStore(PostgresIndexes, SqlStore):
             if not is_full(page, PAGE_ROWS):
                 return
             first = (page[-1][0], page[-1][1], page[-1][2] + b"\0")
+
+    async def locate_mail(self) -> MailLocation:
+        """Return where another connection can insert letters. Any event loop may run it."""
+        return await find_mail_table(self._url)
 
     async def count_parked(self, kind: str, names_max: int) -> tuple[int, list[str]]:
         """Return the number of parked letters, and the first names that have some."""

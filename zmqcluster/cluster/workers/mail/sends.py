@@ -6,15 +6,21 @@ import inspect
 import itertools
 import math
 import sys
+import threading
+from functools import partial
 from opcode import opmap
 from types import FrameType
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
+from zmqcluster.cluster.workers.mail.transactional.adapters import transaction_of
+from zmqcluster.cluster.workers.mail.transactional.send import Send
+from zmqcluster.cluster.workers.mail.transactional.transaction import SyncTransaction
 from zmqcluster.cluster.workers.waker import waker_of
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
 from zmqcluster.errors import ConfigError, Overloaded, UsageError
+from zmqcluster.otp.durable.jobs.handle_command import check_awaited, is_result_dropped
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.letters.posting import new_body, post
 from zmqcluster.otp.durable.own_state import is_dry_run, own_state
@@ -39,6 +45,12 @@ INSIDE = (
 AWAITED = "{0}.on_commit() has no reply, because the message is sent after this handler has returned: remove the await"
 MISFIT = "{}: {}. Nothing was sent"
 ONCE = "{0}.on_commit() takes effect exactly once without an idempotency key: remove once(...)"
+NOT_CALLED = "{0}.enqueue.using(connection) sends nothing until it is called: write {0}.enqueue.using(connection)(...)"
+NOT_ASYNC = "{}(...) has a blocking connection, and returns nothing: remove the await. Nothing was sent"
+OTHER_THREAD = (
+    "{}(...) is called in another thread than using(), where it may miss your transaction. Call it directly, without "
+    "run() or arun() of the client. Nothing was sent"
+)
 
 
 class OnCommit:
@@ -118,6 +130,12 @@ class Enqueue:
         """Return the same method with another timeout for the commit, in seconds; None waits forever."""
         return Enqueue(self._to, self._method, self._delay_s, self._once_key, timeout_s)
 
+    def using(self, connection: object) -> EnqueueUsing:
+        """Return the same method as a write in the current transaction of Django, SQLAlchemy or psycopg."""
+        if is_result_dropped():
+            raise UsageError(NOT_CALLED.format(self._method.name))
+        return EnqueueUsing(self, connection)
+
     async def __call__(self, /, *arguments: Any, **keywords: Any) -> None:
         """Return when the message is committed. From then on it takes effect exactly once.
 
@@ -144,6 +162,49 @@ class Enqueue:
             except Overloaded:
                 if step is None or not await step.waits_out_overload(timeout_s, refusals_count, (to, once_key)):
                     raise
+
+
+class EnqueueUsing:
+    """An ``Enqueue`` in the transaction of the user's connection: see transactional/."""
+
+    __slots__ = ("_connection", "_enqueue", "_thread")
+
+    def __init__(self, enqueue: Enqueue, connection: object) -> None:
+        self._enqueue, self._connection = enqueue, connection
+        self._thread = threading.get_ident()  # a proxy stands for another connection in each thread
+
+    def after(self, delay_s: float) -> EnqueueUsing:
+        """As ``Enqueue.after``."""
+        return EnqueueUsing(self._enqueue.after(delay_s), self._connection)
+
+    def once(self, key: str) -> EnqueueUsing:
+        """As ``Enqueue.once``."""
+        return EnqueueUsing(self._enqueue.once(key), self._connection)
+
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        """Send the message if, and only if, the transaction commits. Await it if the connection is async.
+
+        Raises:
+            ConfigError: the connection is to another database than the store, or lacks a right.
+            CallTimeout: the node has not reached its store. Nothing is sent, as after the errors of ``OnCommit``.
+        """
+        enqueue, method = self._enqueue, self._enqueue._method
+        name = f"{method.name}.enqueue.using(...)"
+        if threading.get_ident() != self._thread:
+            raise UsageError(OTHER_THREAD.format(name))
+        if problem := misfit(method.function, len(arguments), *keywords):
+            raise UsageError(MISFIT.format(method.function.__qualname__, problem))
+        body = partial(new_body, method.name, arguments, keywords, enqueue._once_key, to=enqueue._to)
+        send = Send(_checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s)
+        transaction = transaction_of(self._connection)
+        if isinstance(transaction, SyncTransaction):
+            if _is_awaited(sys._getframe(1)):
+                raise UsageError(NOT_ASYNC.format(name))
+            return send.run(transaction)
+        check_awaited(name)
+        sending = send.arun(transaction)
+        transaction.expect(sending, name)
+        return sending
 
 
 def _checked_key(to: Key) -> Key:

@@ -1,0 +1,314 @@
+"""``enqueue.using`` with SQLAlchemy and psycopg. The scan wakes nobody here, so each letter needs its hint."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from contextlib import closing, suppress
+from urllib.parse import quote
+
+import psycopg
+import pytest
+from psycopg.rows import dict_row
+from sqlalchemy import NullPool, create_engine, exc, text
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+import zmqcluster as zc
+from tests.support.loops import eventually
+from tests.support.postgres_server import new_database, new_role, pgbouncer, sql
+from tests.support.signups.workers import KIND, mailers
+from zmqcluster.cluster.workers.mail import inbox_scan
+from zmqcluster.cluster.workers.mail.transactional import node_lookup, outbox
+from zmqcluster.cluster.workers.waker import Waker
+from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.stores.open_store import open_store
+
+ada = mailers["ada"]
+welcome = ada.welcome.enqueue
+shared_database = functools.cache(new_database)
+
+
+@pytest.fixture(autouse=True)
+def no_scan(monkeypatch):
+    monkeypatch.setattr(Waker, "_on_inboxes", lambda *_: None)
+    monkeypatch.setattr(outbox, "POLL_PAUSES_S", outbox.POLL_PAUSES_S * 5)  # for a slow machine
+
+
+@pytest.fixture
+def url():
+    yield shared_database()
+    sql(shared_database(), "DELETE FROM zmqcluster_state; DELETE FROM zmqcluster_mail; DELETE FROM zmqcluster_rows")
+
+
+def run(store, body):
+    async def main():
+        await zc.Supervisor.start_link([mailers])
+        await body()
+
+    zc.run(main, store=store)
+
+
+def on_node(test):
+    return functools.wraps(test)(lambda **given: run(given["url"], functools.partial(test, **given)))
+
+
+def engine_of(url, driver="psycopg", create=create_engine):
+    return create(url.replace("://", f"+{driver}://"), poolclass=NullPool)
+
+
+async def expect(seen, mailer=ada):
+    async with asyncio.timeout(10):
+        while len(await mailer.get()) < len(seen):
+            await asyncio.sleep(0.005)
+    assert await mailer.get() == seen
+
+
+def send(url, value=1, method=welcome):
+    with psycopg.connect(url) as connection:
+        method.using(connection)(value)
+
+
+SYNC = {
+    "psycopg": lambda url: psycopg.connect(url, row_factory=dict_row, cursor_factory=psycopg.ClientCursor),
+    "Connection": lambda url: engine_of(url).connect(),
+    "Session": lambda url: Session(engine_of(url)),
+    "scoped": lambda url: scoped_session(sessionmaker(engine_of(url))),
+}
+
+
+@pytest.mark.parametrize("is_in_thread", [False, True])
+@pytest.mark.parametrize("kind", SYNC)
+@on_node
+async def test_sync_connections_send_what_they_commit(url, kind, is_in_thread):
+    def view():
+        with closing(SYNC[kind](url)) as connection:
+            welcome.using(connection)("rolled back")
+            connection.rollback()
+            welcome.using(connection)(1)
+            ada.remind.enqueue.using(connection)(user=2)
+            assert not sql(url, "SELECT FROM zmqcluster_mail")
+            connection.commit()
+
+    await asyncio.get_running_loop().run_in_executor(None, view) if is_in_thread else view()
+    await expect([1, 2])
+
+
+@pytest.mark.parametrize("kind", ["psycopg", "Connection asyncpg", "Session asyncpg", "scoped psycopg"])
+@on_node
+async def test_async_connections_send_what_they_commit(url, kind):
+    engine = engine_of(url, kind.split()[-1], create_async_engine)
+    if kind.startswith(("Session", "scoped")):
+        sessions = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
+        connection = sessions if kind.startswith("scoped") else sessions()
+    else:
+        connection = await (psycopg.AsyncConnection.connect(url) if kind == "psycopg" else engine.connect())
+    with pytest.raises(zc.UsageError, match="not awaited"):
+        welcome.using(connection)("forgotten")
+    for end in (connection.rollback, connection.commit):
+        await welcome.using(connection)(end.__name__)
+        await end()
+    await connection.close()
+    await expect(["commit"])
+
+
+@on_node
+async def test_a_session_does_not_commit_without_a_kept_coroutine(url):
+    async with AsyncSession(engine_of(url, "asyncpg", create_async_engine)) as session:
+        with pytest.raises(zc.UsageError, match="nothing is committed"):
+            async with session.begin():
+                await welcome.using(session)(1)
+                _job_id = ada.confirm.start.enqueue.using(session)("ada")
+        async with session.begin():
+            await welcome.using(session)(2)
+    await expect([2])
+
+
+@on_node
+async def test_job_commands_delays_and_idempotency_keys(url):
+    with psycopg.connect(url) as connection, connection.pipeline():
+        welcome.after(3_600).using(connection)("in an hour")
+        welcome.once("key").using(connection)("once")
+        welcome.using(connection).once("key")("once")
+        ada.confirm.start.enqueue.using(connection)("ada")
+        ada.confirm.signal.enqueue.using(connection).after(0.05)("click", 7)
+    await expect(["once", ["ada", 7]])
+    assert sql(url, "SELECT round(due_ms / 6e4 - extract(epoch FROM now()) / 60) FROM zmqcluster_mail") == [(60,)]
+
+
+@on_node
+async def test_a_long_transaction_holds_up_nothing_and_is_not_skipped(url):
+    with Session(engine_of(url)) as slow, slow.begin():
+        welcome.using(slow)("slow")
+        send(url, "quick")
+        await expect(["quick"])
+        await zc.forget(KIND, "ada", mail=True)
+    await expect(["slow"])
+
+
+@on_node
+async def test_a_rollback_starts_no_worker(url, monkeypatch):
+    monkeypatch.setattr(outbox, "POLL_PAUSES_S", (0, 0))
+    for connect in SYNC.values():
+        with closing(connect(url)) as connection:
+            mailers["bob"].welcome.enqueue.using(connection)(1)
+    with Session(engine_of(url).execution_options(isolation_level="AUTOCOMMIT")) as session:
+        welcome.using(session)("autocommit")
+    await expect(["autocommit"])
+    assert awake_servers(KIND).find("bob") is None
+
+
+def test_another_schema_and_role_and_a_long_key():
+    url, schema, mailer = new_database(), '"Zc:a%s"', mailers["'%s :name é" * 100]
+    role, roles_url = new_role(url)
+    sql(url, f"CREATE SCHEMA {schema}; GRANT USAGE ON SCHEMA {schema} TO {role}")
+
+    async def body():
+        with pytest.raises(zc.ConfigError, match="needs INSERT"):
+            send(roles_url)
+        for right, table in (("INSERT", "mail"), ("SELECT", "store")):
+            sql(url, f"GRANT {right} ON {schema}.zmqcluster_{table} TO {role}")
+        send(roles_url, 1, mailer.welcome.enqueue)
+        with engine_of(roles_url).begin() as connection:
+            mailer.welcome.enqueue.using(connection)(2)
+        await expect([1, 2], mailer)
+
+    run(f"{url}&options={quote(f'-csearch_path={schema}')}", body)
+
+
+@on_node
+async def test_another_database_a_copy_and_another_store_are_refused(url):
+    other = new_database()
+    async with AsyncSession(engine_of(other, "asyncpg", create_async_engine)) as session:
+        with pytest.raises(zc.ConfigError, match="not to the database"):
+            await welcome.using(session)(1)
+    await open_store(other).locate_mail()
+    sql(other, f"UPDATE zmqcluster_store SET id = '{sql(url, 'SELECT id FROM zmqcluster_store')[0][0]}'")
+    with pytest.raises(zc.ConfigError, match="not to the database"):
+        send(other)
+    with pytest.raises(zc.ConfigError, match="not to the database"), psycopg.connect(url) as connection:
+        connection.execute("UPDATE zmqcluster_store SET id = 'another'")
+        welcome.using(connection)(1)
+    assert not sql(other, "SELECT FROM zmqcluster_mail")
+
+
+def test_behind_a_pooler_with_one_connection(url):
+    def view(number, timeout_s):
+        with psycopg.connect(pooled) as connection, connection.transaction():
+            welcome.within(timeout_s).using(connection)(number)
+
+    async def body():
+        with pytest.raises(zc.CallTimeout):  # the first one needs a second connection
+            await asyncio.to_thread(view, "first", 0.2)
+        await eventually(lambda: outbox.current_outbox()._table)
+        for number in range(7):
+            await asyncio.to_thread(view, number, 5)
+        await expect(list(range(7)))
+
+    with pgbouncer(url) as pooled:
+        run(pooled, body)
+
+
+@on_node
+async def test_errors_of_the_database_are_kept_and_show_no_arguments(url):
+    with Session(engine_of(url)) as session, pytest.raises(exc.InternalError, match="read-only") as raised:
+        session.execute(text("SET TRANSACTION READ ONLY"))
+        welcome.using(session)("hunter2")
+    assert "hunter2" not in str(raised.value)
+
+
+@on_node
+async def test_a_full_inbox_is_refused(url, monkeypatch):
+    monkeypatch.setattr(inbox_scan, "INBOX_MAX", 2)
+    monkeypatch.setattr(outbox, "POLLED_MAX", 0)
+    with pytest.raises(zc.InboxFull):
+        await eventually(lambda: send(url))
+
+
+@pytest.mark.parametrize("is_in_thread", [False, True])
+def test_an_unreachable_store_is_an_error(tmp_path, is_in_thread):
+    view = functools.partial(send, shared_database(), 1, welcome.within(0.05))
+
+    async def main():
+        with pytest.raises(zc.CallTimeout, match="has sent nothing") if is_in_thread else pytest.raises(OSError):
+            await asyncio.to_thread(view) if is_in_thread else view()
+
+    zc.run(main, store=f"postgresql:///nothing?host={tmp_path}")
+
+
+# --- other stores
+
+
+def with_savepoints(address="sqlite://"):
+    """It commits 1, 2 and 3."""
+    with Session(create_engine(address, poolclass=NullPool)) as session:
+        with suppress(KeyError), session.begin():
+            with session.begin_nested():
+                welcome.using(session)("released, then rolled back")
+            raise KeyError
+        session.execute(text("CREATE TABLE users (id int)"))
+        session.execute(text("INSERT INTO users VALUES (1)"))
+        welcome.using(session)(1)
+        with suppress(KeyError), session.begin_nested():
+            with session.begin_nested():
+                welcome.using(session)("savepoint")
+            raise KeyError
+        with session.begin_nested():
+            welcome.using(session)(2)
+        session.begin_nested()
+        welcome.using(session)(3)
+        session.commit()
+        welcome.using(session)("closed")
+
+
+def test_sqlite_sends_after_the_commit_and_says_so_once(tmp_path, caplog):
+    async def body():
+        await asyncio.to_thread(with_savepoints, f"sqlite:///{tmp_path}/shop.db")
+        await expect([1, 2, 3])
+
+    run(tmp_path / "state.db", body)
+    assert caplog.text.count("sends after the commit") == 1
+
+
+async def test_the_node_of_a_test_has_virtual_delays(node):
+    await zc.Supervisor.start_link([mailers])
+    with_savepoints()
+    with Session(create_engine("sqlite://", poolclass=NullPool)) as session, session.begin():
+        welcome.after(30).using(session)(4)
+    for seen in ([1, 2, 3], [1, 2, 3, 4]):
+        await asyncio.sleep(20)
+        assert await ada.get() == seen
+
+
+async def test_mistakes_send_nothing(node, monkeypatch):
+    await zc.Supervisor.start_link([mailers])
+    engine = create_engine("sqlite://", poolclass=NullPool)
+    with Session(engine) as session, session.begin():
+        with pytest.raises(zc.UsageError, match="remove the await"):
+            await welcome.using(session)(1)
+        with pytest.raises(zc.UsageError, match="until it is called"):
+            welcome.using(session)
+        with pytest.raises(zc.UsageError, match="too many"):
+            welcome.using(session)(1, 2)
+        with pytest.raises(zc.EncodeError):
+            welcome.using(session)(object())
+        with pytest.raises(zc.ConfigError, match=r"of type sqlalchemy\..*Engine"):
+            welcome.using(engine)(1)
+        with pytest.raises(zc.ConfigError, match="does not report its commit"):
+            welcome.using(session.connection())(1)
+        monkeypatch.setattr(outbox, "members_of_0_2", lambda _: ["old@host"])
+        with pytest.raises(zc.ConfigError, match="old@host"):
+            welcome.using(session)(1)
+    await asyncio.sleep(1)
+    assert await ada.get() == []
+
+
+def test_without_a_node_or_a_store_the_error_says_what_to_write(monkeypatch):
+    async def main():
+        with_savepoints()
+
+    monkeypatch.setattr(node_lookup, "LAZY_NODES", [])
+    with pytest.raises(zc.UsageError, match=r"zc\.client"):
+        with_savepoints()
+    with pytest.raises(zc.ConfigError, match="ZMQCLUSTER_STORE"):
+        zc.run(main)

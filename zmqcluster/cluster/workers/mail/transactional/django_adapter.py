@@ -1,0 +1,52 @@
+"""Adapter for a connection of Django, or its alias."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from zmqcluster.cluster.workers.mail.transactional.transaction import SyncTransaction
+from zmqcluster.errors import ConfigError
+from zmqcluster.stores.mail_insert import Insert
+
+__all__ = ["DjangoTransaction"]
+
+# Unlike the INSERT, it cannot fail in another database, so the caller's transaction stays usable.
+PROBE = "SELECT 1 FROM pg_class WHERE relname = 'zmqcluster_mail' AND current_database() = %s"
+PROBED: set[str] = set()  # the aliases that have passed it
+
+
+class DjangoTransaction(SyncTransaction):
+    def __init__(self, connection: BaseDatabaseWrapper | str) -> None:
+        if isinstance(connection, str) and connection not in connections:  # it is not shown: it may be a URL
+            raise ConfigError(f"a string in using() is an alias of Django's DATABASES: {', '.join(connections)}")
+        self._connection = connections[connection] if isinstance(connection, str) else connection
+        self.is_postgres = self._connection.vendor == "postgresql"
+
+    def begin(self) -> None:
+        self._connection.validate_thread_sharing()
+        self._connection.ensure_connection()  # in async code it raises, as a query does
+
+    def execute(self, insert: Insert) -> bool:
+        try:
+            with self._connection.cursor() as cursor:
+                if self._connection.alias not in PROBED:
+                    cursor.execute(PROBE, [insert.values["database"]])
+                    if cursor.fetchone() is None:
+                        return False
+                    PROBED.add(self._connection.alias)
+                cursor.execute(*insert)
+                return cursor.fetchone() is not None
+        except Exception:
+            if self._connection.in_atomic_block:  # as after a failed ``save``, so that no hook runs
+                self._connection.set_rollback(True)
+            raise
+
+    def on_commit(self, callback: Callable[[], None]) -> bool:
+        connection = self._connection
+        has_hook = connection.commit_on_exit if connection.in_atomic_block else connection.get_autocommit()
+        if has_hook:
+            connection.on_commit(callback)
+        return has_hook

@@ -1,0 +1,91 @@
+"""Lookup of the node for code that runs outside of it, such as a view. The first of these is taken:
+
+1. the node of the running test
+2. the node that has started this thread, as for a step
+3. a node of this OS process that has the ``Workers``, as their host or their client
+4. the ``Background`` that is running
+5. the latest ``zc.client`` that lists the ``Workers``, or else the only ``Background``. It is started
+"""
+
+from __future__ import annotations
+
+import os
+from asyncio import AbstractEventLoop
+from collections.abc import Collection
+from contextvars import copy_context
+from functools import partial
+from typing import Protocol
+from weakref import WeakValueDictionary
+
+from zmqcluster.core import Scheduler, current_scheduler
+from zmqcluster.errors import UsageError
+from zmqcluster.runtime.current_test import CurrentTest, current_test
+
+__all__ = ["LAZY_NODES", "SCHEDULERS", "LazyNode", "is_on_node", "lazy_node", "running_loop"]
+
+NO_NODE = (
+    "enqueue.using() finds no node for the workers {!r} in this process. Write cluster = zc.client(workers) in a "
+    "module that is imported before. Nothing was sent"
+)
+
+
+class LazyNode(Protocol):
+    """A ``Background``, which is in a higher layer."""
+
+    def _client_kinds(self) -> Collection[str] | None: ...
+    def _running_loop(self) -> AbstractEventLoop | None: ...
+    def _loop_of_test(self) -> AbstractEventLoop | None: ...
+    def _loop(self) -> AbstractEventLoop: ...
+    async def _loop_soon(self) -> AbstractEventLoop: ...
+
+
+LAZY_NODES: list[LazyNode] = []
+SCHEDULERS: WeakValueDictionary[str, Scheduler] = WeakValueDictionary()  # by kind
+os.register_at_fork(after_in_child=SCHEDULERS.clear)
+
+
+def is_on_node() -> bool:
+    try:
+        return _is_running(current_scheduler())
+    except UsageError:
+        return False
+
+
+def running_loop(kind: str) -> AbstractEventLoop | None:
+    """Return the loop of the node; None if ``lazy_node`` has to start one."""
+    test = current_test()
+    if test is not None and not _is_hosted_by_test(kind, test) and (lazy := _client_of(kind)) is not None:
+        return lazy._loop_of_test()  # which starts the workers
+    if is_on_node():
+        return current_scheduler().loop
+    if test is not None and (_is_hosted_by_test(kind, test) or len(_backgrounds()) != 1):
+        return test.loop_with(LazyNode, partial(test.running, None, ()))
+    for each in (*copy_context().values(), SCHEDULERS.get(kind)):
+        if type(each) is Scheduler and _is_running(each) and each.process_count:
+            return each.loop
+    return next(filter(None, (each._running_loop() for each in LAZY_NODES)), None)
+
+
+def lazy_node(kind: str) -> LazyNode:
+    """Raises UsageError."""
+    if (client := _client_of(kind)) is not None:
+        return client
+    if len(backgrounds := _backgrounds()) != 1:
+        raise UsageError(NO_NODE.format(kind))
+    return backgrounds[0]
+
+
+def _client_of(kind: str) -> LazyNode | None:
+    return next((each for each in reversed(LAZY_NODES) if kind in (each._client_kinds() or ())), None)
+
+
+def _backgrounds() -> list[LazyNode]:
+    return [each for each in LAZY_NODES if each._client_kinds() is None]
+
+
+def _is_hosted_by_test(kind: str, test: CurrentTest) -> bool:
+    return (scheduler := SCHEDULERS.get(kind)) is not None and scheduler.loop is test.loop
+
+
+def _is_running(scheduler: Scheduler) -> bool:
+    return scheduler.loop.is_running() and not scheduler.has_left

@@ -1,0 +1,40 @@
+"""The table of mail in PostgreSQL, as a connection of the user's program reaches it.
+
+The INSERT names the schema, so it ignores ``search_path``. It writes nothing in another store, or in a copy of the
+database under another name. It takes no lock that a node's commit waits for, and leaves nothing in the session.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from zmqcluster.stores.row_store import Letter
+
+__all__ = ["Insert", "MailLocation"]
+
+
+class Insert(NamedTuple):
+    """A statement with ``%(name)s`` for its values. It returns a row if it has written the letter."""
+
+    text: str
+    values: dict[str, Any]
+
+
+class MailLocation(NamedTuple):
+    """``text`` is the statement for the store ``identity`` in ``database``: see postgres/mail_location.py."""
+
+    text: str
+    identity: str
+    database: str
+
+    def insert(self, letter: Letter) -> Insert:
+        values = {
+            "kind": letter.to.kind,
+            "name": letter.to.name,
+            "id": letter.id,
+            "sender_kind": letter.sender.kind,
+            "sender_name": letter.sender.name,
+            "due_ms": letter.due_ms,
+            "body": memoryview(letter.body),  # whose repr keeps the arguments out of SQLAlchemy's errors and logs
+        }
+        return Insert(self.text, {**values, "identity": self.identity, "database": self.database})
