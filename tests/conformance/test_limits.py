@@ -157,6 +157,7 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.jobs.steps.STEPS_MAX"),
             of("otp.durable.jobs.steps.STEPS_BYTES_MAX") / MIB,
         ],
+        "arguments of a Django": [of("django.records.JSON_BYTES_MAX"), of("django.execution.TRACEBACK_LENGTH_MAX")],
         "arguments of a job": [of("otp.durable.jobs.stored_format.VALUE_BYTES_MAX") / MIB],
         "casts of a job": [of("otp.durable.jobs.attempt.HELD_CASTS_MAX")],
         "signals that a job keeps": [

@@ -32,7 +32,7 @@ ROWS = [
     ["__init__"],
     ["demo", "lab", "chaos"],
     ["commands"],
-    ["__main__"],
+    ["__main__", "django"],
 ]
 CORE = {"_core", "native"}
 USERS_OF_FACADE = {"demo", "lab"}  # a program that uses the package, and the host of such programs

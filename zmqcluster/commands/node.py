@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import argparse
 import logging
-from collections.abc import Callable, Coroutine
-from typing import Any
+import sys
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Unpack
 
 from zmqcluster.commands.command import Command, Options, add_security, json_or_text, print_text, security_of
 from zmqcluster.commands.node_processes import count_of, names_of, run_processes, watch_parent
@@ -28,7 +29,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
 
-__all__ = ["NODE"]
+__all__ = ["NODE", "perform_node"]
 
 NAMELESS = "the node needs a name: write it after `node`, or set ZMQCLUSTER_NAME"
 
@@ -57,27 +58,42 @@ def _configure(options: argparse.ArgumentParser) -> None:
 
 
 def _perform(options: Options) -> int | None:
+    return perform_node(options, [sys.executable, "-m", "zmqcluster", *options.command_line])
+
+
+def perform_node(
+    options: Options, command: Sequence[str], children: Sequence[object] = (), **defaults: Unpack[NodeOptions]
+) -> int | None:
+    """Run the node. ``command`` runs this program again, and ``children`` start after those of ``--app``."""
     logging.basicConfig(level=options.log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     if options.reload and not options.siblings and not watch_reloader():
-        run_with_reload(options.command_line)
+        run_with_reload(command)
         return None
     if options.processes and not options.siblings:
-        return _run_processes(options)
+        return _run_processes(options, command)
+    main, values = _program(options, children)
+    services = (*SERVICES, *defaults.get("services", ()), _announce, *_services_of_child(options))
+    arguments: dict[str, Any] = {**defaults, **security_of(options), **_given(options), "services": services}
+    run(main, *values, **arguments)
+    return None
+
+
+def _program(options: Options, children: Sequence[object]) -> tuple[Any, list[Any]]:
+    """Return the first process of the node, and its arguments."""
     search_current_folder()
     if options.arg and not options.app:
         raise ConfigError("--arg is an argument for --app, which is missing")
     for module in options.modules:
         import_by_name(module)
-    main: Any = load(options.app) if options.app else forever
+    main: Any = load(options.app) if options.app else [] if children else forever
     values = [json_or_text(each) for each in options.arg]
-    if _is_children(main):
-        if values:
-            raise ConfigError(f"--arg is for a class or a function, and {options.app} takes none")
-        main, values = Supervisor, [main if isinstance(main, list | tuple) else [main]]
-    services = (*SERVICES, _announce, *_services_of_child(options))
-    arguments: dict[str, Any] = {**security_of(options), **_given(options), "services": services}
-    run(main, *values, **arguments)
-    return None
+    if not children and not _is_children(main):
+        return main, values
+    if children and (values or not (_is_children(main) or isinstance(main, type))):
+        raise ConfigError("here --app is Workers, a list of children or a Supervisor class, without --arg")
+    if values:
+        raise ConfigError(f"--arg is for a class or a function, and {options.app} takes none")
+    return Supervisor, [[*(main if isinstance(main, list | tuple) else [main]), *children]]
 
 
 def _is_children(app: object) -> bool:
@@ -85,7 +101,7 @@ def _is_children(app: object) -> bool:
     return isinstance(app, list | tuple) or (not callable(app) and hasattr(app, "child_spec"))
 
 
-def _run_processes(options: Options) -> int:
+def _run_processes(options: Options, command: Sequence[str]) -> int:
     settings = find_settings()
     name = options.name or (settings["name"].value if "name" in settings else None)
     if name is None:
@@ -95,7 +111,7 @@ def _run_processes(options: Options) -> int:
     names = names_of(name, count_of(options.processes), any_port=any_port)
     if options.listen or "listen" in settings:
         raise ConfigError("--processes takes the ports from the names: leave out --listen")
-    return run_processes(names, options.command_line, settings["health"].value if "health" in settings else None)
+    return run_processes(names, command, settings["health"].value if "health" in settings else None)
 
 
 def _services_of_child(options: Options) -> list[Callable[[], Coroutine[Any, Any, None]]]:

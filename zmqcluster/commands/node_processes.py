@@ -56,14 +56,14 @@ def names_of(first: str, count: int, *, any_port: bool = False) -> list[str]:
     return [NodeName.parse(f"{first.rpartition(':')[0]}:{name.port + number}") for number in range(count)]
 
 
-def run_processes(names: Sequence[str], arguments: Sequence[str], health: str | None) -> int:
+def run_processes(names: Sequence[str], command: Sequence[str], health: str | None) -> int:
     """Run the command again for each name, until all have ended; return the greatest exit code."""
-    return asyncio.run(_Parent(names, arguments, health).run())
+    return asyncio.run(_Parent(names, command, health).run())
 
 
 class _Parent:
-    def __init__(self, names: Sequence[str], arguments: Sequence[str], health: str | None) -> None:
-        self._names, self._arguments, self._health = names, arguments, health
+    def __init__(self, names: Sequence[str], command: Sequence[str], health: str | None) -> None:
+        self._names, self._command, self._health = names, command, health
         self._children: dict[str, asyncio.subprocess.Process] = {}
         self._stopping = asyncio.Event()
 
@@ -101,7 +101,7 @@ class _Parent:
             host, _, port = self._health.rpartition(":")
             environment["ZMQCLUSTER_HEALTH"] = f"{host}:{int(port) + index}"
         return await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "zmqcluster", *self._arguments),
+            *self._command,
             *("--siblings", ",".join(self._names), "--number", str(index)),
             stdin=asyncio.subprocess.PIPE,
             env=environment,

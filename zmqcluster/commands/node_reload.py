@@ -12,7 +12,6 @@ import logging
 import os
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Sequence
@@ -31,9 +30,9 @@ SKIPPED = ("__pycache__", "node_modules", "site-packages")  # and hidden folders
 log = logging.getLogger("zmqcluster.node")
 
 
-def run_with_reload(arguments: Sequence[str]) -> None:
+def run_with_reload(command: Sequence[str]) -> None:
     """Run the command in a child, and again after each change, until SIGTERM or SIGINT."""
-    reloader = _Reloader(arguments)
+    reloader = _Reloader(command)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, reloader.on_signal)
     log.info("watching the Python files in %s", os.getcwd())
@@ -54,8 +53,8 @@ def watch_reloader() -> bool:
 
 
 class _Reloader:
-    def __init__(self, arguments: Sequence[str]) -> None:
-        self._command = [sys.executable, "-m", "zmqcluster", *arguments]
+    def __init__(self, command: Sequence[str]) -> None:
+        self._command = command
         self._pipe, _ = os.pipe()
         self._child: subprocess.Popen[bytes] | None = None
         self._signals_count = 0

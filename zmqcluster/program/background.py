@@ -144,6 +144,7 @@ class Background:
     def _reset(self) -> None:
         self._lock = threading.RLock()  # a signal handler may stop the node while its thread holds this
         self._node_thread: _NodeThread | None = None
+        self._host_loop: asyncio.AbstractEventLoop | None = None
         self._is_stopping = False
         self._has_exited = False  # nothing will stop a node that starts now
 
@@ -282,7 +283,11 @@ class Background:
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         """Return the loop of the node; None if it has to be started, or is being started or stopped."""
         started = None if self._is_stopping else self._node_thread
-        return started.loop if started is not None and started.thread.is_alive() else None
+        return started.loop if started is not None and started.thread.is_alive() else self._host_loop
+
+    async def _use_this_node(self) -> None:
+        """Service of a node whose program imports this client, which cannot start a second node in that process."""
+        self._host_loop = asyncio.get_running_loop()
 
     def _client_kinds(self) -> list[str] | None:
         """Return the kinds of workers that a client lists; None if this is no client."""

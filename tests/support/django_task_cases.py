@@ -1,0 +1,230 @@
+"""Cases of tests/unit/test_django_tasks.py. Importing this file sets Django up."""
+
+import asyncio
+import sys
+from datetime import timedelta
+from importlib import import_module
+
+import django
+import pytest
+from django.conf import settings
+from django.core.checks import run_checks
+from django.test import override_settings
+from django.utils import timezone
+
+import zmqcluster as zc
+from tests.support.django_project import FRAMEWORK
+from zmqcluster.django.backend import the_backend
+from zmqcluster.django.framework import InvalidTask, TaskResultDoesNotExist, signals
+from zmqcluster.testing import SimulatedStore, Simulation
+
+OPTIONS = {"STORE": "unused.db", "LIMITS": {"mail": {"running": 1}}, "KEEP_RESULTS_S": 100}
+ENTRY = {"BACKEND": "zmqcluster.django.TaskBackend", "QUEUES": ["default", "mail"], "OPTIONS": OPTIONS}
+settings.configure(INSTALLED_APPS=["zmqcluster.django"], TASKS={"default": ENTRY})
+django.setup()
+task = import_module(FRAMEWORK).task
+runs = []
+
+
+@task
+def echo(value):
+    runs.append(value)
+    return value
+
+
+@task(takes_context=True)
+def attempt(context):
+    runs.append(context.attempt)
+    return [context.task_result.id, context.attempt]
+
+
+@task
+def fail(how):
+    if how == "raise":
+        raise ValueError("\udc80" * 2_000_000)
+    return sys.exit(1) if how == "exit" else object() if how == "object" else "x" * 1_000_000
+
+
+def unmarked(value):
+    runs.append(value)
+
+
+class Signup(zc.GenServer, durable="signups with tasks"):
+    count: int = 0
+
+    @zc.call
+    def join(self, count: int) -> float:
+        echo.enqueue(count)
+        return 1 / count
+
+
+class Tree(zc.Supervisor):
+    children = list(the_backend().parsed_options.children)
+
+
+@pytest.fixture(autouse=True)
+def no_runs():
+    runs.clear()
+
+
+async def after(delay_s, result):
+    await asyncio.sleep(delay_s)
+    await result.arefresh()
+    return result
+
+
+async def test_result_is_known_from_its_enqueue_until_it_expires(node):
+    value = {"big": 2**80, "text": "\0\udc80"}
+    result = await echo.aenqueue(value=value)
+    assert (await after(200, result)).status == "READY"
+    await Tree.start_link()
+    assert (await after(50, result)).return_value == value
+    assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
+    assert result.worker_ids == [zc.node().name]
+    with pytest.raises(TaskResultDoesNotExist):
+        await after(200, result)
+
+
+async def test_paused_queue_resumes_by_priority_and_delays_no_other(node):
+    await Tree.start_link()
+    mail = zc.Limit("django.tasks.mail")
+    assert (await mail.status()).settings["running"] == 1
+    await mail.set(running=0)
+    for priority in (0, -100, 100, 5):
+        await echo.using(queue_name="mail", priority=priority).aenqueue(priority)
+    await echo.aenqueue("other")
+    await after(200, await echo.using(queue_name="mail").aenqueue("last of 0"))
+    await mail.reset()
+    await asyncio.sleep(10)
+    assert runs == ["other", 100, 5, 0, "last of 0", -100]
+
+
+async def test_task_waits_for_run_after(node):
+    await Tree.start_link()
+    when = timezone.now() + timedelta(seconds=300)
+    result = await echo.using(run_after=when).aenqueue(1)
+    assert (await after(250, result)).status == "READY"
+    assert (await echo.aget_result(result.id)).task.run_after == when
+    assert (await after(60, result)).return_value == 1
+
+
+@pytest.mark.parametrize(
+    ("how", "kind"), [("raise", ValueError), ("exit", SystemExit), ("object", zc.EncodeError), ("big", zc.EncodeError)]
+)
+async def test_failure_is_kept_and_logged(node, caplog, how, kind):
+    await Tree.start_link()
+    result = await after(5, await fail.aenqueue(how))
+    assert (result.status, result.attempts, result.errors[0].exception_class) == ("FAILED", 1, kind)
+    assert "Traceback" in result.errors[0].traceback
+    assert [each.exc_info[0] for each in caplog.records if each.name == FRAMEWORK and each.exc_info] == [kind]
+
+
+async def test_signals_are_sent_and_their_receivers_may_raise(node):
+    def receive(task_result, **_):
+        runs.append(task_result.status)
+        raise RuntimeError
+
+    await Tree.start_link()
+    all_signals = signals.task_enqueued, signals.task_started, signals.task_finished
+    for signal in all_signals:
+        signal.connect(receive)
+    result = await after(5, await echo.aenqueue(1))
+    for signal in all_signals:
+        signal.disconnect(receive)
+    assert (runs, result.return_value) == (["READY", "RUNNING", 1, "SUCCESSFUL"], 1)
+
+
+@pytest.mark.parametrize("lack", ["function", "decorator", "parameter", "queue"])
+async def test_task_is_held_until_a_release_can_run_it(node, monkeypatch, lack):
+    result = await echo.using(queue_name="mail").aenqueue(1)
+    default, mail, workers = Tree.children
+    if lack == "function":
+        monkeypatch.delitem(globals(), "echo")
+    elif lack != "queue":
+        monkeypatch.setitem(globals(), "echo", unmarked if lack == "decorator" else attempt)
+    await zc.Supervisor.start_link([default, workers] if lack == "queue" else Tree.children)
+    await asyncio.sleep(110)
+    assert ([key async for key, _ in workers.jobs(status="held")], runs) == ([result.id], [])
+    monkeypatch.undo()
+    if lack == "queue":
+        await zc.Supervisor.start_link([mail])
+    assert ((await after(90, result)).return_value, result.attempts) == (1, 1)
+
+
+async def test_cancelled_task_has_failed(node):
+    await zc.Supervisor.start_link([workers := Tree.children[-1]])
+    result = await after(1, await echo.aenqueue(1))
+    await workers[result.id].run.cancel()
+    assert (await after(5, result)).errors[0].exception_class is zc.JobCancelled
+
+
+async def test_handler_that_crashes_enqueues_nothing(node):
+    await zc.Supervisor.start_link([Tree, signups := zc.Workers(Signup)])
+    with pytest.raises(zc.ServerExited):
+        await signups["ada"].join(0)
+    await signups["ada"].join(1)
+    await asyncio.sleep(10)
+    assert runs == [1]
+
+
+async def test_what_no_node_could_run_is_refused(node):
+    for arguments, text in [((), "do not fit"), ((object(),), "only JSON"), (("x" * 1_000_000,), "the limit")]:
+        with pytest.raises(TypeError, match=text):
+            await echo.aenqueue(*arguments)
+    with pytest.raises(InvalidTask, match="define it with @task"):
+        await task(unmarked).aenqueue(1)
+    with pytest.raises(zc.UsageError, match="await aenqueue"):
+        echo.enqueue(1)
+    for result_id in ("0" * 32, "\0", "", None):
+        with pytest.raises(TaskResultDoesNotExist):
+            await echo.aget_result(result_id)
+
+
+@pytest.mark.parametrize("failure", ["kill before", "kill after"])
+@pytest.mark.parametrize("number", range(6))
+def test_task_ends_after_a_fault_at_each_commit(failure, number):
+    with Simulation(seed=number, nodes=3, store=SimulatedStore(seed=number)) as cluster:
+        for name in "ab":
+            cluster.start(name, Tree)
+        cluster.start("c")
+        cluster.run_ms(1_000)
+        commits = iter(range(100))
+        fault = cluster.store.fail_commit(
+            failure,
+            when=lambda it: any(each.key.kind == "django.tasks" for each in it.changes) and next(commits) == number,
+        )
+        result = cluster.run_on("c", attempt.aenqueue)
+        cluster.run_on("c", lambda: after(20, result), within_ms=30_000)
+        assert fault.commit is not None
+        assert result.return_value == [result.id, result.attempts]
+        assert runs in ([1], [2], [1, 2])
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        ({"QUEUES": []}, "must list them"),
+        ({"QUEUES": ["mail", "a b"]}, "a b"),
+        ({"QUEUES": ["default"]}, "not in QUEUES"),
+        ({"OPTIONS": {}}, "need SQLite or PostgreSQL"),
+        ({"OPTIONS": {"STORE": "copies"}}, "need SQLite or PostgreSQL"),
+        ({"OPTIONS": {"store": "a.db"}}, "no option 'store'"),
+        ({"OPTIONS": {"LIMITS": {"mail": 3}}}, "is a dict"),
+        ({"OPTIONS": {"KEEP_RESULTS_S": timedelta(1)}}, "number of seconds"),
+        ({"OPTIONS": {"CLIENT": "sys.nothing"}}, "cannot import CLIENT"),
+        ({"OPTIONS": {"CLIENT": "sys.path"}}, "path of a zc.client"),
+        ({"OPTIONS": {"CLIENT": "sys.path", "STORE": "a.db"}}, "remove STORE"),
+    ],
+)
+def test_system_check_names_a_bad_entry(change, text):
+    with override_settings(TASKS={"default": ENTRY | change}):
+        [error] = run_checks()
+    assert text in error.msg
+
+
+def test_system_check_finds_a_second_entry_or_client():
+    assert run_checks() == []
+    with override_settings(TASKS={"default": ENTRY, "other": ENTRY}):
+        assert "needs one entry" in run_checks()[0].msg
+    with zc.client():
+        assert "a client or a Background of its own" in run_checks()[0].msg

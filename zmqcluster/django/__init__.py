@@ -1,0 +1,11 @@
+"""Backend for ``django.tasks``, and the management command ``runnode``.
+
+    enqueue ──> a letter in the store ──> a worker for this one task ──> its job, under the limit of its queue
+    get_result <── the letter, or the worker's state; it needs no node
+
+The worker's key is the id of the result.
+"""
+
+from zmqcluster.django.backend import TaskBackend
+
+__all__ = ["TaskBackend"]

@@ -1,0 +1,10 @@
+"""Configuration of the Django application, whose label would otherwise be "django"."""
+
+from django.apps import AppConfig
+
+__all__ = ["ZmqclusterConfig"]
+
+
+class ZmqclusterConfig(AppConfig):
+    name = "zmqcluster.django"
+    label = "zmqcluster"

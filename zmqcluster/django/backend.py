@@ -1,0 +1,162 @@
+"""TaskBackend: the class that ``TASKS`` names.
+
+Django creates an instance for each thread or request, and a process can run one client, so they share their Options.
+Under Django's test runner a task runs at once, in its caller: a real node would run it against the real database.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+from uuid import uuid4
+
+from django.conf import settings
+from django.core import checks
+from django.core.signals import setting_changed
+from django.dispatch import receiver
+from django.urls import get_resolver
+
+from zmqcluster.cluster.workers.mail.transactional.node_lookup import is_on_node
+from zmqcluster.core import is_in_durable
+from zmqcluster.django.execution import execute
+from zmqcluster.django.framework import (
+    BaseTaskBackend,
+    Task,
+    TaskResult,
+    TaskResultDoesNotExist,
+    signals,
+    task_backends,
+)
+from zmqcluster.django.lookup import Found, find_task
+from zmqcluster.django.options import Options
+from zmqcluster.django.records import Record, new_request, now_s, result_of, with_attempt
+from zmqcluster.django.submission import Submission, find_uncommitted
+from zmqcluster.errors import ConfigError, UsageError
+
+__all__ = ["TaskBackend", "the_backend"]
+
+ID = re.compile("[0-9a-f]{32}")
+BLOCKS = "{0}() would block the event loop of this node: await a{0}() instead"
+
+_options: dict[str, Options] = {}
+_tasks_of_tests: dict[str, tuple[Record, Record]] = {}
+
+
+class TaskBackend(BaseTaskBackend):
+    """Stores tasks for the nodes of ``manage.py runnode``. See docs/start/django.md."""
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    @property
+    def parsed_options(self) -> Options:
+        """Parsed at their first use, because the module of the client may import tasks. Raises ConfigError."""
+        if self.alias not in _options:
+            _options.setdefault(self.alias, Options(self.alias, self.queues, self.options))
+        return _options[self.alias]
+
+    def enqueue(self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[..., Any]:
+        """Return when the task is stored; in a transaction or a worker's handler, it is stored with their commit.
+
+        Raises:
+            InvalidTask, TypeError, ConfigError: nothing is stored. CallTimeout: the task may be stored.
+        """
+        submission = self._submission(task, args, kwargs)
+        if is_in_durable():
+            submission.send_from_handler()
+        elif is_on_node():
+            raise UsageError(BLOCKS.format("enqueue"))
+        elif _is_testing():
+            return self._run_in_test(submission)
+        else:
+            submission.send_from_thread()
+        return submission.result
+
+    async def aenqueue(
+        self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> TaskResult[..., Any]:
+        if is_in_durable():
+            return self.enqueue(task, args, kwargs)
+        if _is_testing() or not is_on_node():
+            return await super().aenqueue(task, list(args), dict(kwargs))  # in the thread that may have a transaction
+        submission = self._submission(task, args, kwargs)
+        await submission.send_from_loop()
+        return submission.result
+
+    def get_result(self, result_id: str) -> TaskResult[..., Any]:
+        """Raises TaskResultDoesNotExist; CallTimeout without the store; InvalidTask if this release lacks the task."""
+        result_id = _checked_id(result_id)
+        if _is_testing():
+            return self._result(result_id, _tasks_of_tests.get(result_id))
+        if is_on_node():
+            raise UsageError(BLOCKS.format("get_result"))
+        found = find_uncommitted(result_id) or self.parsed_options.client.run(find_task, result_id)
+        return self._result(result_id, found)
+
+    async def aget_result(self, result_id: str) -> TaskResult[..., Any]:
+        if not is_on_node():
+            return await super().aget_result(result_id)
+        result_id = _checked_id(result_id)
+        return self._result(result_id, _tasks_of_tests.get(result_id) or await find_task(result_id))
+
+    def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
+        if getattr(settings, "ROOT_URLCONF", None):
+            _ = get_resolver().urlconf_module  # the views import the project's client
+        try:
+            the_backend().parsed_options.check_clients()
+        except ConfigError as error:
+            return [checks.Error(str(error), obj=f"TASKS[{self.alias!r}]", id="zmqcluster.E001")]
+        return []
+
+    def _submission(self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Submission:
+        self.validate_task(task)
+        request = new_request(task, args, kwargs)
+        return Submission(self.parsed_options, request, result_of(self.alias, uuid4().hex, request, {}))
+
+    def _result(self, result_id: str, found: Found) -> TaskResult[..., Any]:
+        if found is None:
+            raise TaskResultDoesNotExist(result_id)
+        return result_of(self.alias, result_id, *found)
+
+    def _run_in_test(self, submission: Submission) -> TaskResult[..., Any]:
+        result_id, request = submission.result.id, submission.request
+        _, progress = _tasks_of_tests.setdefault(result_id, (request, {}))
+        signals.task_enqueued.send_robust(type(self), task_result=submission.result)
+        if (request["run_after"] or 0) <= now_s():
+            progress |= with_attempt({}, "test")
+            progress |= execute(self.alias, result_id, request, progress)
+        return self.get_result(result_id)
+
+
+def the_backend() -> TaskBackend:
+    """Return the project's one TaskBackend. Raises ConfigError."""
+    found = [each for each in task_backends.all() if isinstance(each, TaskBackend)]
+    if len(found) != 1:
+        raise ConfigError(
+            f'TASKS needs one entry with "BACKEND": "zmqcluster.django.TaskBackend", and has {len(found)}. '
+            "That entry may have several QUEUES"
+        )
+    return found[0]
+
+
+def _checked_id(result_id: object) -> str:
+    """An id may come from a URL."""
+    if not isinstance(result_id, str) or not ID.fullmatch(result_id):
+        raise TaskResultDoesNotExist(result_id)
+    return str.__str__(result_id)
+
+
+def _is_testing() -> bool:
+    """Whether Django's ``setup_test_environment`` is in force, as with ``manage.py test`` and pytest-django."""
+    test_utils = sys.modules.get("django.test.utils")
+    return test_utils is not None and hasattr(test_utils._TestState, "saved_data")
+
+
+@receiver(setting_changed)
+def _on_setting_changed(*, setting: str, **_: object) -> None:
+    while setting == "TASKS" and _options:
+        _options.popitem()[1].client.stop()

@@ -1,0 +1,46 @@
+"""Lookup of a task in the store. It starts no worker, and needs no other node."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import cast
+
+from zmqcluster.core import DEFAULT_TIMEOUT_S
+from zmqcluster.django.records import Record
+from zmqcluster.django.worker import KIND
+from zmqcluster.errors import CallTimeout
+from zmqcluster.otp.durable.letters.body import body_of
+from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.stores.row_store import InboxRange, RowStore
+from zmqcluster.stores.store import Key
+
+__all__ = ["Found", "find_task"]
+
+Found = tuple[Record, Record] | None  # the request and the progress
+LATEST_MS = 2**63 - 1
+
+
+async def find_task(result_id: str) -> Found:
+    """One commit turns the letter into the state, so the state is read again after the inbox. Raises CallTimeout."""
+    key = Key(KIND, result_id)
+    try:
+        async with asyncio.timeout(DEFAULT_TIMEOUT_S):
+            return await _in_state(key) or await _in_inbox(key) or await _in_state(key)
+    except TimeoutError:
+        error = CallTimeout("the store of the tasks", DEFAULT_TIMEOUT_S)
+        error.store_problem = current_writer().problem()
+        raise error from None
+
+
+async def _in_state(key: Key) -> Found:
+    saved = await current_writer().read(key)
+    state = {} if saved.state is None else decode_state(saved.state)
+    return (state["request"], state["progress"]) if state.get("request") else None
+
+
+async def _in_inbox(key: Key) -> Found:
+    writer = current_writer()
+    page = await writer.queries.ask(cast("RowStore", writer.store).read_mail, InboxRange(key, LATEST_MS, 1))
+    bodies = [body for body in map(body_of, page.items) if body.method == "accept"]
+    return (bodies[0].decoded_arguments()[0][0], {}) if bodies else None

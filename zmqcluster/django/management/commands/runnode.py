@@ -1,0 +1,48 @@
+"""``manage.py runnode``: the command ``node``, with Django set up, and with the project's tasks."""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentParser, Namespace
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError
+from django.db import connections
+
+from zmqcluster.commands.command import FAILED, WRONG
+from zmqcluster.commands.node import NODE, perform_node
+from zmqcluster.django.backend import the_backend
+from zmqcluster.errors import ClusterError, ConfigError
+from zmqcluster.program.settings import find_settings
+
+__all__ = ["Command"]
+
+NAME = "django@127.0.0.1"
+
+
+class Command(BaseCommand):
+    help = "Runs a node of zmqcluster with the project's tasks, and with the workers that --app names."
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        NODE.configure(parser)
+
+    def handle(self, *_: Any, **given: Any) -> None:
+        try:
+            code = _run(Namespace(**given))
+        except ClusterError as error:
+            raise CommandError(error, returncode=WRONG if isinstance(error, ConfigError) else FAILED) from error
+        except KeyboardInterrupt:
+            return
+        if code:
+            sys.exit(code)
+
+
+def _run(options: Namespace) -> int | None:
+    """Without settings, the node is where a client looks for it: on this host."""
+    tasks, settings = the_backend().parsed_options, find_settings()
+    options.name = options.name or (None if "name" in settings else NAME)
+    options.local = options.local or not (options.static or "topologies" in settings)
+    connections.close_all()  # this thread becomes the event loop
+    tasks.client.stop()  # an import may have used it
+    command = [sys.executable, *sys.orig_argv[1:]]
+    return perform_node(options, command, tasks.children, store=tasks.store, services=[tasks.client._use_this_node])

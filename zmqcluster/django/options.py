@@ -1,0 +1,91 @@
+"""Options: the entry of the backend in ``TASKS``, and the workers, the limits and the client that follow from it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from django.utils.module_loading import import_string
+
+from zmqcluster.cluster.limits.handle import Limit
+from zmqcluster.django.worker import limit_name, task_workers
+from zmqcluster.errors import ConfigError
+from zmqcluster.program.background import Background
+from zmqcluster.program.client import Client
+from zmqcluster.program.settings import complete
+from zmqcluster.runtime.current_test import BACKGROUNDS, current_test
+from zmqcluster.runtime.node_options import NodeOptions
+from zmqcluster.stores.open_store import COPIES, open_store
+from zmqcluster.stores.row_store import RowStore
+
+__all__ = ["Options"]
+
+NAMES = ("STORE", "CLIENT", "LIMITS", "KEEP_RESULTS_S")
+RUNNING = 10  # of a queue. Each running task may have a connection to the database
+KEEP_RESULTS_S = 7 * 86_400
+NO_STORE = (
+    'tasks need SQLite or PostgreSQL as their store: set "STORE": BASE_DIR / "tasks.db" in OPTIONS (with "CLIENT", '
+    "pass store= to that client), or set ZMQCLUSTER_STORE"
+)
+SECOND_CLIENT = (
+    "the project has a client or a Background of its own, and a process can run only one: "
+    'name it in OPTIONS, as in "CLIENT": "shop.workers.cluster"'
+)
+
+
+class TasksClient(Client):
+    """The client of a project that has none."""
+
+
+class Options:
+    """Raises ConfigError for a bad entry. It opens nothing."""
+
+    def __init__(self, alias: str, queues: Collection[str], options: Mapping[str, Any]) -> None:
+        if unknown := [name for name in options if name not in NAMES]:
+            raise ConfigError(f"there is no option {unknown[0]!r}: the options are {', '.join(NAMES)}")
+        self.workers = task_workers(alias, _checked_period(options.get("KEEP_RESULTS_S", KEEP_RESULTS_S)))
+        self.children = (*_limits(queues, options.get("LIMITS", {})), self.workers)
+        if "CLIENT" in options:
+            self.client = _project_client(options)
+        else:
+            given: NodeOptions = {"store": options["STORE"]} if "STORE" in options else {}
+            self.client = TasksClient(*self.children, **given)
+        self.store = complete(self.client._given.options)[0].get("store")
+        if current_test() is None and (self.store == COPIES or not isinstance(open_store(self.store), RowStore)):
+            raise ConfigError(NO_STORE)
+
+    def check_clients(self) -> None:
+        if isinstance(self.client, TasksClient) and not all(isinstance(each, TasksClient) for each in BACKGROUNDS):
+            raise ConfigError(SECOND_CLIENT)
+
+
+def _checked_period(period_s: object) -> float | None:
+    if period_s is None or (isinstance(period_s, int | float) and not isinstance(period_s, bool) and period_s > 0):
+        return period_s
+    raise ConfigError(f"KEEP_RESULTS_S is None or a number of seconds above 0, not {period_s!r}")
+
+
+def _limits(queues: Collection[str], limits: object) -> list[Limit]:
+    if not queues:
+        raise ConfigError('each queue is a limit that the nodes run, so QUEUES must list them, as in ["default"]')
+    if not isinstance(limits, Mapping):
+        raise ConfigError(f'LIMITS is a dict such as {{"default": {{"running": 10}}}}, not {limits!r}')
+    for queue, settings in limits.items():
+        if queue not in queues:
+            raise ConfigError(f"LIMITS has the queue {queue!r}, which is not in QUEUES")
+        if not isinstance(settings, Mapping) or settings.keys() - {"running", "rate"}:
+            raise ConfigError(f'the limit of {queue!r} is a dict with "running" or "rate", not {settings!r}')
+    return [Limit(limit_name(queue), **{"running": RUNNING, **limits.get(queue, {})}) for queue in sorted(queues)]
+
+
+def _project_client(options: Mapping[str, Any]) -> Background:
+    if "STORE" in options:
+        raise ConfigError("tasks use the store of CLIENT: remove STORE, and pass it to that client as store=")
+    path = options["CLIENT"]
+    try:
+        client = import_string(path) if isinstance(path, str) else None
+    except ImportError as error:
+        raise ConfigError(f"cannot import CLIENT: {error}") from error
+    if not isinstance(client, Background):
+        raise ConfigError(f'CLIENT is the dotted path of a zc.client, such as "shop.workers.cluster", not {path!r}')
+    return client

@@ -1,0 +1,124 @@
+"""Stored format of a task, and its conversion to Django's classes.
+
+    request     path, arguments, queue, priority, run_after, enqueued_at            never changes
+    progress    status, worker_ids, started_at, last_attempted_at, finished_at,     empty until the first attempt
+                and return_value or error
+
+Both are plain dicts, so a release may add entries. Times are Unix seconds; arguments and return values are JSON text.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+from django.conf import settings
+from django.utils import timezone
+from django.utils.module_loading import import_string
+
+from zmqcluster.django.framework import InvalidTask, Task, TaskError, TaskResult, TaskResultStatus, normalize_json
+from zmqcluster.errors import EncodeError
+
+__all__ = ["Record", "check_arguments", "new_request", "now_s", "result_of", "to_json", "with_attempt"]
+
+JSON_BYTES_MAX = 1_000_000  # leaves room in the result of a step
+NOT_A_TASK = "{!r} is no task of this release: define it with @task from {}, at the top level of an importable module"
+
+Record = dict[str, Any]
+
+
+def new_request(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Record:
+    """Raises InvalidTask or TypeError for a task that no node could run."""
+    if task.func.__module__ == "__main__" or _find_task(task.module_path).func is not task.func:
+        raise _not_a_task(task.module_path)
+    check_arguments(task, args, kwargs)
+    return {
+        "path": task.module_path,
+        "arguments": to_json(f"the arguments of {task.module_path}", [args, kwargs]),
+        "queue": str.__str__(task.queue_name),
+        "priority": int(task.priority),
+        "run_after": None if task.run_after is None else task.run_after.timestamp(),
+        "enqueued_at": now_s(),
+    }
+
+
+def with_attempt(progress: Record, worker_id: str) -> Record:
+    """Return the progress of a task whose next attempt begins."""
+    time_s = now_s()
+    return progress | {
+        "status": "RUNNING",
+        "worker_ids": [*progress.get("worker_ids", ()), worker_id],
+        "started_at": progress.get("started_at", time_s),
+        "last_attempted_at": time_s,
+    }
+
+
+def result_of(alias: str, result_id: str, request: Record, progress: Record) -> TaskResult[..., Any]:
+    """Raises InvalidTask if this release lacks the task or its queue."""
+    task = _find_task(request["path"]).using(
+        backend=alias, queue_name=request["queue"], priority=request["priority"], run_after=_time(request["run_after"])
+    )
+    args, kwargs = json.loads(request["arguments"])
+    error = progress.get("error")
+    result = TaskResult(
+        task=task,
+        id=result_id,
+        status=TaskResultStatus(progress.get("status", "READY")),
+        enqueued_at=_time(request["enqueued_at"]),
+        started_at=_time(progress.get("started_at")),
+        last_attempted_at=_time(progress.get("last_attempted_at")),
+        finished_at=_time(progress.get("finished_at")),
+        args=args,
+        kwargs=kwargs,
+        backend=alias,
+        errors=[TaskError(exception_class_path=error["class"], traceback=error["traceback"])] if error else [],
+        worker_ids=list(progress.get("worker_ids", ())),
+    )
+    object.__setattr__(result, "_return_value", json.loads(progress.get("return_value", "null")))  # as Django's own do
+    return result
+
+
+def check_arguments(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    """Raise TypeError unless they fit. A decorator may supply arguments, so only the outermost function counts."""
+    context = [None] if task.takes_context else []
+    try:
+        inspect.signature(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
+    except TypeError as error:
+        raise TypeError(f"the arguments do not fit {task.module_path}: {error}") from None
+
+
+def to_json(what: str, value: object) -> str:
+    """Raises EncodeError, which is a TypeError."""
+    try:
+        text = json.dumps(normalize_json(value), separators=(",", ":"))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise EncodeError(what, f"tasks take and return only JSON, such as a primary key ({error})") from None
+    if len(text) > JSON_BYTES_MAX:
+        raise EncodeError(what, f"{len(text)} bytes of JSON are more than the limit of {JSON_BYTES_MAX}")
+    return text
+
+
+def now_s() -> float:
+    return timezone.now().timestamp()
+
+
+def _time(unix_s: float | None) -> datetime | None:
+    return None if unix_s is None else datetime.fromtimestamp(unix_s, UTC if settings.USE_TZ else None)
+
+
+def _find_task(path: str) -> Task[..., Any]:
+    """Only what ``@task`` has marked can be run by its path."""
+    try:
+        found = import_string(path)
+    except (Exception, SystemExit) as error:
+        raise InvalidTask(f"cannot import the task {path!r}: {error!r}") from error
+    if not isinstance(found, Task):
+        raise _not_a_task(path)
+    return found
+
+
+def _not_a_task(path: str) -> InvalidTask:
+    return InvalidTask(NOT_A_TASK.format(path, Task.__module__.removesuffix(".base")))

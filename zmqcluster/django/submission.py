@@ -1,0 +1,93 @@
+"""Submission: a new task on its way to the store. It is stored only if its caller's work is committed."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from functools import cache
+from typing import Any
+
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from zmqcluster.cluster.workers.mail.transactional.pending_letter import OTHER_DATABASE
+from zmqcluster.django.framework import TaskResult, signals
+from zmqcluster.django.lookup import Found
+from zmqcluster.django.options import Options
+from zmqcluster.django.records import Record, now_s
+from zmqcluster.errors import ConfigError
+
+__all__ = ["Submission", "find_uncommitted"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+WEAKER = (
+    "a task cannot join the transaction on %r, because the store is in another database or a second transaction is "
+    "open. It is stored after the commit, and is lost if the process is killed between the two"
+)
+
+
+@dataclass(slots=True)
+class Submission:
+    options: Options
+    request: Record
+    result: TaskResult[..., Any]
+
+    def send_from_handler(self) -> None:
+        self.options.workers[self.result.id].accept.on_commit.after(self._delay_s())(self.request)
+        self._announce()
+
+    async def send_from_loop(self) -> None:
+        await self._commit()
+        await signals.task_enqueued.asend_robust(type(self.result.task.get_backend()), task_result=self.result)
+
+    def send_from_thread(self) -> None:
+        """With transactions on several databases, it waits for each of them."""
+        match _in_transaction():
+            case []:
+                self.options.client.run(self._commit)
+                self._announce()
+            case [connection] if self._joins(connection):
+                connection.on_commit(self._announce)
+            case [connection, *_]:
+                _warn_once(connection.alias)
+                connection.on_commit(self.send_from_thread, robust=True)  # a failure is logged, and later hooks run
+
+    async def _commit(self) -> None:
+        await self.options.workers[self.result.id].accept.enqueue.after(self._delay_s())(self.request)
+
+    def _joins(self, connection: BaseDatabaseWrapper) -> bool:
+        """Leave the task to ``enqueue.using``, unless the store is another PostgreSQL database, which that refuses."""
+        self.options.client.start()
+        try:
+            self.options.workers[self.result.id].accept.enqueue.after(self._delay_s()).using(connection)(self.request)
+        except ConfigError as error:
+            if connection.needs_rollback or not str(error).startswith(OTHER_DATABASE.partition("{")[0]):
+                raise
+            return False
+        return True
+
+    def _announce(self) -> None:
+        signals.task_enqueued.send_robust(type(self.result.task.get_backend()), task_result=self.result)
+
+    def _delay_s(self) -> float:
+        return max(0.0, (self.request["run_after"] or 0.0) - now_s())
+
+
+def find_uncommitted(result_id: str) -> Found:
+    """Find a task of this thread's open transactions. Django drops their callbacks at a rollback."""
+    for connection in _in_transaction():
+        for _, callback, *_ in connection.run_on_commit:
+            owner = getattr(callback, "__self__", None)
+            if isinstance(owner, Submission) and owner.result.id == result_id:
+                return owner.request, {}
+    return None
+
+
+@cache
+def _warn_once(alias: str) -> None:
+    log.warning(WEAKER, alias)
+
+
+def _in_transaction() -> list[BaseDatabaseWrapper]:
+    return [each for each in connections.all(initialized_only=True) if each.in_atomic_block]

@@ -1,0 +1,107 @@
+"""TaskWorker: the worker of one task. Its job runs the task as a single step, so at least once."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import cache
+from typing import Any, ClassVar
+
+from zmqcluster.cluster.limits.handle import Limit
+from zmqcluster.cluster.workers import Workers
+from zmqcluster.django.execution import execute, failure
+from zmqcluster.django.framework import InvalidTask
+from zmqcluster.django.records import Record, check_arguments, result_of, with_attempt
+from zmqcluster.errors import JobCancelled, JobFailed
+from zmqcluster.otp.durable.functions import own_key
+from zmqcluster.otp.durable.jobs.functions import step
+from zmqcluster.otp.durable.jobs.listing import JobInfo
+from zmqcluster.otp.durable.jobs.method import job
+from zmqcluster.otp.durable.jobs.steps import STEPS
+from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.runtime.current_node import node
+
+__all__ = ["KIND", "TaskWorker", "limit_name", "task_workers"]
+
+KIND = "django.tasks"
+SHARDS_COUNT = 64
+SHUTDOWN_S = 86_400.0  # so that the node's own shutdown_s decides
+
+
+def limit_name(queue: str) -> str:
+    return f"{KIND}.{queue}"
+
+
+@cache
+def _limit_of(queue: str) -> Limit:
+    """Only its name counts. If the node does not run that limit, the job is held."""
+    return Limit(limit_name(queue))
+
+
+class TaskWorker(GenServer):
+    """``request`` and ``progress`` are described in records.py."""
+
+    alias: ClassVar[str]
+    sleep_after_s = 1.0
+
+    request: dict[str, Any] = {}
+    progress: dict[str, Any] = {}
+
+    @call
+    def accept(self, request: Record) -> None:
+        self.request = request
+        self.run.start(request["queue"], request["priority"])
+
+    @job(limit=lambda queue, priority: _limit_of(queue)(priority=priority))
+    async def run(worker: TaskWorker, queue: str, priority: int) -> None:
+        result_id, (alias, request) = own_key(), await worker.read()
+        if problem := await asyncio.to_thread(_why_held, alias, result_id, request):
+            steps = STEPS.get()
+            assert steps is not None
+            await steps.order.hold(problem)
+        progress = await worker.begin()
+
+        def task() -> Record:  # without arguments, which would have to be the same in each attempt
+            return execute(alias, result_id, request, progress)
+
+        await worker.finish(await step("task", task))
+
+    @call(read_only=True)
+    def read(self) -> tuple[str, Record]:
+        return self.alias, self.request
+
+    @call
+    def begin(self) -> Record:
+        if "finished_at" not in self.progress:  # else the node was lost between ``finish`` and the end of the job
+            self.progress = with_attempt(self.progress, str(node().name))
+        return self.progress
+
+    @call
+    def finish(self, progress: Record) -> None:
+        self.progress = progress
+
+    def handle_job_ended(self, job: JobInfo) -> None:
+        """An operator has cancelled the job, or it has failed outside of the task."""
+        if "finished_at" not in self.progress:
+            kind = JobFailed if job.status == "failed" else JobCancelled
+            self.progress = self.progress | failure(kind, f"the job of this task has the status {job.status!r}")
+
+
+def _why_held(alias: str, result_id: str, request: Record) -> str:
+    """It imports the task's module, which may block."""
+    try:
+        result = result_of(alias, result_id, request, {})
+        check_arguments(result.task, result.args, result.kwargs)
+    except (InvalidTask, TypeError) as error:
+        return str(error)
+    return ""
+
+
+@cache
+def task_workers(backend_alias: str, keep_results_s: float | None) -> Workers[TaskWorker]:
+    """Return the workers with these settings, which belong to their class."""
+
+    class Task(TaskWorker, durable=KIND):
+        alias = backend_alias
+        forget_after_s = keep_results_s
+
+    return Workers(Task, shards=SHARDS_COUNT, shutdown_s=SHUTDOWN_S)
