@@ -32,7 +32,7 @@ def answer(url: str) -> None:
 
 def handler_ms() -> Figures:
     with running_peer("benchmarks.using_dbos", url := new_database()):
-        while sql(url, "SELECT WHERE to_regclass('started') IS NULL"):
+        while sql(url, "SELECT 1 WHERE to_regclass('started') IS NULL"):
             check_peers()
             time.sleep(0.05)
         client = DBOSClient(system_database_url=url)

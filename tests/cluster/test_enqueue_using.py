@@ -50,7 +50,7 @@ class Site:
         """Return the pid of a new web process when it has committed."""
         print(library, file=self._server.stdin, flush=True)
         pid = int(self._server.stdout.readline())
-        wait_until(lambda: sql(self.url, f"SELECT FROM users WHERE pid = '{pid}' LIMIT 1"))
+        wait_until(lambda: sql(self.url, f"SELECT 1 FROM users WHERE pid = '{pid}' LIMIT 1"))
         return pid
 
     def count_transactions(self) -> int:
@@ -91,8 +91,8 @@ def test_exactly_the_committed_transactions_take_effect(site: Site, count: int, 
     site.work(count)
     for pid in web:
         os.kill(pid, signal.SIGKILL)
-    sessions = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name ~ '^[0-9]+$'"
-    wait_until(lambda: not sql(site.url, sessions) and not sql(site.url, "SELECT FROM zmqcluster_mail"))
+    sessions = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND application_name ~ '^[0-9]+$'"
+    wait_until(lambda: not sql(site.url, sessions) and not sql(site.url, "SELECT 1 FROM zmqcluster_mail"))
 
     users = [user for (user,) in sql(site.url, "SELECT id FROM users ORDER BY id")]
     assert site.welcomed() == users

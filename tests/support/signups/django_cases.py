@@ -57,7 +57,7 @@ def view(given: object = connection, alias: str = "default") -> None:
 
 
 def take_seen() -> list[object]:
-    background.run(eventually, lambda: not sql(URL, "SELECT FROM zmqcluster_mail"))
+    background.run(eventually, lambda: not sql(URL, "SELECT 1 FROM zmqcluster_mail"))
     seen = background.run(mailers["ada"].get)
     background.run(zc.forget, mailers.names.scope, "ada")
     return seen

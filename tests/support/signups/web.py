@@ -61,7 +61,8 @@ def with_psycopg(end: int, user: int = 0) -> None:
 
 
 async def with_sqlalchemy(end: int, user: int = 0) -> None:
-    engine = create_async_engine(URL.replace("://", "+asyncpg://"))
+    named = {"server_settings": {"application_name": os.environ["PGAPPNAME"]}}
+    engine = create_async_engine(URL.replace("://", "+asyncpg://"), connect_args=named)
     while user < end:
         with suppress(Declined):
             async with AsyncSession(engine) as session, session.begin():

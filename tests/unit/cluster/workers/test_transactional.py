@@ -87,7 +87,7 @@ async def test_sync_connections_send_what_they_commit(url, kind, is_in_thread):
             connection.rollback()
             welcome.using(connection)(1)
             ada.remind.enqueue.using(connection)(user=2)
-            assert not sql(url, "SELECT FROM zmqcluster_mail")
+            assert not sql(url, "SELECT 1 FROM zmqcluster_mail")
             connection.commit()
 
     await asyncio.get_running_loop().run_in_executor(None, view) if is_in_thread else view()
@@ -189,7 +189,7 @@ async def test_another_database_a_copy_and_another_store_are_refused(url):
     with pytest.raises(zc.ConfigError, match="not to the database"), psycopg.connect(url) as connection:
         connection.execute("UPDATE zmqcluster_store SET id = 'another'")
         welcome.using(connection)(1)
-    assert not sql(other, "SELECT FROM zmqcluster_mail")
+    assert not sql(other, "SELECT 1 FROM zmqcluster_mail")
 
 
 def test_behind_a_pooler_with_one_connection(url):
