@@ -18,7 +18,7 @@ from concurrent.futures import Executor, Future
 from functools import partial
 from typing import Any, TypeVar
 
-__all__ = ["DaemonThreads", "in_own_thread", "is_late_thread"]
+__all__ = ["DaemonThreads", "in_own_thread", "is_late_thread", "perform"]
 
 T = TypeVar("T")
 
@@ -61,7 +61,7 @@ class DaemonThreads(Executor):
             if self._has_thread():
                 self._work.put((future, work))
                 return future
-        _perform(future, work)
+        perform(future, work)
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
@@ -87,13 +87,14 @@ class DaemonThreads(Executor):
 
 def _serve(queued: queue.SimpleQueue[Work | None], idle: queue.SimpleQueue[None]) -> None:
     while (work := queued.get()) is not None:
-        _perform(*work)
+        perform(*work)
         del work
         idle.put(None)
     queued.put(None)  # for the next thread
 
 
-def _perform(future: Future[T], function: Callable[[], T]) -> None:
+def perform(future: Future[T], function: Callable[[], T]) -> None:
+    """Give ``future`` the outcome of ``function``, unless it is cancelled."""
     if future.set_running_or_notify_cancel():
         try:
             result = function()

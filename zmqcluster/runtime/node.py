@@ -14,6 +14,7 @@ randomness from one seeded ``Random``. A node without a name opens no socket. Th
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
@@ -241,6 +242,10 @@ class Node:
         self._scheduler.copy_messages = self._options["copy_messages"]
         if (threads := watch_threads(loop, self._options["threads_max"])) is not None:
             self._scheduler.node_local[THREAD_POOL] = threads
+            if sys.modules.get("django") is not None:
+                from zmqcluster.runtime.django_orm.install import manage_connections
+
+                manage_connections(threads, self._scheduler.context)
         if self._copies:
             self.monitor_nodes(self._copies.start(self._scheduler, self), node_type="all")
         if self._transport:

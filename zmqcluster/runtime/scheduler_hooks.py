@@ -27,14 +27,21 @@ __all__ = ["SchedulerHooks", "reason_of"]
 
 _log = logging.getLogger("zmqcluster.process")
 
+BLOCKING_ORM = (
+    "A handler runs on the event loop, even a plain def. Make it an async def, and write await Model.objects.aget(...) "
+    "or await sync_to_async(function)(...)."
+)
+
 
 def reason_of(error: BaseException) -> Any:
     """The exit reason of a process that ends with ``error``."""
     end = find_process_exit(error)
     if end is not None:
         return end.reason
-    trace = "".join(traceback.format_exception(error))
-    return Crashed(type(error).__name__, str(error), trace, error)
+    kind, trace = type(error).__name__, "".join(traceback.format_exception(error))
+    if kind == "SynchronousOnlyOperation":  # Django speaks of an async context, which a plain def does not look like
+        return Crashed(kind, f"{error} {BLOCKING_ORM}", f"{trace}{BLOCKING_ORM}\n", error)
+    return Crashed(kind, str(error), trace, error)
 
 
 class SchedulerHooks:

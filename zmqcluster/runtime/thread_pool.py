@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import operator
 import os
 import threading
 import time
@@ -79,7 +80,9 @@ class ThreadPool(ThreadPoolExecutor):
     def __init__(self, threads: Executor, threads_max: int) -> None:
         super().__init__(max_workers=1)  # starts no thread: ``submit`` is our own
         self.threads_max = threads_max
-        self._executor = threads
+        self.executor = threads
+        self.call_through: Callable[[Callable[[], Any]], Any] = operator.call  # django_orm/ sets this and the next
+        self.for_django: ThreadPool | None = None
         self._lock = threading.RLock()  # a finalizer may cancel a function while this thread holds it
         self._waiting: OrderedDict[object, float] = OrderedDict()  # since when, the oldest first
         self._running: dict[object, tuple[str, str]] = {}  # the names of the thread and the function
@@ -99,20 +102,24 @@ class ThreadPool(ThreadPoolExecutor):
     def functions(self) -> list[str]:
         """What runs in the threads."""
         own = [f"{thread} ({function})" for thread, function in self._running.copy().values()]
-        return own if self._for_permits is None else own + self._for_permits.functions
+        return own + [function for pool in self._other_pools() for function in pool.functions]
+
+    def _other_pools(self) -> list[ThreadPool]:
+        return [pool for pool in (self._for_permits, self.for_django) if pool is not None]
 
     def for_permits(self) -> ThreadPool:
         """Return the pool for steps that a Limit admits. In a queue they would waste permits, and begin in bursts."""
         if self._for_permits is None:
             threads_max = max(PERMIT_THREADS_MAX, self.threads_max)
             self._for_permits = ThreadPool(self._new_executor(threads_max, "limited"), threads_max)
+        self._for_permits.call_through = self.call_through
         return self._for_permits
 
     def problem(self) -> str:
         """Return what keeps the threads busy; nothing unless functions wait for one."""
         names = Counter(function for _, function in self._running.copy().values())
         if not self._waiting or names.total() < self.threads_max:
-            return ""
+            return "" if self.for_django is None else self.for_django.problem()
         shown = ", ".join(f"{name} ({count})" for name, count in names.most_common(NAMES_SHOWN))
         others = " and others" if len(names) > NAMES_SHOWN else ""
         return FULL.format(self.threads_max, shown + others, self.waiting_count)
@@ -120,10 +127,10 @@ class ThreadPool(ThreadPoolExecutor):
     def resize(self, threads_max: int) -> None:
         """Run later functions in up to ``threads_max`` threads. The old threads end after their work."""
         if threads_max != self.threads_max:
-            self._executor, self.threads_max = self._new_executor(threads_max, "asyncio"), threads_max
+            self.executor, self.threads_max = self._new_executor(threads_max, "asyncio"), threads_max
 
     def _new_executor(self, threads_max: int, name: str) -> Executor:
-        kind = DaemonThreads if isinstance(self._executor, DaemonThreads) else ThreadPoolExecutor
+        kind = DaemonThreads if isinstance(self.executor, DaemonThreads) else ThreadPoolExecutor
         return kind(threads_max, name)
 
     def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
@@ -131,7 +138,7 @@ class ThreadPool(ThreadPoolExecutor):
         with self._lock:
             self._waiting[ticket] = time.monotonic()
         try:
-            future = self._executor.submit(self._call, ticket, partial(function, *arguments, **keywords))
+            future = self.executor.submit(self._call, ticket, partial(function, *arguments, **keywords))
         except BaseException:
             self._end_wait(ticket)
             raise
@@ -141,15 +148,16 @@ class ThreadPool(ThreadPoolExecutor):
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        self._executor.shutdown(wait, cancel_futures=cancel_futures)
-        if self._for_permits is not None:
-            self._for_permits.shutdown(wait, cancel_futures=cancel_futures)
+        self.executor.shutdown(wait, cancel_futures=cancel_futures)
+        for pool in self._other_pools():
+            pool.shutdown(wait, cancel_futures=cancel_futures)
 
     def _call(self, ticket: object, work: partial[T]) -> T:
         self._running[ticket] = threading.current_thread().name, _name_of(work)
         self._end_wait(ticket)
         try:
-            return work()
+            result: T = self.call_through(work)
+            return result
         finally:
             del self._running[ticket]
 
@@ -178,4 +186,6 @@ def _name_of(work: partial[Any]) -> str:
     while isinstance(function, partial):
         is_wrapped = function.args and isinstance(getattr(function.func, "__self__", None), Context)
         function = function.args[0] if is_wrapped else function.func
+    if type(owner := getattr(function, "__self__", None)).__name__ == "SyncToAsync":  # it has its function's name
+        function = owner
     return str(getattr(function, "__qualname__", type(function).__qualname__))

@@ -1,0 +1,150 @@
+"""HandlerThreads: the executor of ``sync_to_async``, and so of the async ORM, for the processes of a node.
+
+asgiref runs all calls outside of requests in one thread, where a slow query stalls every worker. A thread for each
+handler, as for each request, would have no bound. So each run of a handler or task gets one of a fixed number of
+*lanes* for all its calls, as ``thread_sensitive`` promises, and ``running_max`` lanes run at a time.
+
+A run that holds a transaction or an iterator waits for no other: those may be waiting for its locks or its connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from contextlib import nullcontext, suppress
+from contextvars import Context, ContextVar
+from functools import partial
+from typing import Any, TypeVar
+from weakref import ref
+
+from zmqcluster.daemon_threads import DaemonThreads, perform
+from zmqcluster.runtime.django_orm.lender import ConnectionLender
+
+__all__ = ["HandlerThreads"]
+
+T = TypeVar("T")
+
+SPARE_LANES = 64  # a slow call delays about one in so many of the runs that have made a call before it
+HOLD_S = 0.02  # a run that makes no call for so long gives its connections back
+
+
+class Lane:
+    """A thread, which starts at its first call and ends with this object."""
+
+    def __init__(self) -> None:
+        self.thread = DaemonThreads(1, "django")
+        self.calls: dict[Future[Any], Run] = {}  # those that wait or run
+        self.is_running = False
+
+
+class Run:
+    """One run of a handler, or the life of a task. A server has another coroutine for each message."""
+
+    def __init__(self, task: asyncio.Task[Any], lane: Lane) -> None:
+        self._task, self._coroutine = ref(task), task.get_coro()
+        self.lane = lane
+        self.is_in_transaction = self.is_urgent = False  # after its last call
+        self.timer: asyncio.TimerHandle | None = None
+
+    @property
+    def task(self) -> asyncio.Task[Any] | None:
+        """None once the run has ended."""
+        task = self._task()
+        return None if task is None or task.done() or task.get_coro() is not self._coroutine else task
+
+    @property
+    def has_calls(self) -> bool:
+        return self in self.lane.calls.copy().values()
+
+    def includes(self, task: object) -> bool:
+        """The tasks that it creates, as with ``gather`` and ``wait_for``, join its transaction; processes do not."""
+        own = self.task
+        return own is task or (own is not None and self.is_in_transaction and isinstance(task, asyncio.Task))
+
+
+RUN: ContextVar[Run] = ContextVar("zmqcluster.django_run")
+
+
+class HandlerThreads(Executor):
+    """``submit`` is called by a task, in its context."""
+
+    def __init__(self, lender: ConnectionLender, running_max: int) -> None:
+        self._lender = lender
+        self._loop = asyncio.get_running_loop()  # a caller's may be another, and end sooner
+        self._slots = threading.Semaphore(running_max)
+        self._lanes = [Lane() for _ in range(running_max + SPARE_LANES)]
+        self._turn = 0
+
+    def current_run(self) -> Run:
+        """Return the run of the calling task, and note a new one in its context."""
+        task, run = asyncio.current_task(), RUN.get(None)
+        assert task is not None
+        if run is None or not run.includes(task):
+            RUN.set(run := Run(task, self._next_lane()))
+        return run
+
+    def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
+        run = self.current_run()
+        work = partial(self._call, run, partial(function, *arguments, **keywords))
+        future = self._enqueue(run, work, needs_slot=not run.is_urgent)
+        future.add_done_callback(partial(self._on_done, run))
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        self._lender.close()
+        for lane in self._lanes:
+            lane.thread.shutdown()
+
+    def _next_lane(self) -> Lane:
+        for _ in self._lanes:
+            self._turn = (self._turn + 1) % len(self._lanes)
+            if not self._lanes[self._turn].is_running:
+                break
+        return self._lanes[self._turn]
+
+    def _enqueue(self, run: Run, work: Callable[[], T], needs_slot: bool) -> Future[T]:
+        if run.is_urgent and run.lane.calls and not run.has_calls:
+            run.lane = Lane()
+        future: Future[T] = Future()
+        run.lane.calls[future] = run
+        future.add_done_callback(run.lane.calls.pop)
+        run.lane.thread.submit(self._perform, run.lane, future, work, needs_slot)
+        return future
+
+    def _perform(self, lane: Lane, future: Future[T], work: Callable[[], T], needs_slot: bool) -> None:
+        with self._slots if needs_slot else nullcontext():
+            lane.is_running = True
+            perform(future, work)
+            lane.is_running = False
+
+    def _call(self, run: Run, function: Callable[[], T]) -> T:
+        try:
+            return self._lender.call(function, run)
+        finally:
+            held = self._lender.held_by(run)
+            run.is_in_transaction = held is not None and held.is_in_transaction
+            run.is_urgent = run.is_in_transaction or (held is not None and held.has_open_cursor)
+
+    def _on_done(self, run: Run, _: object) -> None:
+        if self._lender.held_by(run) is not None:
+            with suppress(RuntimeError):  # the loop is closed, which also closes the lender
+                self._loop.call_soon_threadsafe(self._check_later, run)
+
+    def _check_later(self, run: Run) -> None:
+        if run.timer is not None:
+            run.timer.cancel()
+        run.timer = self._loop.call_later(HOLD_S, self._check, run, context=Context())
+
+    def _check(self, run: Run) -> None:
+        """Release the connections of a run that needs them no more. The core has no hook for the end of a handler."""
+        run.timer = None
+        if run.has_calls or (held := self._lender.held_by(run)) is None:
+            return
+        is_needed = run.task is not None if held.is_in_transaction else held.has_open_cursor
+        if is_needed:
+            self._check_later(run)
+        else:
+            self._enqueue(run, partial(self._lender.release, run), needs_slot=False)
+            run.is_urgent = False

@@ -1,0 +1,43 @@
+"""Connects a node's thread pool and context to Django and asgiref."""
+
+from __future__ import annotations
+
+from contextvars import Context
+from typing import cast
+
+from asgiref.sync import SyncToAsync, ThreadSensitiveContext
+from django.apps import apps
+
+from zmqcluster.runtime.django_orm.handler_threads import HandlerThreads
+from zmqcluster.runtime.django_orm.lender import ConnectionLender
+from zmqcluster.runtime.thread_pool import ThreadPool
+
+__all__ = ["manage_connections"]
+
+
+class NodeContext(ThreadSensitiveContext):
+    """What the processes of a node have in place of the context of a request."""
+
+    def __init__(self, threads: HandlerThreads) -> None:
+        super().__init__()
+        self._threads = threads
+
+    def __bool__(self) -> bool:
+        """Whether ``sync_to_async`` uses our threads.
+
+        It asks before it copies the context variables, which it restores later. So only here can a run be noted.
+        """
+        if apps.ready:
+            self._threads.current_run()
+        return apps.ready
+
+
+def manage_connections(pool: ThreadPool, context: Context) -> None:
+    """Look after the connections of the functions in ``pool``, and of ``sync_to_async`` in copies of ``context``."""
+    if pool.for_django is None:  # the nodes of a loop share it
+        lender = ConnectionLender(2 * pool.threads_max)  # so many functions run at a time in the two pools
+        pool.call_through = lender.call
+        pool.for_django = ThreadPool(HandlerThreads(lender, pool.threads_max), pool.threads_max)
+    ours = NodeContext(cast(HandlerThreads, pool.for_django.executor))
+    SyncToAsync.context_to_thread_executor[ours] = pool.for_django
+    context.run(SyncToAsync.thread_sensitive_context.set, ours)
