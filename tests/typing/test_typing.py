@@ -1,19 +1,25 @@
 """mypy --strict and pyright find in the samples exactly the errors that they expect, each on its line.
 
 What mypy says there is in the sample, after ``# E:``; pyright says it in other words.
+In the code of the README and the manual they find none. That code need not have annotations.
 """
 
 from __future__ import annotations
 
+import atexit
 import functools
 import json
 import re
+import shutil
 import subprocess
 import sys
+import tempfile
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+
+from tests.support.documented_code import write_modules
 
 ROOT = Path(__file__).parents[2]
 SAMPLES = sorted(Path(__file__).parent.glob("typed_*.py"))
@@ -31,11 +37,19 @@ def expected(sample: Path) -> Problems:
 
 
 @functools.cache
+def documented() -> dict[Path, Path]:
+    """The page of each module that is made of the documentation."""
+    folder = Path(tempfile.mkdtemp(prefix="documented")).resolve()
+    atexit.register(shutil.rmtree, folder)
+    return write_modules(folder)
+
+
+@functools.cache
 def found_by_mypy() -> dict[Path, Problems]:
     """What mypy says, by sample and line. It checks all in one run, which takes as long as two."""
     flags = ["--strict", "--no-error-summary", "--hide-error-context", "--no-pretty"]
-    problems: dict[Path, Problems] = {sample: {} for sample in SAMPLES}
-    for line in output_of("mypy", *flags, *map(str, SAMPLES)).splitlines():
+    problems: dict[Path, Problems] = {sample: {} for sample in (*SAMPLES, *documented())}
+    for line in output_of("mypy", *flags, *map(str, problems)).splitlines():
         if match := FOUND.match(line):
             problems[ROOT / match["path"]].setdefault(int(match["line"]), []).append(match["text"])
     return problems
@@ -44,8 +58,8 @@ def found_by_mypy() -> dict[Path, Problems]:
 @functools.cache
 def found_by_pyright() -> dict[Path, Problems]:
     """What pyright says, by sample and line."""
-    said = json.loads(output_of("pyright", "--pythonpath", sys.executable, "--outputjson", *map(str, SAMPLES)))
-    problems: dict[Path, Problems] = {sample: {} for sample in SAMPLES}
+    problems: dict[Path, Problems] = {sample: {} for sample in (*SAMPLES, *documented())}
+    said = json.loads(output_of("pyright", "--pythonpath", sys.executable, "--outputjson", *map(str, problems)))
     for each in said["generalDiagnostics"]:
         if each["severity"] == "error":
             found = problems[Path(each["file"])].setdefault(each["range"]["start"]["line"] + 1, [])
@@ -77,3 +91,17 @@ def test_sample_has_errors_where_it_expects_them_for_pyright_too(sample: Path) -
     want, have = expected(sample), found_by_pyright()[sample]
     assert {number: texts for number, texts in have.items() if number not in want} == {}
     assert sorted(want) == sorted(have)
+
+
+@pytest.mark.parametrize("checker", ["mypy", "pyright"])
+def test_code_of_the_documentation_has_no_errors(checker: str) -> None:
+    if find_spec(checker) is None:
+        pytest.skip(f"{checker} is not installed")
+    found = found_by_mypy() if checker == "mypy" else found_by_pyright()
+    errors = [
+        f"{page.relative_to(ROOT)}:{number}: {texts[0]}"
+        for module, page in documented().items()
+        for number, texts in found[module].items()
+    ]
+    assert len(documented()) > 100
+    assert not errors, "\n".join(errors)

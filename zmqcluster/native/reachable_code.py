@@ -12,7 +12,7 @@ from itertools import pairwise
 from types import CodeType, FunctionType
 from typing import Any
 
-__all__ = ["assigned_names", "may_change", "mentioned_names"]
+__all__ = ["assigned_names", "may_change", "mentioned_names", "names_in"]
 
 SETTERS = frozenset(("__setattr__", "setattr", "__dict__"))
 OF_ATTRIBUTES = frozenset(("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR", "DELETE_ATTR"))
@@ -27,7 +27,12 @@ def assigned_names(cls: type[Any], hooks: Iterable[Any]) -> frozenset[str]:
 @lru_cache(64)
 def mentioned_names(cls: type[Any], method: str) -> frozenset[str]:
     """Return each name and text in the code of a method."""
-    codes = _reachable(cls, [getattr(cls, method)])
+    return names_in(cls, [getattr(cls, method)])
+
+
+def names_in(cls: type[Any], functions: Iterable[Any]) -> frozenset[str]:
+    """Return each name and text in the code of these functions of ``cls``."""
+    codes = _reachable(cls, functions)
     found = [each for code in codes for each in (*code.co_names, *code.co_consts)]
     found += [part for each in found if isinstance(each, tuple | frozenset) for part in each]
     return frozenset(each for each in found if isinstance(each, str))

@@ -38,6 +38,8 @@ from zmqcluster.otp.durable.letters.delivery import Undelivered
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
 from zmqcluster.otp.server.maybe_await import maybe_await
+from zmqcluster.otp.server.near_misses import warn_of_near_misses
+from zmqcluster.otp.server.overridable import callback, untyped
 from zmqcluster.otp.server.server_classes import (
     check_methods,
     check_settings,
@@ -106,6 +108,17 @@ class GenServer(Starter):
     max_delivery_attempts: ClassVar[int] = 10  # for a message of ``on_commit`` or ``enqueue``: about nine minutes
     forget_after_s: ClassVar[float | None] = None  # a durable state that has not changed for this long is deleted
     keep_failed_jobs_s: ClassVar[float | None] = KEEP_S  # for a retry; None keeps them for ever
+    if TYPE_CHECKING:  # at run time they would hide those of a mixin, and forbid typed methods of these names
+        # A subclass may also use these names for attributes and methods. Each checker allows that in another form.
+        if False:  # only mypy reads this
+
+            @untyped
+            def version(self) -> int: ...
+            @untyped
+            def sleep_after_s(self) -> float | None: ...
+        else:
+            sleep_after_s = untyped(None)  # idle time after which a durable worker stops until it is needed
+            version = untyped(1)  # of a durable state; ``code_change`` converts an older one
 
     _dest: Destination
     _behaviour: ClassVar[Behaviour | None] = None
@@ -141,6 +154,7 @@ class GenServer(Starter):
         """Return the class's table of handlers for the core. It is built at the first start."""
         if cls._behaviour is None:
             check_settings(cls, GenServer)
+            warn_of_near_misses(cls)
             if cls._durable is None and cls.forget_after_s is not None:
                 _log.warning("%s is not durable, so its forget_after_s forgets nothing", cls.__qualname__)
             if cls._durable is not None and (type(count := cls.max_delivery_attempts) is not int or count < 1):
@@ -165,25 +179,30 @@ class GenServer(Starter):
         if arguments or keywords:
             raise TypeError(f"{type(self).__name__} has no init that takes {arguments} {keywords}")
 
+    @callback
     def handle_call(self, request: Any, caller: Call) -> Any:
         """Answer ``request``: return the reply, or a ServerAction."""
         hint = misspelt(self, "handle_call", GenServer)
         raise UsageError(f"{type(self).__name__} has no handle_call, but was called with {request!r}{hint}")
 
+    @callback
     def handle_cast(self, request: Any) -> Any:
         """Handle ``request``, which has no reply."""
         hint = misspelt(self, "handle_cast", GenServer)
         raise UsageError(f"{type(self).__name__} has no handle_cast, but was cast {request!r}{hint}")
 
+    @callback
     def handle_info(self, message: Any) -> Any:
         """Handle any other message: sent with ``send``, Down, TIMEOUT, Exit if trapping. By default: log and drop."""
         hint = misspelt(self, "handle_info", GenServer)
         _log.warning("%s dropped an unexpected message: %r%s", type(self).__name__, message, hint)
 
+    @callback
     def handle_continue(self, value: Any) -> Any:
         """Called after a handler returned ``Continue(value)``, before any message is handled."""
         raise UsageError(f"{type(self).__name__} has no handle_continue, but got Continue with {value!r}")
 
+    @callback
     def handle_undelivered(self, undelivered: Undelivered) -> Any:
         """Take back a message that this worker has sent with ``on_commit``, and that has had no effect.
 
@@ -194,13 +213,14 @@ class GenServer(Starter):
 
     if TYPE_CHECKING:  # a program of 0.2 may have a typed method with this name
 
-        def handle_job_ended(self, job: JobInfo) -> Any:
+        def handle_job_ended(self, job: JobInfo, /) -> Any:
             """Called once for each job of this worker that fails or is cancelled, like the handler of a letter."""
 
     @classmethod
     def _handles_job_ends(cls) -> bool:
         return isinstance(getattr(cls, "handle_job_ended", None), FunctionType)
 
+    @callback
     def terminate(self, reason: Any) -> Any:
         """Called before the server exits: after Stop or a crash, or after its parent's exit if it traps exits."""
 
@@ -208,6 +228,7 @@ class GenServer(Starter):
         """The state for crash reports and ``sys.get_status``; override it to hide secrets or shorten it."""
         return attributes_of(self)
 
+    @callback
     def code_change(self, old_version: Any, extra: Any) -> Any:
         """Adapt the attributes to this class, which has replaced an older one: see ``sys.change_code``."""
 

@@ -40,6 +40,7 @@ from zmqcluster.otp.postponed_events import PostponedEvents
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callbacks import apply_action, end_with_error
 from zmqcluster.otp.server.maybe_await import maybe_await
+from zmqcluster.otp.server.overridable import callback
 from zmqcluster.otp.state_machine_events import (
     Action,
     Answer,
@@ -118,10 +119,12 @@ class StateMachine(GenServer):
         """
         raise NotImplementedError(f"{type(self).__name__} has no initial()")
 
+    @callback
     def handle_event(self, event: Event, state: Any) -> Any:
         """Handle an event in ``state``. By default the method of that name is called."""
         return getattr(self, state)(event)
 
+    @callback
     def code_change(self, old_version: Any, extra: Any) -> Any:
         """Adapt the data to this class, which has replaced an older one; return Next(state) to change the state too."""
 
