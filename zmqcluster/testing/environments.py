@@ -163,10 +163,11 @@ class NodeEnvironment(Environment):
         super().__init__(loop, node, [node])
 
     def close(self) -> None:
-        self.node.scheduler.close()
-        for task in asyncio.all_tasks(self.loop):
-            task.cancel()
-        self.loop.run(self.node.stop())
+        with self.loop.closing_generators():
+            self.node.scheduler.close()
+            for task in asyncio.all_tasks(self.loop):
+                task.cancel()
+            self.loop.run(self.node.stop())
         self.loop.run(self.loop.shutdown_asyncgens())
         self.loop.close()
 

@@ -444,11 +444,12 @@ class Simulation:
         """Close the loop and all coroutines, those of killed nodes too. No node shuts down gracefully."""
         tasks = [] if self.loop.is_closed() else asyncio.all_tasks(self.loop)
         self.loop.close()
-        for node in self._nodes:
-            with contextlib.suppress(UsageError):  # its start failed before it had a scheduler
-                node.scheduler.close()
-        for task in tasks:
-            self.loop.close_task(task)
+        with self.loop.closing_generators():
+            for node in self._nodes:
+                with contextlib.suppress(UsageError):  # its start failed before it had a scheduler
+                    node.scheduler.close()
+            for task in tasks:
+                self.loop.close_task(task)
         self._nodes.clear()
 
     def __enter__(self) -> Simulation:

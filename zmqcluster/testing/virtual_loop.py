@@ -19,8 +19,8 @@ that it runs in: it is blocked meanwhile, and all others run.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, NoReturn, TypeVar, TypeVarTuple
 
@@ -122,6 +122,16 @@ class VirtualLoop(asyncio.BaseEventLoop):
         if (coroutine := task.get_coro()) is not None:
             with suppress(RuntimeError):  # a finally block that awaits
                 getattr(task, TASK_CONTEXT, copy_context()).run(coroutine.close)
+
+    @contextmanager
+    def closing_generators(self) -> Generator[None]:
+        """Surrounds the closing of coroutines, after which Python 3.11 leaves their async generators running."""
+        generators = list(vars(self)["_asyncgens"])
+        yield
+        for generator in generators:
+            if generator.ag_running:
+                with suppress(Exception, GeneratorExit):  # its cleanup needs the task that is gone
+                    generator.asend(None).throw(GeneratorExit())
 
     def close(self) -> None:
         """Close the loop, and drop the callbacks that coroutines schedule while they are garbage-collected."""
