@@ -25,7 +25,7 @@ ROWS = [
     ["wire", "stores"],
     ["runtime"],
     ["otp"],
-    ["cluster", "discovery"],
+    ["cluster", "discovery", "pydantic_ai"],
     ["monitoring", "testing", "web"],
     ["program"],
     ["dashboard"],

@@ -1,0 +1,121 @@
+"""JobDurability: the capability, on Pydantic AI's interface for durable execution engines."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping
+from concurrent.futures import Executor
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any
+
+from pydantic_ai import Agent, AgentRunResult, RunContext, UserError
+from pydantic_ai import durable_exec as durable
+from pydantic_ai.agent import EventStreamHandler
+from pydantic_ai.capabilities import WrapRunHandler
+from pydantic_ai.models import Model
+from pydantic_ai.tools import AgentDepsT
+
+from zmqcluster.core import THREAD_POOL, current_scheduler
+from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.otp.durable.jobs.functions import sleep
+from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
+from zmqcluster.otp.durable.jobs.steps import STEPS
+from zmqcluster.pydantic_ai.backend import StepBackend
+from zmqcluster.pydantic_ai.runs import current_runs, unused_name
+from zmqcluster.pydantic_ai.waiter import SCOPE, SignalWaiter
+from zmqcluster.runtime.process import is_duration
+
+__all__ = ["JobDurability"]
+
+
+class JobDurability(durable.BaseDurabilityCapability[AgentDepsT]):
+    """In a job, makes each model request and tool call of an agent a step. Elsewhere the agent runs as without it.
+
+    Args:
+        limit: of each model request: as for ``zc.step``, or a function of the ``RunContext`` that returns that.
+        retries: of a model request. An error that would recur, such as status 401, is not retried.
+        timeout_s: of each try of a model request.
+        event_stream_handler: gets the model's events as they arrive, and none of a step that has finished.
+        models: further instances that a run may choose by their keys.
+        name: with which the names of the steps begin. The default is that of the agent.
+    """
+
+    engine_spec = durable.DurabilityEngineSpec(
+        engine_name="zmqcluster",
+        durable_unit_noun="step",
+        durable_container_noun="job",
+        codec=durable.JSON_CODEC,
+        serialization_failure=lambda error: UserError(f"the step has run, and its result cannot be stored: {error}"),
+        toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+    )
+
+    def __init__(
+        self,
+        *,
+        limit: HasTerms | Terms | Callable[[RunContext[AgentDepsT]], HasTerms | Terms | None] | None = None,
+        retries: int = 0,
+        timeout_s: float | None = None,
+        event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
+        models: Mapping[str, Model] | None = None,
+        name: str | None = None,
+    ) -> None:
+        super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
+        if type(retries) is not int or retries < 0:
+            raise ConfigError(f"retries= is an int of at least 0, not {retries!r}")
+        if timeout_s is not None and not is_duration(timeout_s):
+            raise ConfigError(f"timeout_s= is None or a number of seconds, not {timeout_s!r}")
+        if limit is not None and not callable(limit):
+            limit = terms_of(limit)
+        self._options = {"limit": limit, "retries": retries, "timeout_s": timeout_s}
+
+    @property
+    def in_durable_context(self) -> bool:
+        return STEPS.get() is not None
+
+    def get_durable_operation_backend(self) -> StepBackend:
+        return StepBackend(self.name, self._options)
+
+    def get_default_run_id(self) -> str | None:
+        return current_runs().new_id() if self.in_durable_context else None
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        return durable.conversation_id_from_run_id(run_id) if self.in_durable_context else None
+
+    def external_event_waiter(self) -> SignalWaiter:
+        return SignalWaiter()
+
+    async def durable_sleep(self, seconds: float) -> None:
+        await sleep(unused_name(f"{SCOPE.get()}: pause"), seconds)
+
+    async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
+        if not self.in_durable_context:
+            return await handler()
+        runs, key = current_runs(), (self.name, ctx.run_id)
+        if key in runs.active:
+            raise UsageError(f"the agent {self.name!r} did not run: another of its runs has the id {ctx.run_id!r}")
+        runs.active.add(key)
+        try:
+            with _scope(await runs.name_of(self.name, ctx)), durable.replay_scope(), _threads_of_node():
+                return await super().wrap_run(ctx, handler=handler)
+        finally:
+            runs.active.remove(key)
+
+    async def wrap_tool_execute(self, ctx: RunContext[AgentDepsT], **keywords: Any) -> Any:
+        with _scope(f"{SCOPE.get('')} {ctx.tool_call_id}"):
+            return await super().wrap_tool_execute(ctx, **keywords)
+
+
+def _threads_of_node() -> AbstractContextManager[None]:
+    """A plain ``def`` runs where that of any step does. A virtual loop ignores the executor, and calls it at once."""
+    scheduler = current_scheduler()
+    pool = Executor() if getattr(scheduler.loop, "is_virtual", False) else scheduler.node_local.get(THREAD_POOL)
+    return nullcontext() if pool is None else Agent.using_thread_executor(pool)
+
+
+@contextmanager
+def _scope(name: str) -> Generator[None]:
+    token = SCOPE.set(name)
+    try:
+        yield
+    finally:
+        SCOPE.reset(token)
