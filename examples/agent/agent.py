@@ -1,30 +1,38 @@
 """A chat agent whose answers survive ``kill -9``: a worker for each conversation, and FastAPI in front."""
 
-import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterable
 from itertools import pairwise
 from pathlib import Path
 from typing import Annotated
 
+import pydantic_ai as ai
 from fastapi import Body, FastAPI, Header, responses
+from scripted import scripted_model
 
 import zmqcluster as zc
+from zmqcluster.pydantic_ai import JobDurability
 
 Event = tuple[str, str]  # a kind and a text
 
 
-async def model(history: list[Event], ticket: str) -> AsyncIterator[str]:  # PUT A REAL MODEL HERE
-    boast = "Kill my node while I am writing, and another node gives you the whole answer, without a second ticket."
-    for word in f"You wrote “{history[-1][1]}”, so I have opened {ticket[:13]}. {boast}".split():
-        await asyncio.sleep(float(os.environ.get("SECONDS_PER_WORD", 0.3)))
-        yield f"{word} "
-
-
-def open_ticket(question: str) -> str:
+def open_ticket(problem: str) -> str:
+    """Open a support ticket for the user's problem, and return its name."""
     ticket = Path(f"ticket-{zc.step_key()}.txt")  # an interrupted step runs again, with the same key
-    ticket.write_text(question, encoding="utf-8")
+    ticket.write_text(problem, encoding="utf-8")
     return ticket.name
+
+
+async def show(context: ai.RunContext["Chat"], events: AsyncIterable[ai.AgentStreamEvent]) -> None:
+    async for event in events:
+        match event:
+            case ai.FunctionToolResultEvent(part=ai.ToolReturnPart(content=str(ticket))):
+                context.deps.write("tool", ticket)
+            case ai.PartStartEvent(part=ai.TextPart(text), origin=origin) if origin:
+                context.deps.write("try", f"{origin.run_step} {origin.execution_attempt}")
+                context.deps.write("token", text)
+            case ai.PartDeltaEvent(delta=ai.TextPartDelta(text)):
+                context.deps.write("token", text)
 
 
 class Chat(zc.GenServer, durable="agent chats"):
@@ -40,18 +48,13 @@ class Chat(zc.GenServer, durable="agent chats"):
 
     @zc.job
     async def answer(chat: "Chat", history: list[Event]) -> None:  # after a kill, another node runs it from here
-        async def reply(ticket: str) -> str:
-            chat.write("tool", ticket)  # the page drops what an earlier attempt has written
-            text = ""
-            async for token in model(history, ticket):
-                chat.write("token", token)
-                text += token
-            return text
-
-        try:
-            ticket = await zc.step("ticket", open_ticket, history[-1][1])  # a finished step returns its saved result
-            text = await zc.step("reply", reply, ticket)
-            await zc.step("save", chat.write, "assistant", text)
+        messages = [
+            ai.ModelRequest.user_text_prompt(text) if kind == "user" else ai.ModelResponse([ai.TextPart(text)])
+            for kind, text in history[:-1]
+        ]
+        try:  # a finished request or tool call returns its saved result
+            result = await agent.run(history[-1][1], message_history=messages, deps=chat)
+            await zc.step("save", chat.write, "assistant", result.output)
         except Exception:
             await zc.step("give up", chat.write, "stopped", "The answer failed.")
             raise
@@ -70,6 +73,14 @@ class Chat(zc.GenServer, durable="agent chats"):
         return {"answering": bool(self.answer.unfinished()), "node": zc.node().name, "pid": os.getpid()}
 
 
+agent = ai.Agent(
+    ai.models.infer_model(os.environ.get("AGENT_MODEL") or scripted_model),
+    name="support",
+    instructions="You are a support agent. Open a ticket for each new problem, and answer briefly in plain text.",
+    deps_type=Chat,
+    tools=[open_ticket],
+    capabilities=[JobDurability(retries=2, event_stream_handler=show)],
+)
 chats = zc.Workers(Chat)
 cluster = zc.client(chats)
 app = FastAPI(lifespan=cluster)

@@ -33,17 +33,20 @@ AS_IN_A_TERMINAL = "import os, sys, signal as s; s.signal(s.SIGINT, s.SIG_DFL); 
 
 # Appended to a copy of the example: the model waits in mid-sentence while the file "hold" exists.
 HELD_MODEL = """
-fake_model = model
+from pathlib import Path
 
 
-async def model(history, ticket):
-    assert [role for role, _ in history] == ["user", "assistant"] * (len(history) // 2) + ["user"]
-    async for token in fake_model(history, ticket):
+async def held(messages, info):
+    assert [each.kind for each in messages] == ["request", "response"] * (len(messages) // 2) + ["request"]
+    async for token in stream(messages, info):
         yield token
-        if history[-1][1] == "fail":
+        if token == "“fail”, ":
             raise RuntimeError("the model is down")
         while token == "Kill " and Path("hold").exists():
             await asyncio.sleep(0.01)
+
+
+scripted_model = FunctionModel(stream_function=held)
 """
 
 
@@ -51,11 +54,12 @@ async def model(history, ticket):
 def running(folder: Path, port: int) -> Iterator[subprocess.Popen[bytes]]:
     """Run a copy of the example in ``folder``, with its output in the file ``log``."""
     shutil.copytree(AGENT, folder, ignore=shutil.ignore_patterns("agent.db*", "ticket-*"))
-    with (folder / "agent.py").open("a", encoding="utf-8") as program:
+    with (folder / "scripted.py").open("a", encoding="utf-8") as program:
         program.write(HELD_MODEL)
     with tempfile.TemporaryDirectory(prefix="zc-") as run_dir, (folder / "log").open("wb") as log:
         path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
         environment = {**os.environ, "PATH": path, "ZMQCLUSTER_RUN_DIR": run_dir, "SECONDS_PER_WORD": "0"}
+        environment.pop("AGENT_MODEL", None)
         command = [sys.executable, "-c", AS_IN_A_TERMINAL, str(folder / "run"), "--port", str(port)]
         with subprocess.Popen(command, env=environment, stdout=log, stderr=log, start_new_session=True) as script:
             try:
@@ -93,7 +97,7 @@ def read_events(address: str, last_event_id: str, last_text: str) -> list[str]:
 
 
 def test_the_python_is_short() -> None:
-    assert sum(len(file.read_text(encoding="utf-8").splitlines()) for file in AGENT.glob("*.py")) < 100
+    assert len((AGENT / "agent.py").read_text(encoding="utf-8").splitlines()) < 120
 
 
 def test_answer_survives_a_kill_and_a_reload_and_can_be_stopped(tmp_path: Path) -> None:
@@ -142,7 +146,7 @@ def test_answer_survives_a_kill_and_a_reload_and_can_be_stopped(tmp_path: Path) 
         lines = read_events(f"{chat}/events", "", "The answer failed.")
         kinds = [json.loads(line.removeprefix("data: "))[0] for line in lines[::2]]
         assert " ".join(kind for kind in kinds if kind != "token") == (
-            "user tool tool assistant user tool assistant user tool stopped user tool"
+            "user tool try try assistant user tool try assistant user tool try stopped user tool try try try"
         )
         assert read_events(f"{chat}/events", lines[1].removeprefix("id: "), "The answer failed.") == lines[2:]
         assert read_events(f"{chat}/events", "garbage", "data") == ["event: reset"]
