@@ -32,6 +32,7 @@ from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord
 from zmqcluster.otp.durable.rows.stored_format import decode_value
+from zmqcluster.stores.backup_rows import Restore
 from zmqcluster.stores.row_store import StoredRow
 from zmqcluster.stores.store import Key, Saved
 from zmqcluster.testing import FaultRun, note
@@ -53,6 +54,13 @@ async def _ignore_alarm(server: LimitServer, message: Any, handle_info: Any = Li
         await handle_info(server, message)
 
 
+def restored_revision(store: Any) -> int:
+    """Return the revision that a restore gives each row, by the virtual clock."""
+    with patch("zmqcluster.stores.backup_rows.now_ms", lambda: int(zc.now().timestamp() * 1000)):
+        revision_max = max(saved.revision for _, saved in store.rows.values())
+        return Restore.after(store, (revision_max, 0), may_replace=True).revision
+
+
 class Limits(Workload):
     children = (steps, tasks, jobs)
 
@@ -64,7 +72,6 @@ class Limits(Workload):
         self._used: set[tuple[str, int]] = set()
         self._windows: defaultdict[str, list[tuple[float, float]]] = defaultdict(list)
         self._forgotten: set[str] = set()
-        self._in_flight: set[str] = set()  # unspent grants from before a restore, which may still arrive
         self._jobs: dict[Key, dict[str, JobRecord]] = {}
         self._backups: list[Any] = []
         self._progress_s = 0.0
@@ -172,12 +179,9 @@ class Limits(Workload):
 
     def _restore(self, rows: dict[Key, tuple[str, Saved]], tables: Any) -> None:
         """As ``restore --replace`` beside running nodes. It also takes back what the rate has counted."""
-        holders = [row for name in SETTINGS for row in self._rows_of(name) if row.collection == "holders"]
-        values = [decode_value(row.value) for row in holders]
-        self._in_flight = {request_of(each[0]).ticket for each in values if each[2] == "unspent"}
         store = self.store
-        for key, (_, saved) in store.rows.items():
-            revision = saved.revision + store.forget_step
+        revision = restored_revision(store)
+        for key in store.rows:
             store.rows[key] = "restore", rows.get(key, NOTHING)[1]._replace(revision=revision)
         store.alarms, store.row_table, store.mail_table, store.entry_table = tables
         self._read_jobs(store.rows)
@@ -205,7 +209,7 @@ class Limits(Workload):
         fullest = max(Counter(each.group for each in holders).values(), default=0)
         if len(holders) > SETTINGS[limit]["running"] or fullest > SETTINGS[limit]["running_per_group"]:
             yield f"too many holders of {limit}: {holders}"
-        for ticket in permits.keys() - {each.ticket for each in holders} - self._in_flight:
+        for ticket in permits.keys() - {each.ticket for each in holders}:
             if permits[ticket].status != "asked":
                 yield f"the limit does not count {permits[ticket]}"
         for permit in permits.values():  # a grant that finds no job returns to the rate

@@ -1,112 +1,139 @@
-"""Delivery of a committed grant to its job, and the check of holders against the store.
+"""Delivery of a committed grant to its job.
 
 A grant is a call, not a letter. A letter would start a forgotten worker again, would wait behind the others in its
 inbox, and has no reply that tells when the try has begun. Only the store can say that a job is gone, because the
 instance that answers may be stale.
+
+A restore takes back the holder, and gives each state a revision above that of the current time (stores/backup_rows.py).
+A worker with such a revision takes the grant only after the store has confirmed this instance of the limit again.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal
 
-from zmqcluster.cluster.limits.deadlocks import is_blocked, warn_of_deadlock
-from zmqcluster.cluster.workers.job_calls import call_job, stored_jobs
-from zmqcluster.core import UndroppableMessage
-from zmqcluster.errors import ClusterError, DecodeError, StartFailed
+from zmqcluster.cluster.workers.job_calls import NotHosted, call_job, stored_jobs
+from zmqcluster.core import UndroppableMessage, current_scheduler
+from zmqcluster.errors import ClusterError, DecodeError, RestartsExceeded, StartFailed
 from zmqcluster.exits import Crashed, TimedOut
-from zmqcluster.ids import Pid
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.jobs.listing import records_in
+from zmqcluster.otp.durable.jobs.permits.limit_use import STALLED_MS
 from zmqcluster.otp.durable.jobs.permits.records import Permit, permit_in
+from zmqcluster.otp.durable.jobs.permits.revocation import revoke_permits
 from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send
-from zmqcluster.stores.store import Key
+from zmqcluster.stores.sql_rows import REVISION_BITS
 
-__all__ = ["Report", "audit", "deliver"]
+__all__ = ["Courier", "Report", "permit_of"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 5.0
 SPENT_CHECK_S = 1.0  # from a delivery to the question whether its try has begun; less for a rate with a short period
 UNDELIVERED = "the job %s of %s %r holds a permit of the limit %r, and cannot be told: %r"
+FAILING: NodeKey[dict[str, float]] = NodeKey("limits.failing")  # by kind: since when no call has found its worker
+
+Finding = Literal["spent", "gone", "unused", "waits", "returned"]
 
 
 @dataclass(frozen=True)
 class Report(UndroppableMessage):
     """To the limit. A holder is "gone", perhaps with its grant "unused"; or it "waits" for a spent grant.
 
-    A grant is "returned" if its worker cannot start, or its job pauses after losses. It takes nothing from the rate,
-    and the audit has it renewed.
+    A grant is "returned" if its job pauses after losses. It takes nothing from the rate, and the audit has it renewed.
     """
 
     request: Request
-    finding: Literal["spent", "gone", "unused", "waits", "returned"]
+    finding: Finding
 
 
-async def deliver(
-    limit: Pid, name: str, request: Request, pace: Pace, is_new: bool, is_unspent: Callable[[Request], bool]
-) -> None:
-    """Repeat the call until the grant is spent. ``is_new`` says that no earlier instance of the limit has sent it."""
-    worker, pause_s = Key(request.kind, request.key), PAUSE_S_MIN
-    while is_unspent(request):
+class Courier:
+    """Make it before the commit of the grant. ``is_new`` says that no earlier instance of the limit has sent that."""
+
+    def __init__(self, limit: SavedState, request: Request, pace: Pace, *, is_new: bool) -> None:
+        self._limit, self._request, self._pace, self._is_new = limit, request, pace, is_new
+        self._revision_max = limit.writer.clock.unix_ms() << REVISION_BITS
+        self._pause_s = PAUSE_S_MIN
+        self._failing = current_scheduler().node_local.setdefault(FAILING, {})
+
+    async def deliver(self, is_unspent: Callable[[Request], bool]) -> None:
+        """Repeat the call until the grant is spent."""
+        while is_unspent(self._request):
+            if finding := await self._try(self._request):
+                send(self._limit.pid, Report(self._request, finding))
+                return
+            await asyncio.sleep(self._pause_s)
+            self._is_new, self._pause_s = False, min(2 * self._pause_s, PAUSE_S_MAX)
+
+    async def probe(self) -> None:
+        """Free the slot of a spent grant if its worker cannot start. No job takes a grant with this number."""
+        if await self._try(self._request._replace(number=-1)) in ("gone", "unused"):
+            send(self._limit.pid, Report(self._request, "gone"))
+
+    async def _try(self, request: Request) -> Finding | None:
+        arguments = tuple(request), tuple(self._pace), self._revision_max
         try:
-            answer = await call_job(worker, request.job_id, GRANT, tuple(request), tuple(pace))
-            if answer in (None, "unknown") and _permit_of(request, await stored_jobs(worker)) is None:
-                return send(limit, Report(request, "unused" if is_new else "gone"))
+            return await self._on_answer(await call_job(request.worker, request.job_id, GRANT, *arguments))
         except (ClusterError, OSError) as error:
-            answer, is_broken = None, isinstance(error, StartFailed) and isinstance(error.reason, Crashed | TimedOut)
-            is_lasting = is_broken or pause_s >= PAUSE_S_MAX
-            if is_lasting and not is_stopping() and current_writer().may_log((name, UNDELIVERED)):
-                log.warning(UNDELIVERED, request.job_id, *worker, name, str(error))
-            if is_broken:
-                return send(limit, Report(request, "returned" if await _is_untaken(request) else "spent"))
-        if answer == "paused" and await _is_untaken(request):
-            return send(limit, Report(request, "returned"))
-        if answer == "spent":
-            return send(limit, Report(request, "spent"))
-        if answer == "taken":
-            pause_s = max(pause_s, min(pace.burst_ms / 4000 or SPENT_CHECK_S, SPENT_CHECK_S))
-        await asyncio.sleep(pause_s)
-        is_new, pause_s = False, min(2 * pause_s, PAUSE_S_MAX)
-    return None
-
-
-async def _is_untaken(request: Request) -> bool:
-    try:
-        permit = _permit_of(request, await stored_jobs(Key(request.kind, request.key)))
-    except (ClusterError, OSError):
-        return False
-    return permit is not None and permit.status == "asked" and permit.number <= request.number
-
-
-async def audit(limit: Pid, requests: Iterable[Request]) -> None:
-    """Report the holders of spent grants whose jobs were changed without a letter, by ``forget`` or an import."""
-    by_worker: dict[Key, list[Request]] = {}
-    blocked: list[Request] = []
-    for request in requests:
-        by_worker.setdefault(Key(request.kind, request.key), []).append(request)
-    for worker, own in by_worker.items():
+            if is_stopping():
+                return None
+            if (is_broken := self._cannot_start(error)) or self._pause_s >= PAUSE_S_MAX:
+                self._warn(error)
         try:
-            jobs = await stored_jobs(worker)
-        except (DecodeError, OSError) as error:
-            log.warning("%s %r holds a permit, and its state cannot be read: %s", *worker, error)
-            continue
-        for request in own:
-            if (permit := _permit_of(request, jobs)) is None:
-                send(limit, Report(request, "gone"))
-            elif permit.status == "asked":
-                send(limit, Report(request, "waits"))
-            elif is_blocked(jobs[request.job_id]):
-                blocked.append(request)
-    if blocked:
-        await warn_of_deadlock(limit, blocked)
+            return await self._revoke() if is_broken else None
+        except (ClusterError, OSError) as error:
+            self._warn(error)
+            return "spent" if isinstance(error, DecodeError) else None
+
+    async def _on_answer(self, answer: str | int | None) -> Finding | None:
+        if answer is not None:
+            self._failing.pop(self._request.kind, None)
+        if answer in (None, "unknown", "paused"):
+            if (permit := permit_of(self._request, await stored_jobs(self._request.worker))) is None:
+                return "unused" if self._is_new else "gone"
+            if answer == "paused" and self._is_untaken(permit):
+                return "returned"
+        elif answer == "taken":
+            self._pause_s = max(self._pause_s, min(self._pace.burst_ms / 4000 or SPENT_CHECK_S, SPENT_CHECK_S))
+        elif isinstance(answer, int) and self._limit.is_awake and await self._limit.is_current():
+            self._revision_max = answer
+        return "spent" if answer == "spent" else None
+
+    def _cannot_start(self, error: Exception) -> bool:
+        """The only host of a kind may be restarting. All its jobs share one grace period."""
+        if isinstance(error, StartFailed) and isinstance(error.reason, Crashed | TimedOut):
+            return True
+        if not isinstance(error, NotHosted | StartFailed):
+            return isinstance(error, RestartsExceeded)
+        now_s = self._limit.writer.now_s()
+        return now_s - self._failing.setdefault(self._request.kind, now_s) >= STALLED_MS / 1000
+
+    async def _revoke(self) -> Finding | None:
+        worker = self._request.worker
+        for _ in range(2):  # the courier of another permit of this worker may come first
+            saved = await self._limit.writer.read(worker)
+            if (permit := permit_of(self._request, records_in(saved.state))) is None:
+                return "unused" if self._is_new else "gone"
+            if await revoke_permits(worker, saved):
+                return "unused" if self._is_untaken(permit) else "gone"
+        return None
+
+    def _is_untaken(self, permit: Permit) -> bool:
+        return permit.status == "asked" and permit.number <= self._request.number
+
+    def _warn(self, error: Exception) -> None:
+        if self._limit.writer.may_log((self._limit.key, UNDELIVERED)):
+            log.warning(UNDELIVERED, self._request.job_id, *self._request.worker, self._limit.key, str(error))
 
 
-def _permit_of(request: Request, jobs: dict[str, JobRecord]) -> Permit | None:
+def permit_of(request: Request, jobs: dict[str, JobRecord]) -> Permit | None:
     permit = permit_in(jobs[request.job_id].details, request.step) if request.job_id in jobs else None
     return permit if permit is not None and permit.ticket == request.ticket else None

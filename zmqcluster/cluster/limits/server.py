@@ -6,12 +6,12 @@ A grant leaves only after its holder is committed, so a stale instance grants no
 from __future__ import annotations
 
 from dataclasses import field
-from functools import partial
 from itertools import islice
 from typing import Any
 
+from zmqcluster.cluster.limits.audit import audit
 from zmqcluster.cluster.limits.backlog import Backlog, request_of
-from zmqcluster.cluster.limits.courier import Report, audit, deliver
+from zmqcluster.cluster.limits.courier import Courier, Report
 from zmqcluster.cluster.limits.holders import Holder, Holders
 from zmqcluster.cluster.limits.protocol.rate_window import RateWindow
 from zmqcluster.cluster.limits.settings import HOLDERS_MAX, checked_settings
@@ -33,7 +33,6 @@ __all__ = ["DECLARED", "LimitServer"]
 DECLARED: NodeKey[dict[str, dict[str, Any]]] = NodeKey("limits.declared")  # the settings in this node's code, by name
 AUDIT, AUDIT_S = "zc.audit", 10.0  # the alarm also starts a limit that has work
 GRANTS_AT_ONCE = 256
-REFUNDED_HOLDERS_MAX = 1_000  # with more, returned grants count: the rate then bounds the starts of broken workers
 PAGE_S = 0.05  # grants wait this long for the last letter of a page, which may be skipped
 
 
@@ -194,8 +193,8 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
     def _deliver_after_commit(self, request: Request, *, is_new: bool) -> None:
         window, state = self._window, self._state
         pace = Pace() if window is None else Pace(window.interval_ms(request.cost), window.burst_ms)
-        courier = partial(deliver, state.pid, self._name, request, pace, is_new, self._is_unspent)
-        state.pending_rows().writes().callbacks.append(lambda: spawn(courier))
+        courier = Courier(state, request, pace, is_new=is_new)
+        state.pending_rows().writes().callbacks.append(lambda: spawn(courier.deliver, self._is_unspent))
 
     def _is_unspent(self, request: Request) -> bool:
         holder = self._holders.by_ticket.get(request.ticket)
@@ -210,8 +209,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         if report.finding == "waits":
             self._renew(holder, holder.request._replace(number=holder.request.number + 1))
             return
-        is_refunded = report.finding == "returned" and len(self._holders.by_ticket) <= REFUNDED_HOLDERS_MAX
-        if report.finding != "unused" and not is_refunded:
+        if report.finding not in ("unused", "returned"):
             self._spend(holder)
         elif self._window is not None:
             self._window.on_unused(holder.request.cost)
@@ -241,7 +239,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
     def _audit(self) -> None:
         if self._auditor is None or not current_scheduler().is_alive(self._auditor):
             spent = [each.request for each in self._holders.by_ticket.values() if each.status == "spent"]
-            self._auditor = spawn_link(audit, self._state.pid, spent)
+            self._auditor = spawn_link(audit, self._state, spent)
 
     # --- settings
 

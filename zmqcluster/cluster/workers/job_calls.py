@@ -27,13 +27,17 @@ from zmqcluster.runtime.process import spawn
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.store import Key
 
-__all__ = ["call_job", "stored_jobs", "wake_job", "wakeups_in_flight"]
+__all__ = ["NotHosted", "call_job", "stored_jobs", "wake_job", "wakeups_in_flight"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
 TIMEOUT_S = 30.0  # outlasts a failover
 IN_FLIGHT_MAX = 100_000  # further ones are dropped
 IN_FLIGHT: NodeKey[set[Pid]] = NodeKey("workers.job_wakeups")
+
+
+class NotHosted(UsageError):
+    """No member runs the ``Workers``."""
 
 
 def wakeups_in_flight() -> set[Pid]:
@@ -67,7 +71,7 @@ async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> An
         return replies[0]
     if job_id not in await stored_jobs(worker):
         return None
-    problem: ClusterError = UsageError(f"no node runs the Workers of {worker.kind!r}")
+    problem: ClusterError = NotHosted(f"no node runs the Workers of {worker.kind!r}")
     for peer in node().nodes_without_clients():
         try:
             replies = await erpc.call(peer, call_if_hosted, *worker, job_id, method, arguments, timeout_s=TIMEOUT_S)

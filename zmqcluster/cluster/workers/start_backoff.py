@@ -12,7 +12,7 @@ from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms
 
 __all__ = ["StartBackoff"]
 
-FAILING_MAX = 10_000  # further workers are tried at each scan
+FAILING_MAX = 100_000  # further workers are tried at each scan
 
 
 class StartBackoff:

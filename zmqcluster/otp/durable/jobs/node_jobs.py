@@ -13,6 +13,7 @@ from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.drain import Drain
 from zmqcluster.otp.durable.orphans import Orphans
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN
+from zmqcluster.stores.store import Key
 
 __all__ = ["NODE_JOBS", "NodeJobs", "node_jobs"]
 
@@ -50,6 +51,10 @@ class NodeJobs:
     @property
     def is_full(self) -> bool:
         return len(self.queued) >= QUEUED_MAX
+
+    def servers(self) -> set[Key]:
+        """Return those that have an attempt here."""
+        return {each.key for each in self._attempts}
 
     def on_committed(self, attempt: Attempt) -> None:
         """Its number is saved, so it may begin."""

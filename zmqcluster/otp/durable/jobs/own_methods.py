@@ -78,8 +78,8 @@ def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
     jobs.on_change()
 
 
-def _grant(server: Any, request: tuple[Any, ...], pace: tuple[float, float]) -> str:
-    return take_grant(server._saved, Request(*request), Pace(*pace))
+def _grant(server: Any, request: tuple[Any, ...], pace: tuple[float, float], revision_max: int) -> str | int:
+    return take_grant(server._saved, Request(*request), Pace(*pace), revision_max)
 
 
 def _ended(server: Any, job: JobInfo) -> Any:

@@ -6,7 +6,6 @@ from contextlib import suppress
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.cluster.limits import server
 from zmqcluster.otp.durable.jobs.permits import attempt_permits
 from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
 from zmqcluster.otp.durable.jobs.steps import STEPS
@@ -184,19 +183,8 @@ async def test_a_worker_that_cannot_start_leaves_the_rate_to_others(monkeypatch,
         await start("b", lambda: asyncio.gather(*map(limited, range(30))))
         await asyncio.sleep(35)
         assert not await runners["b"].plain.list() and "cannot be told" in caplog.text
-    await asyncio.sleep(30)
+    await asyncio.sleep(60)
     assert not await runners["a"].plain.list()
-
-
-async def test_many_workers_that_cannot_start_are_tried_at_the_rate(monkeypatch):
-    monkeypatch.setattr(server, "REFUNDED_HOLDERS_MAX", 2)
-    await inner.set(running=0, rate=(1, 5))
-    await start("a", lambda: asyncio.gather(*map(limited, range(16))))
-    await asyncio.sleep(30)
-    monkeypatch.setattr(Runner, "init", lambda _: 1 / 0)
-    await inner.set(running=None)
-    await asyncio.sleep(4)
-    assert (await inner.status()).holders == 3
 
 
 async def test_a_job_that_is_lost_repeatedly_leaves_the_rate_to_others():

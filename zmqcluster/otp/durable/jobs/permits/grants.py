@@ -23,7 +23,8 @@ Answer = Literal["unknown", "later", "paused", "taken", "spent"]
 PAUSED_MS = 10_000
 
 
-def take_grant(state: SavedState, request: Request, pace: Pace) -> Answer:
+def take_grant(state: SavedState, request: Request, pace: Pace, revision_max: int) -> Answer | int:
+    """A state above ``revision_max`` may have been restored since the grant, and answers with its revision."""
     job_id, step = request.job_id, request.step
     entry = state.extra_fields.get(JOBS, {}).get(job_id)
     permit = permit_in(entry[DETAILS], step) if entry is not None and has_permits(entry) else None
@@ -37,6 +38,8 @@ def take_grant(state: SavedState, request: Request, pace: Pace) -> Answer:
         return "taken" if attempt is not None and step in attempt.grants else "spent"
     if entry[STATUS] == "interrupted" and entry[WAKE_MS] >= state.writer.clock.unix_ms() + PAUSED_MS:
         return "paused"
+    if state.loaded_revision > revision_max:
+        return state.loaded_revision
     if entry[STATUS] == "suspended":
         jobs.resume_soon(job_id, entry)
         attempt = jobs.attempts.get(job_id)

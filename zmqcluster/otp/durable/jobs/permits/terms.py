@@ -46,6 +46,10 @@ class Request(NamedTuple):
     priority: int
     cost: float
 
+    @property
+    def worker(self) -> Key:
+        return Key(self.kind, self.key)
+
 
 class Pace(NamedTuple):
     """The share of a rate's period that a grant takes, and how far grants may be ahead of an even pace."""

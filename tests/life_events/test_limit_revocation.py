@@ -1,0 +1,205 @@
+"""A kind whose workers cannot start shares a limit with a healthy one; and grants that arrive too late."""
+
+import asyncio
+import copy
+from collections import Counter
+
+import pytest
+
+import zmqcluster as zc
+from tests.life_events.life import HOSTS, TIMING
+from tests.simulation.limit_faults import restored_revision
+from zmqcluster.cluster.limits import courier
+from zmqcluster.otp.durable.jobs.permits.revocation import revoke_permits
+from zmqcluster.stores.store import Key
+from zmqcluster.testing import SimulatedStore, Simulation
+
+FRAGILE = "fragile limited tasks"
+
+
+class Shared:
+    """One slot. ``peak`` is the most steps that have run at once."""
+
+    def __init__(self, cluster, is_whole, shards):
+        self.cluster, self.limit = cluster, zc.Limit("shared", running=1, rate=(5, 1))
+        self.done, self.running, self.peak, self.fault, self.failed_starts = [], 0, 0, "", Counter()
+        job_limit, step_limit = (self.limit, None) if is_whole else (None, self.limit)
+        shared = self
+
+        class Healthy(zc.GenServer, durable="healthy limited tasks"):
+            sleep_after_s = 1
+
+            @zc.job(limit=job_limit)
+            async def run(task, duration_s=0.1):
+                await zc.step("work", shared.work, duration_s, limit=step_limit)
+
+        class Fragile(Healthy, durable=FRAGILE):
+            async def init(self):
+                if shared.fault:
+                    shared.failed_starts[zc.own_key()] += 1
+                    raise ValueError
+
+            @zc.cast
+            def crash(self):
+                raise ValueError
+
+            @zc.job(limit=shared.limit)
+            async def approve(task):
+                await zc.step("work", shared.work, await zc.wait("go"))
+
+        self.healthy, self.fragile = zc.Workers(Healthy, shards=shards), zc.Workers(Fragile, shards=shards)
+        self.deploy()
+
+    async def work(self, duration_s):
+        self.running += 1
+        self.peak = max(self.peak, self.running)
+        try:
+            await asyncio.sleep(duration_s)
+        finally:
+            self.running -= 1
+        self.done.append(zc.own_key())
+
+    def deploy(self, fault=""):
+        self.fault, children = fault, [self.limit, self.healthy, *[self.fragile] * (fault != "removed")]
+        for host in HOSTS:
+            if host in self.cluster.running:
+                self.cluster.stop(host)
+            self.cluster.start(host, type("Program", (zc.Supervisor,), {"children": children}))
+            self.run(1)
+
+    def run(self, seconds):
+        self.cluster.run_ms(seconds * 1000)
+
+    def ask(self, function, *arguments, **keywords):
+        return self.cluster.run_on("a", lambda: function(*arguments, **keywords))
+
+    def queue(self, *keys, duration_s=0.1):
+        self.ask(self.limit.set, running=0)
+        for key in keys:
+            self.ask(self.fragile[key].run.start, duration_s)
+        self.run(8)
+
+    def expect(self, keys, within_s):
+        self.cluster.eventually(lambda: sorted(self.done) == sorted(keys), within_s * 1000, step_ms=500)
+        self.run(1)
+        status = self.ask(self.limit.status)
+        assert (self.peak, status.holders, status.backlog) == (1, 0, 0)
+
+    async def listed(self, status):
+        return sorted([key async for key, _ in self.fragile.jobs(status=status)])
+
+
+@pytest.fixture(params=[(False, None), (True, 4)], ids=["step", "sharded job"])
+def shared(request):
+    with Simulation(nodes=HOSTS, timing=TIMING, store=SimulatedStore(latency_s=0.005)) as cluster:
+        yield Shared(cluster, *request.param)
+
+
+@pytest.mark.parametrize(("fault", "within_s"), [("raises", 5), ("removed", 40)])
+def test_broken_backlog_lets_others_pass_and_runs_after_the_fix(shared, fault, within_s):
+    keys = [f"k{number:02}" for number in range(10)]
+    shared.queue(*keys, keys[0])
+    shared.deploy(fault)
+    shared.ask(shared.healthy["good"].run.start)
+    shared.ask(shared.limit.reset)
+    shared.expect(["good"], within_s)
+    if fault == "raises":
+        assert shared.ask(shared.listed, "interrupted") == [keys[0], *keys]
+        shared.run(100)
+        shared.failed_starts.clear()
+        shared.run(50)
+        assert shared.failed_starts.total() <= len(HOSTS) * len(keys)
+    shared.deploy()
+    shared.expect(["good", *keys, keys[0]], 25)
+
+
+@pytest.mark.parametrize("fault", ["raises", "removed"])
+def test_job_that_was_running_gives_its_slot_back(shared, fault):
+    shared.ask(shared.fragile["long"].run.start, 60)
+    shared.run(3)
+    shared.deploy(fault)
+    shared.ask(shared.healthy["good"].run.start)
+    shared.expect(["good"], 55)
+    shared.deploy()
+    shared.expect(["good", "long"], 80)
+
+
+@pytest.mark.parametrize("fault", ["raises", "removed"])
+def test_job_that_cannot_get_its_signal_asks_for_its_slot_again(shared, fault):
+    shared.ask(shared.fragile["waits"].approve.start)
+    shared.run(70)
+    shared.deploy(fault)
+    shared.ask(shared.fragile["waits"].approve.signal.enqueue, "go", 1)
+    shared.ask(shared.healthy["good"].run.start)
+    shared.expect(["good"], 55)
+    shared.ask(shared.limit.set, running=0)
+    shared.deploy()
+    shared.run(15)
+    assert shared.done == ["good"]
+    shared.ask(shared.limit.reset)
+    shared.expect(["good", "waits"], 5)
+
+
+def test_step_that_outlives_its_worker_keeps_the_slot(shared):
+    shared.ask(shared.fragile["long"].run.start, 60)
+    shared.cluster.eventually(lambda: shared.running, 5000, step_ms=10)
+    shared.fault = "raises"
+    shared.cluster.at("a", shared.fragile["long"].crash)
+    shared.ask(shared.healthy["good"].run.start)
+    shared.expect(["good"], 45)
+
+
+def test_workers_whose_restarts_have_long_failed_are_passed_quickly(shared):
+    shared.queue(*"xyz")
+    for key in "xyz":
+        shared.ask(shared.fragile[key].run.list)
+    shared.fault = "raises"
+    for key in "xyz":
+        shared.cluster.at("a", shared.fragile[key].crash)
+    shared.run(150)
+    shared.ask(shared.healthy["good"].run.start)
+    shared.ask(shared.limit.reset)
+    shared.expect(["good"], 5)
+
+
+def test_short_absence_of_a_kind_keeps_its_order(shared):
+    shared.queue("z", "y", "x")
+    shared.deploy("removed")
+    shared.ask(shared.limit.reset)
+    shared.run(15)
+    assert shared.ask(shared.limit.status).backlog == 2
+    shared.deploy()
+    shared.expect("xyz", 20)
+    assert shared.done == list("zyx")
+
+
+@pytest.mark.parametrize("delay_ms", range(0, 64, 16))
+def test_grant_in_flight_and_revocation_do_not_both_succeed(shared, delay_ms):
+    async def revoke():
+        key = Key(FRAGILE, "first")
+        await revoke_permits(key, *await shared.cluster.store.load([key]))
+
+    shared.queue("first", "second", duration_s=3)
+    shared.cluster.spawn("a", shared.limit.reset)
+    shared.cluster.run_ms(delay_ms)
+    shared.ask(revoke)
+    shared.expect(["first", "second"], 25)
+
+
+def test_grant_from_before_a_restore_begins_nothing(shared, monkeypatch):
+    async def restore_and_call(*arguments):
+        monkeypatch.undo()
+        revision = restored_revision(store)
+        store.rows.update({key: ("restore", saved._replace(revision=revision)) for key, (_, saved) in rows.items()})
+        store.alarms, store.row_table, store.mail_table, store.entry_table = tables
+        return await courier.call_job(*arguments)
+
+    shared.queue("late")
+    store = shared.cluster.store
+    rows, tables = dict(store.rows), copy.deepcopy((store.alarms, store.row_table, store.mail_table, store.entry_table))
+    monkeypatch.setattr(courier, "call_job", restore_and_call)
+    shared.ask(shared.limit.reset)
+    shared.run(1)
+    assert not shared.peak  # the restored limit is paused
+    shared.ask(shared.limit.reset)
+    shared.expect(["late"], 2)

@@ -1,0 +1,83 @@
+"""Revocation of the permits of a worker that cannot start, and so cannot release them.
+
+The limit rewrites the worker's stored state with a compare-and-swap. An instance that has loaded it before is stale,
+and a later one has no such tickets, so a grant that is still in flight begins nothing. The jobs that were waiting
+become due, and ask again when the scan for due workers succeeds in starting theirs.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from uuid import uuid4
+
+from zmqcluster.core import current_scheduler
+from zmqcluster.otp import erpc
+from zmqcluster.otp.durable.awake_servers import AWAKE
+from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS, next_wake_ms
+from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
+from zmqcluster.otp.durable.jobs.entry import DETAILS, STATUS, WAKE_MS
+from zmqcluster.otp.durable.jobs.listing import records_in
+from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
+from zmqcluster.otp.durable.jobs.permits.limit_use import ANSWER_S, peers_with_limits
+from zmqcluster.otp.durable.jobs.permits.records import awaited_limits
+from zmqcluster.otp.durable.jobs.permits.server_permits import has_permits
+from zmqcluster.otp.durable.jobs.stored_format import JOBS, PERMITS
+from zmqcluster.otp.durable.state_entries import entry_of, with_entries
+from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.stores.row_store import IndexedChange
+from zmqcluster.stores.store import Key, Saved
+
+__all__ = ["Presence", "presence_of", "revoke_permits"]
+
+
+class Presence(IntEnum):
+    """An ACTIVE worker has an instance, or an attempt that has outlived one."""
+
+    NOT_HOSTED, ASLEEP, ACTIVE = range(3)
+
+
+async def revoke_permits(worker: Key, saved: Saved) -> bool:
+    """Return False if a try may still run, or if the state has changed since ``saved``. Raises ClusterError."""
+    assert saved.state is not None
+    may_run = any(each.status == "running" for each in records_in(saved.state).values())
+    if may_run and await presence_of([worker]) == [Presence.ACTIVE]:
+        return False
+    writer = current_writer()
+    state, wake_ms = _without_permits(saved.state, writer.clock.unix_ms())
+    change = IndexedChange(worker, f"revoke {uuid4()}", saved.revision, saved.version, state, wake_ms)
+    change.entries = {} if writer.indexes.store is None else {JOBS: job_entries_in(state)}
+    return await writer.submit(change)
+
+
+def _without_permits(state: bytes, now_ms: int) -> tuple[bytes, int | None]:
+    """Return the new state, and when it is due."""
+    entries = {name: value for name in (JOBS, ALARMS, TIMEOUTS, DEADLINE) if (value := entry_of(state, name))}
+    for job in filter(has_permits, entries[JOBS].values()):
+        if job[STATUS] in ("sleeping", "suspended") and awaited_limits(job[DETAILS]):
+            job[STATUS], job[WAKE_MS] = "interrupted", now_ms
+            entries.setdefault(TIMEOUTS, {})[JOBS] = now_ms, None
+        del job[DETAILS][PERMITS]
+    changed = {name: entries[name] for name in (JOBS, TIMEOUTS) if name in entries}
+    return with_entries(state, changed), next_wake_ms(entries)
+
+
+async def presence_of(workers: list[Key]) -> list[Presence]:
+    """Ask all members. Raises ClusterError if one does not answer."""
+    keys = [(each.kind, each.name) for each in workers]
+    answers = [await erpc.call(peer, local_presence, keys, timeout_s=ANSWER_S) for peer in peers_with_limits()]
+    return [Presence(max(each)) for each in zip(local_presence(keys), *answers, strict=True)]
+
+
+@remote(name="zmqcluster.workers:presence")
+def local_presence(keys: list[tuple[str, str]]) -> list[int]:
+    node_local = current_scheduler().node_local
+    attempted = set() if (jobs := node_local.get(NODE_JOBS)) is None else jobs.servers()
+
+    def presence(key: Key) -> Presence:
+        servers = node_local.get(AWAKE, {}).get(key.kind)
+        if key in attempted or (servers is not None and servers.find(key.name) is not None):
+            return Presence.ACTIVE
+        return Presence.ASLEEP if servers is not None and servers.has_workers else Presence.NOT_HOSTED
+
+    return [int(presence(Key(*each))) for each in keys]
