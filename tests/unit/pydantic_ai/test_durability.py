@@ -333,6 +333,16 @@ async def test_concurrent_chains_of_runs_survive_repeated_deploys(job):
     assert (await job.result(), len(CALLS)) == (["QUICKA", "QUICKB", "QUICKC", "QUICKD"], 16)
 
 
+async def test_the_pause_between_polls_of_a_model_is_saved(job):
+    async def pause(context: ai.RunContext):
+        await JobDurability.from_run_context(context).durable_sleep(100)
+        return "over"
+
+    await job.start(lambda: output(agent_with(ai.Tool(pause, durable=False)), "/pause"), 90)
+    await job.deploy()
+    assert await job.result() == "OVER"
+
+
 async def test_a_cancelled_job_stops_its_tools_and_frees_its_runs(job):
     await job.start(lambda: output(agent_with(slow), "/slow /slow"), 3)
     await job.work.cancel()
