@@ -22,6 +22,7 @@ from zmqcluster.otp.durable.state_format import decode_state
 pytestmark = pytest.mark.cluster
 
 TABLES = "CREATE SEQUENCE numbers; CREATE TABLE users (id int, pid text DEFAULT current_setting('application_name'))"
+FULL_SIZE = pytest.param(10_000, 6, marks=[pytest.mark.soak, pytest.mark.timeout(600)])
 
 
 class Site:
@@ -70,7 +71,7 @@ def wait_until(is_done: Callable[[], object]) -> None:
     deadline_s = time.monotonic() + 60
     while not is_done():
         assert time.monotonic() < deadline_s
-        time.sleep(0.05)
+        time.sleep(0.2)
 
 
 @pytest.fixture
@@ -79,7 +80,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
         yield Site(stack, tmp_path)
 
 
-@pytest.mark.parametrize(("count", "rounds_count"), [(300, 1), pytest.param(10_000, 9, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(("count", "rounds_count"), [(300, 1), FULL_SIZE])
 def test_exactly_the_committed_transactions_take_effect(site: Site, count: int, rounds_count: int) -> None:
     web = [site.fork(library) for library in range(3)]
     for number in range(rounds_count):

@@ -74,7 +74,8 @@ class Outbox:
         if self._finding is None or self._finding.done():
             self._finding = self._scheduler.loop.create_future()
             self._scheduler.spawn(self._look_up(self._find, self._finding))
-        if isinstance(found := await asyncio.shield(self._finding), Exception):
+        found = await asyncio.shield(self._finding)
+        if isinstance(found, Exception):
             raise found
         return found
 
