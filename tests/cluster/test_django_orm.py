@@ -53,6 +53,10 @@ def test_node_in_a_web_process_leaves_the_request_alone() -> None:
     check({}, "background", "iterator_keeps_its_connection", "atomic_block_spans_calls")
 
 
+def test_orm_works_in_virtual_time() -> None:
+    check({}, "simulation", "virtual_time_allows_queries")
+
+
 def test_node_without_django_imports_nothing_of_it() -> None:
     program = "import asyncio, sys, zmqcluster as zc\nasync def main(): await asyncio.to_thread(int)\nzc.run(main)\n"
     ran = run_python("-c", program + "print([name for name in sys.modules if 'django' in name or 'asgiref' in name])")

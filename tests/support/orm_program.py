@@ -21,6 +21,7 @@ from django.conf import settings
 from django.db import connection, models, transaction
 
 import zmqcluster as zc
+from zmqcluster.testing import Simulation
 
 URL, SETTINGS, HOST, *CASES = sys.argv[1:]
 PARTS = psycopg.conninfo.conninfo_to_dict(URL)
@@ -223,6 +224,10 @@ async def plain_handler_is_told_the_fix() -> None:
     assert "Make it an async def" in str(error), error
 
 
+async def virtual_time_allows_queries() -> None:
+    assert await in_handler(Item.objects.acount) == await in_step(Item.objects.count) == 10
+
+
 async def run_cases() -> None:
     for case in CASES:
         await globals()[case]()
@@ -246,6 +251,11 @@ with admin:
         zc.run(main, **options)
     elif HOST == "running":
         asyncio.run(in_own_loop())
+    elif HOST == "simulation":
+        with Simulation(seed=1, nodes=1) as simulation:
+            simulation.start("a", main)
+            simulation.run_ms(30_000)
+        connection.close()
     else:
         with transaction.atomic(), zc.Background(Tree, **options) as node:  # as a view with ATOMIC_REQUESTS
             node.run(run_cases)

@@ -19,6 +19,7 @@ that it runs in: it is blocked meanwhile, and all others run.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
@@ -233,10 +234,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def run_in_executor(self, executor: object, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         """Call ``func`` at once, because a thread would change the order of events in each run."""
         future: asyncio.Future[T] = self.create_future()
+        running, django = asyncio._get_running_loop(), sys.modules.get("django.apps")
+        if django is not None and django.apps.ready:  # it refuses queries in a thread that has a loop
+            asyncio._set_running_loop(None)
         try:
             future.set_result(func(*args))
         except Exception as error:
             future.set_exception(error)
+        finally:
+            asyncio._set_running_loop(running)
         return future
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
