@@ -13,10 +13,11 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
 BLOCK = re.compile(r"^```python ?(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-FILE_NAME = re.compile(r"# ([\w/]+)\.py\b")
+FILE_NAME = re.compile(r"[` ]([\w/]+)\.py(?:`:)?$", re.MULTILINE)  # ends the text before a block, or its first line
 NOT_STRICT = (  # mypy's defaults, but it also reads the bodies of functions without annotations
     "# mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped-calls, allow-untyped-decorators\n"
-    "# mypy: allow-any-generics, no-warn-return-any, implicit-reexport, no-strict-equality\n"
+    "# mypy: allow-any-generics, no-warn-return-any, implicit-reexport, no-strict-equality, allow-subclassing-any\n"
+    '# mypy: disable-error-code="import-untyped,import-not-found"\n'  # only `make lint` has the stubs of Django
 )
 
 
@@ -38,7 +39,8 @@ def modules(prefix: str, text: str, checked_elsewhere: str) -> Iterator[tuple[st
     files: dict[str, str] = {}  # the module for each name such as "# finance.py"
     for block in BLOCK.finditer(text):
         line, code = text.count("\n", 0, block.start(2)), block[2]
-        if code in checked_elsewhere:  # an excerpt
+        named = FILE_NAME.search("\n".join(text.splitlines()[line - 3 : line + 1]))
+        if code in checked_elsewhere or (named and named[1].endswith("/settings")):  # a part of a file
             continue
         module = f"{prefix}_{line}"
         for file, home in files.items():
@@ -48,7 +50,7 @@ def modules(prefix: str, text: str, checked_elsewhere: str) -> Iterator[tuple[st
         imports = "; ".join(f"from .{home} import {name}" for name, home in homes.items() if name in used)
         yield module, imports + "\n" * line + code
         homes |= dict.fromkeys(own, module)
-        if named := FILE_NAME.match(code):
+        if named:
             files[named[1].replace("/", ".")] = module
 
 

@@ -116,7 +116,10 @@ class GenServer(Starter):
             def version(self) -> int: ...
             @untyped
             def sleep_after_s(self) -> float | None: ...
+            @untyped
+            def once_window_s(self) -> float: ...
         else:
+            once_window_s = untyped(86_400.0)  # how long a durable server keeps its replies to ``once``
             sleep_after_s = untyped(None)  # idle time after which a durable worker stops until it is needed
             version = untyped(1)  # of a durable state; ``code_change`` converts an older one
 

@@ -27,6 +27,7 @@ SETTINGS: dict[str, tuple[type, ...]] = {  # with the types that somebody would 
 DURABLE_SETTINGS: dict[str, tuple[type, ...]] = {
     "version": (int,),
     "sleep_after_s": DURATION,
+    "once_window_s": DURATION,
     "forget_after_s": DURATION,
     "keep_failed_jobs_s": (*DURATION, type(None)),
     "max_delivery_attempts": (int,),
