@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 from uuid import uuid4
 
 from django.conf import settings
@@ -37,6 +37,9 @@ from zmqcluster.errors import ConfigError, UsageError
 
 __all__ = ["TaskBackend", "the_backend"]
 
+P = ParamSpec("P")
+R = TypeVar("R")
+
 ID = re.compile("[0-9a-f]{32}")
 BLOCKS = "{0}() would block the event loop of this node: await a{0}() instead"
 
@@ -59,7 +62,7 @@ class TaskBackend(BaseTaskBackend):
             _options.setdefault(self.alias, Options(self.alias, self.queues, self.options))
         return _options[self.alias]
 
-    def enqueue(self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[..., Any]:
+    def enqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[P, R]:
         """Return when the task is stored; in a transaction or a worker's handler, it is stored with their commit.
 
         Raises:
@@ -76,9 +79,7 @@ class TaskBackend(BaseTaskBackend):
             submission.send_from_thread()
         return submission.result
 
-    async def aenqueue(
-        self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> TaskResult[..., Any]:
+    async def aenqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[P, R]:
         if is_in_durable():
             return self.enqueue(task, args, kwargs)
         if _is_testing() or not is_on_node():
@@ -122,7 +123,7 @@ class TaskBackend(BaseTaskBackend):
             raise TaskResultDoesNotExist(result_id)
         return result_of(self.alias, result_id, *found)
 
-    def _run_in_test(self, submission: Submission) -> TaskResult[..., Any]:
+    def _run_in_test(self, submission: Submission) -> TaskResult[Any, Any]:
         result_id, request = submission.result.id, submission.request
         _, progress = _tasks_of_tests.setdefault(result_id, (request, {}))
         signals.task_enqueued.send_robust(type(self), task_result=submission.result)

@@ -1,5 +1,6 @@
 """Django's tasks framework: ``django.tasks``, or its backport ``django_tasks`` before Django 6."""
 
+# pyright: reportMissingModuleSource=false
 from typing import TYPE_CHECKING
 
 import django

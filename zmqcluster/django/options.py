@@ -11,7 +11,7 @@ from zmqcluster.cluster.limits.handle import Limit
 from zmqcluster.django.worker import limit_name, task_workers
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.background import Background
-from zmqcluster.program.client import Client
+from zmqcluster.program.client import Client, Part
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import BACKGROUNDS, current_test
 from zmqcluster.runtime.node_options import NodeOptions
@@ -44,7 +44,7 @@ class Options:
         if unknown := [name for name in options if name not in NAMES]:
             raise ConfigError(f"there is no option {unknown[0]!r}: the options are {', '.join(NAMES)}")
         self.workers = task_workers(alias, _checked_period(options.get("KEEP_RESULTS_S", KEEP_RESULTS_S)))
-        self.children = (*_limits(queues, options.get("LIMITS", {})), self.workers)
+        self.children: list[Part] = [*_limits(queues, options.get("LIMITS", {})), self.workers]
         if "CLIENT" in options:
             self.client = _project_client(options)
         else:

@@ -31,7 +31,7 @@ WEAKER = (
 class Submission:
     options: Options
     request: Record
-    result: TaskResult[..., Any]
+    result: TaskResult[Any, Any]
 
     def send_from_handler(self) -> None:
         self.options.workers[self.result.id].accept.on_commit.after(self._delay_s())(self.request)
