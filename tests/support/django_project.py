@@ -103,6 +103,6 @@ def tutorial_project(folder: Path) -> Iterator[Project]:
     with closing(Project(folder)) as project:
         project.run("-m", "django", "startproject", "shop", ".")
         (folder / "shop/urls.py").unlink()
-        for name, code in re.findall(r"`shop/(\w+\.py)`:\n\n```python program\n(.*?)^```", page, re.S | re.M):
+        for name, code in re.findall(r"`shop/(\w+\.py)`:\n\n```[\w ]+\n(.*?)^```", page, re.S | re.M):
             project.append(name, code.replace("django.tasks", FRAMEWORK).replace("time.sleep(5)", GATE))
         yield project
