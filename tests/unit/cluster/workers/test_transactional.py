@@ -12,7 +12,7 @@ import pytest
 from psycopg.rows import dict_row
 from sqlalchemy import NullPool, create_engine, exc, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 import zmqcluster as zc
 from tests.support.loops import eventually
@@ -27,6 +27,15 @@ from zmqcluster.stores.open_store import open_store
 ada = mailers["ada"]
 welcome = ada.welcome.enqueue
 shared_database = functools.cache(new_database)
+
+
+class Model(DeclarativeBase):
+    pass
+
+
+class Refused(Model):
+    __tablename__ = "missing"
+    id: Mapped[int] = mapped_column(primary_key=True)
 
 
 @pytest.fixture(autouse=True)
@@ -158,6 +167,31 @@ async def test_a_rollback_starts_no_worker(url, monkeypatch):
     assert awake_servers(KIND).find("bob") is None
 
 
+@on_node
+async def test_with_autocommit_the_pending_rows_go_first(url):
+    with Session(engine_of(url).execution_options(isolation_level="AUTOCOMMIT"), autoflush=False) as session:
+        session.add(Refused(id=1))
+        with pytest.raises(exc.ProgrammingError):
+            welcome.using(session)(1)
+    assert not sql(url, "SELECT 1 FROM zmqcluster_mail")
+
+
+@on_node
+async def test_a_send_after_the_last_commit_is_logged(url, caplog):
+    async with AsyncSession(engine_of(url, "asyncpg", create_async_engine)) as session:
+        for end in (session.rollback, session.commit):
+            await welcome.using(session)(1)
+            await end()
+        await welcome.using(session)(2)
+        session.add(Refused(id=1))
+        with pytest.raises(exc.ProgrammingError):
+            await session.commit()
+        await session.close()
+        assert "has sent nothing" not in caplog.text
+        await welcome.using(session)(3)
+    assert "welcome.enqueue.using(...)(...) has sent nothing" in caplog.text
+
+
 def test_another_schema_and_role_and_a_long_key():
     url, schema, mailer = new_database(), '"Zc:a%s"', mailers["'%s :name é" * 100]
     role, roles_url = new_role(url)
@@ -268,6 +302,24 @@ def test_sqlite_sends_after_the_commit_and_says_so_once(tmp_path, caplog):
 
     run(tmp_path / "state.db", body)
     assert caplog.text.count("sends after the commit") == 1
+
+
+def in_a_connection_that_rolls_back():
+    with create_engine("sqlite://", poolclass=NullPool).connect() as connection:
+        connection.begin()
+        with Session(connection) as session, session.begin():
+            welcome.using(session)(1)
+
+
+def test_sqlite_refuses_a_session_whose_commit_is_not_final(tmp_path):
+    with pytest.raises(zc.ConfigError, match="bound to an Engine"):
+        zc.run(in_a_connection_that_rolls_back, store=tmp_path / "state.db")
+
+
+async def test_a_test_may_roll_back_to_clean_up(node):
+    await zc.Supervisor.start_link([mailers])
+    in_a_connection_that_rolls_back()
+    await expect([1])
 
 
 async def test_the_node_of_a_test_has_virtual_delays(node):

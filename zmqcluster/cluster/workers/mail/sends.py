@@ -196,14 +196,14 @@ class EnqueueUsing:
             raise UsageError(MISFIT.format(method.function.__qualname__, problem))
         body = partial(new_body, method.name, arguments, keywords, enqueue._once_key, to=enqueue._to)
         send = Send(_checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s)
-        transaction = transaction_of(self._connection)
+        transaction = transaction_of(self._connection, name)
         if isinstance(transaction, SyncTransaction):
             if _is_awaited(sys._getframe(1)):
                 raise UsageError(NOT_ASYNC.format(name))
             return send.run(transaction)
         check_awaited(name)
         sending = send.arun(transaction)
-        transaction.expect(sending, name)
+        transaction.expect(sending)
         return sending
 
 

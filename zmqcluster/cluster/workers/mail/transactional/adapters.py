@@ -16,8 +16,8 @@ UNKNOWN = (
 )
 
 
-def transaction_of(given: Any) -> SyncTransaction | AsyncTransaction:
-    """Raises ConfigError."""
+def transaction_of(given: Any, name: str) -> SyncTransaction | AsyncTransaction:
+    """``name`` is that of the send, for errors. Raises ConfigError."""
     if _is(given, "sqlalchemy.orm", "scoped_session") or _is(given, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         given = given()
     is_async = _is(given, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection")
@@ -27,7 +27,7 @@ def transaction_of(given: Any) -> SyncTransaction | AsyncTransaction:
             AsyncAlchemyTransaction,
         )
 
-        return AsyncAlchemyTransaction(given) if is_async else AlchemyTransaction(given)
+        return AsyncAlchemyTransaction(given, name) if is_async else AlchemyTransaction(given, name)
     if _is(given, "psycopg", "Connection", "AsyncConnection"):
         from zmqcluster.cluster.workers.mail.transactional.psycopg_adapter import (
             AsyncPsycopgTransaction,

@@ -35,7 +35,7 @@ NO_RIGHTS = (
 PROBLEMS = {"42P01": OTHER_DATABASE, "3F000": OTHER_DATABASE, "42501": NO_RIGHTS}  # by SQLSTATE
 NO_HOOK = (
     "{!r} cannot join your transaction, and the connection in using() does not report its commit. Keep the store in "
-    "the same PostgreSQL database, or use Django's atomic() or a Session of SQLAlchemy. Nothing was sent"
+    "the same PostgreSQL database, or use Django's atomic() or a Session that is bound to an Engine. Nothing was sent"
 )
 LOST = "a transaction is committed, but its message to %s %r may be lost: %s"
 LATE = "a transaction is committed, and its message to %s %r still waits for the store"

@@ -31,7 +31,7 @@ class SyncTransaction(Transaction, ABC):
 
 
 class AsyncTransaction(Transaction, ABC):
-    def expect(self, sending: Coroutine[Any, Any, None], name: str) -> None:
+    def expect(self, sending: Coroutine[Any, Any, None]) -> None:
         """Refuse to commit before ``sending`` has ended, if the library has a hook for that."""
 
     async def begin(self) -> None:
