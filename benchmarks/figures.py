@@ -29,7 +29,7 @@ HEADLINES = {  # name: its text, the format of a figure, and the baseline of the
     "local.memory_server": ("memory of an idle server", "{} bytes", "asyncio_queue"),
     "overload.goodput_10x": ("goodput in 10 s of tenfold overload, as a share of capacity", "{} %", None),
 }
-DETAILS = ("workers.", "commit.", "index.", "jobs.", "limits.", "follow.")
+DETAILS = ("workers.", "commit.", "index.", "jobs.", "limits.", "served.", "follow.")
 VERDICTS = {"": "", "ok": "holds", "BELOW ITS FLOOR": "**missed**"}
 
 
@@ -57,7 +57,7 @@ def detail_table(rows: list[Row]) -> str:
     lines = [["recorded row", "zmqcluster", "baseline", "ratio", "floor"]]
     for row in rows:
         name, baseline = row["name"], row["baseline_name"]
-        if name.startswith(DETAILS):
+        if name.startswith(DETAILS) or row["floor"] == "BELOW ITS FLOOR":
             ours = "see the README" if name in HEADLINES else f"{rounded(row['value'])} {row['unit']}"
             mark = VERDICTS[row["floor"]]
             lines.append([f"`{name}`", ours, f"{baseline}: {rounded(row['baseline'])}", rounded(row["ratio"]), mark])

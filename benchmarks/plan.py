@@ -237,6 +237,13 @@ MEASURES += [
     Measure("limits.small_tenant", TIME, "grants", ("goal",), needs="initdb"),
 ]
 
+MEASURES += [  # from a client process, on PostgreSQL
+    Measure("served.changes", RATE, "changes/s", ("restate",), needs="initdb", row_s=30.0),
+    Measure("served.transfers", RATE, "transfers/s", ("restate", "dbos"), needs="initdb", row_s=40.0),
+    Measure("served.jobs", RATE, "jobs/s", ("restate", "dbos"), needs="initdb", row_s=40.0),
+    Measure("served.lone_job_ms", TIME, "ms", ("restate",), needs="initdb", row_s=10.0),
+]
+
 MEASURES += [
     Measure("follow.latency_calls", TIME, "x", ("goal",)),  # from the commit to the reader, over a remote call
     Measure("follow.one_log_mb", SIZE, "MB", ("goal",), fresh=True),
@@ -318,6 +325,8 @@ FLOORS: dict[tuple[str, str], float] = {
     ("commit.appends_postgres", "plain"): 0.6,
     ("commit.transfers_2_sqlite", "changes"): 0.25,
     ("commit.transfers_2_postgres", "changes"): 0.25,
+    ("commit.transfers_1000_sqlite", "changes"): 0.22,
+    ("commit.transfers_1000_postgres", "changes"): 0.33,
     ("commit.transfers_2_postgres", "dbos"): 15,
     ("using.handler_ms", "dbos"): 1,
     ("index.backfill_rate_sqlite", "queue_calls"): 0.09,
@@ -327,6 +336,10 @@ FLOORS: dict[tuple[str, str], float] = {
     ("jobs.signal_ms", "dbos"): 1,
     ("jobs.takeover_ms", "durable"): 2,
     **{(name, "dbos"): 5 for name in QUEUES},
+    ("served.changes", "restate"): 30,
+    ("served.transfers", "restate"): 20,
+    ("served.jobs", "restate"): 8,
+    ("served.lone_job_ms", "restate"): 1,
     ("detect.kill9_ms", "beam"): 4,
     ("mesh.20_ms", "beam"): 1.5,
     ("strong.register_p50_ms", "beam"): 1,

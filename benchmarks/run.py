@@ -2,7 +2,7 @@
 
 Each measure is asked of zmqcluster and of its baselines in turn, round after round in one run, after one round to warm
 up; so a slow phase of the machine slows all of them. The median of the rounds counts; quote the ratios. A row
-that takes longer than ``ROW_S`` has fewer rounds, down to one, so that all rows take 8 minutes on a quiet machine.
+that takes longer than ``ROW_S`` has fewer rounds, down to one.
 With ``--against FOLDER`` the only baseline is another checkout of this project: was a change slower or faster?
 A baseline that fails is left out of its row, with a line. If zmqcluster fails, the other rows are measured, nothing is
 written, and the exit code is 1.
@@ -47,6 +47,7 @@ OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = ("pyzmq", "msgpack", "uvloop")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
 DBOS_PYTHON = Path(__file__).parents[1] / ".venv-dbos/bin/python"  # its dependencies stay out of our tests
+RESTATE_PYTHON = Path(__file__).parents[1] / ".venv-restate/bin/python"
 MODULES = {
     ("local", OURS): "benchmarks.local_ours",
     ("local", "asyncio_queue"): "benchmarks.local_queue",
@@ -94,6 +95,9 @@ MODULES = {
     ("limits", "dbos"): "benchmarks.limits_dbos",
     ("limits", "no_limit"): "benchmarks.limits_no_limit",
     ("limits", "store_alone"): "benchmarks.limits_store_alone",
+    ("served", OURS): "benchmarks.served_ours",
+    ("served", "restate"): "benchmarks.served_restate",
+    ("served", "dbos"): "benchmarks.served_dbos",
     ("collector", OURS): "benchmarks.collector_ours",
     ("follow", OURS): "benchmarks.follow_ours",
     ("copies", OURS): "benchmarks.copies_ours",
@@ -113,6 +117,7 @@ SHARED_MODULES = {  # baselines of several families
 PEERS = {  # optional baselines: the interpreter of each, and a file that is there where it is installed
     "casty": (CASTY_PYTHON, CASTY_PYTHON),
     "dbos": (DBOS_PYTHON, DBOS_PYTHON.with_name("dbos")),
+    "restate": (RESTATE_PYTHON, RESTATE_PYTHON.parents[1] / "node_modules/@restatedev"),
     "nats": (Path(sys.executable), Path(sys.executable).with_name("nats-server")),
 }
 NEEDS: dict[str, tuple[Callable[[str], object], str]] = {  # of some rows: what finds it, and how to get it
