@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -201,3 +202,20 @@ def test_file_of_the_release_is_a_backup_and_a_target_of_a_restore(tmp_path: Pat
         backup.restore_rows(tmp_path / name, backup.read_rows(tmp_path / "backup.db"), may_replace=True)
         assert using(tmp_path / name, lambda store: store.stage()) is stage
         assert using(tmp_path / name, load).state == b"1"
+
+
+def test_short_inboxes_equal_those_of_the_general_query(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    draw = random.Random(1)
+    keys = [Key(draw.choice("ab"), f"é {number}") for number in range(1_100)]  # more than one statement has
+    ids = [bytes([number]) * draw.randint(1, 2) for number in range(0, 256, 15)]
+    sent = [letter(each, key, draw.choice([*DUE_MS.values()])) for key in keys for each in draw.sample(ids, 2)]
+    ranges = [InboxRange(key, 5, draw.randint(1, 3), draw.choice([b"", *ids[:4]])) for key in [*keys, KEY, keys[0]]]
+
+    async def main(store: SqliteStore) -> None:
+        await store.save([row_change(1, sent=sent)])
+        assert any(row_reads.read_short_inboxes(store._reader(), ranges))
+        pages = await store.read_mail(ranges)
+        monkeypatch.setattr(row_reads, "read_short_inboxes", lambda *_: None)
+        assert pages == await store.read_mail(ranges)
+
+    using(tmp_path / "state.db", main)

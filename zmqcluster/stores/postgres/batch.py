@@ -200,10 +200,10 @@ def _parts_of(changes: Sequence[Change]) -> tuple[list[Row], ...]:
                 deleted.append((kind, name, rows.life, collection, key, key + b"\0"))
             else:
                 written.append((kind, name, rows.life, collection, key, value))
-        if rows.consumed:
-            consumed += [(kind, name, letter_id) for letter_id in dict.fromkeys(rows.consumed)]
+        for letter_id in dict.fromkeys(rows.consumed) if len(rows.consumed) > 1 else rows.consumed:
+            consumed.append((kind, name, letter_id))
         for letter in rows.sent:
-            sent.append((kind, name, *row_of_letter(letter)))
+            sent.append(change.key + row_of_letter(letter))
     return deleted, written, consumed, sent, entries
 
 

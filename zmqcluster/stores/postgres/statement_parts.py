@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from zmqcluster.core import new_pair
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT
 from zmqcluster.stores.row_store import Letter
@@ -98,10 +99,11 @@ ON CONFLICT (kind, name, id) DO UPDATE SET sender_kind = excluded.sender_kind, s
 
 def row_of_letter(letter: Letter) -> tuple[Any, ...]:
     """Return the values for LETTER_TYPES."""
-    return (*letter.to, letter.id, *letter.sender, letter.due_ms, letter.body)
+    to, letter_id, sender, due_ms, body = letter
+    return to[0], to[1], letter_id, sender[0], sender[1], due_ms, body
 
 
 def letter_of(to: Key, columns: Sequence[Any]) -> Letter:
     """Return the letter that has these values of LETTER."""
     letter_id, sender_kind, sender_name, due_ms, body = columns
-    return Letter(to, letter_id, Key(sender_kind, sender_name), due_ms, body)
+    return tuple.__new__(Letter, (to, letter_id, new_pair(Key, sender_kind, sender_name), due_ms, body))

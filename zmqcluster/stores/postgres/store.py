@@ -18,6 +18,7 @@ from functools import partial
 from typing import TypeVar
 
 from zmqcluster.constants import STATE_BYTES_MAX
+from zmqcluster.core import new_pair
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.mail_insert import MailLocation
@@ -299,7 +300,7 @@ class PostgresStore(PostgresIndexes, SqlStore):
     async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
         pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values, Statement(leftover_mail.CHECK))
         return [
-            Page([letter_of(wanted.key, row[1:]) for row in rows], is_full(rows, wanted.count_max))
+            new_pair(Page, [letter_of(wanted.key, row[1:]) for row in rows], is_full(rows, wanted.count_max))
             for wanted, rows in zip(ranges, pages, strict=True)
         ]
 

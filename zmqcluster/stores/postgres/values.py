@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import repeat
 from typing import Any, NamedTuple
 
@@ -28,15 +29,9 @@ class Array(NamedTuple):
 
 Value = int | str | bytes | Array
 Row = tuple[Any, ...]
-
-
-def _integer(field: bytes) -> int:
-    return int.from_bytes(field, signed=True)
-
-
 DECODERS: dict[int, Callable[[bytes], Any]] = {
     BOOLEAN: any,
-    **dict.fromkeys((SMALLINT, INTEGER, BIGINT, TIMESTAMPTZ), _integer),
+    **dict.fromkeys((SMALLINT, INTEGER, BIGINT, TIMESTAMPTZ), partial(int.from_bytes, signed=True)),
 }
 
 

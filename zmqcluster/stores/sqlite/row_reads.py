@@ -17,6 +17,7 @@ from typing import Any
 from zmqcluster.core import new_pair
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowRange, StoredRow
 from zmqcluster.stores.sql_rows import PART_BYTES_MAX, STATE_KINDS
+from zmqcluster.stores.sqlite.short_inboxes import read_short_inboxes
 from zmqcluster.stores.sqlite.statements import read
 from zmqcluster.stores.store import Key
 
@@ -137,6 +138,9 @@ def lives(
 
 def read_mail(database: sqlite3.Connection, ranges: list[InboxRange]) -> list[Page[Letter]]:
     """See ``RowStore.read_mail``."""
+    if (short := read_short_inboxes(database, ranges)) is not None:
+        pairs = zip(short, ranges, strict=True)
+        return [new_pair(Page, items[: each.count_max], len(items) >= each.count_max) for items, each in pairs]
     encoding = database.execute("PRAGMA encoding").fetchone()[0] if any(each.skipped for each in ranges) else ""
     groups: dict[int, list[tuple[Any, ...]]] = {}
     for position, (key, until_ms, count_max, after, skipped) in enumerate(ranges):
