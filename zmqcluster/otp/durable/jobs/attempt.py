@@ -153,8 +153,8 @@ class Attempt(UndroppableMessage):
     # --- called by its server
 
     def spawn(self) -> None:
-        tracer = tracing.tracer
-        self._pid = spawn(self.function.run, self) if tracer is None else spawn(_run_traced, self, tracer)
+        tracer, job = tracing.tracer, self.function  # ``spawn`` is faster with a function than with a bound method
+        self._pid = spawn(type(job).run, job, self) if tracer is None else spawn(_run_traced, self, tracer)
         at_end(self._pid, Attempt, self._on_exit)
 
     def stop(self) -> None:

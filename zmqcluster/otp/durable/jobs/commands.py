@@ -67,7 +67,7 @@ def cancel(state: SavedState, method: str | None, job_id: str | None = None) -> 
 def signal(state: SavedState, method: str | None, name: str, value: object = None, job_id: str | None = None) -> bool:
     """Give a signal to one unfinished job, or to all; return whether one has taken it."""
     name, jobs, now_ms = checked_signal(name), state.feature(ServerJobs), state.writer.clock.unix_ms()
-    record = StepRecord("signal", 0, WAIT, now_ms, encode_bounded(f"the value of the signal {name!r}", value))
+    record = StepRecord("signal", 0, WAIT, now_ms, encode_bounded("the value of the signal {!r}", name, value))
     found = _unfinished(state, method, job_id).items()
     takers = {each: entry for each, entry in found if _takes(state, each, entry, name, now_ms)}
     if not takers:  # nothing has changed, so a letter can be refused without a restart

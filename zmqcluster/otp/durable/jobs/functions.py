@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Awaitable, Callable
+from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar, TypeVarTuple, overload
 
 from zmqcluster.errors import ConfigError, UsageError
@@ -86,7 +87,7 @@ async def step(
         UsageError: this is no job, or it has used the name already.
         EncodeError: the function has run, and its result cannot be stored.
     """
-    if inspect.iscoroutine(function):
+    if isinstance(function, CoroutineType):
         function.close()
         raise UsageError(f"pass the function and its arguments, not its call: zc.step({name!r}, function, *arguments)")
     steps = _own_steps("zc.step()")

@@ -83,7 +83,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         """Raises UsageError if they do not fit the function, and EncodeError."""
         if problem := misfit(self.function, len(arguments), *keywords):
             raise UsageError(f"{self.function.__qualname__}: {problem}. No job was started")
-        return encode_bounded(f"the arguments of the job {self.name}", (arguments, keywords))
+        return encode_bounded("the arguments of the job {}", self.name, (arguments, keywords))
 
     @cached_property
     def _signature(self) -> inspect.Signature:
@@ -143,7 +143,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
                 result = await self.function(JobHandle(attempt), *arguments, **keywords)
                 if steps.unawaited:
                     await check_all_awaited(steps.unawaited)
-                encoded = encode_bounded(f"the result of the job {self.name}", result)
+                encoded = encode_bounded("the result of the job {}", self.name, result)
                 ending: Outcome | Failure = tuple.__new__(Outcome, (self.name, "done", encoded))
             except BaseException as error:
                 if (failure := self._failure_of(steps, error)) is None:

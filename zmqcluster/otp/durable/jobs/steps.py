@@ -70,7 +70,7 @@ class Steps:
             else:
                 try:
                     result = await run_function(self.order, step, call, self.permits)
-                    status, value = "done", encode_bounded(f"the result of the step {name!r}", result)
+                    status, value = "done", encode_bounded("the result of the step {!r}", name, result)
                 except Exception as error:
                     await check_failure(self.order, step, error)
                     status, value, trace = "failed", encode_error(error, self.attempt.cls), error.__traceback__

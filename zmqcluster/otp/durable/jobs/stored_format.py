@@ -237,12 +237,12 @@ def row_range(job_id: str) -> tuple[bytes, bytes]:
     return row_key(job_id), f"{job_id}0".encode()
 
 
-def encode_bounded(what: str, value: object) -> bytes:
-    """Raises EncodeError, which names ``what``, for a value that cannot be stored or is too large."""
+def encode_bounded(what: str, name: str, value: object) -> bytes:
+    """Raises EncodeError, which says ``what.format(name)``, for a value that cannot be stored or is too large."""
     try:
         encoded = encode_noted(value)[0]
     except EncodeError as error:
-        raise EncodeError(error.path.replace("message", what, 1), error.problem) from None
+        raise EncodeError(error.path.replace("message", what.format(name), 1), error.problem) from None
     if len(encoded) > VALUE_BYTES_MAX:
-        raise EncodeError(what, f"{len(encoded)} bytes are more than the limit of {VALUE_BYTES_MAX}")
+        raise EncodeError(what.format(name), f"{len(encoded)} bytes are more than the limit of {VALUE_BYTES_MAX}")
     return encoded
