@@ -67,7 +67,7 @@ def on_mail(changes: list[RowChange]) -> None:
     """Send the hints for the letters of one transaction. This subscribes to ``Committer.on_mail``."""
     waker = None
     for change in changes:
-        replaced = set(change.rows.consumed)  # by their receiver, which knows of them
+        replaced = change.rows.consumed and set(change.rows.consumed)  # by their receiver, which knows of them
         for to, letter_id, _, due_ms, _ in change.rows.sent:
             if waker is None or waker.kind != to.kind:
                 waker = waker_of(to.kind)
@@ -75,7 +75,10 @@ def on_mail(changes: list[RowChange]) -> None:
                 waker.parked_count += 1
             elif letter_id not in replaced:
                 waker.sent_count += 1
-                waker.hint(to.name, due_ms)
+                if due_ms or (inbox := waker.open_inbox(to.name)) is None:
+                    waker.hint(to.name, due_ms)
+                else:
+                    inbox.on_letter()
 
 
 class Waker:
@@ -176,6 +179,11 @@ class Waker:
 
     # --- hints
 
+    def open_inbox(self, name: str) -> Inbox | None:
+        """Return the inbox of a worker of this node, if it takes hints without a message."""
+        inbox = None if (state := self._servers.find(name)) is None else state.find(Inbox)
+        return inbox if inbox is not None and inbox.is_open else None
+
     def hint(self, name: str, due_ms: int = 0) -> None:
         """Have the worker read its inbox at ``due_ms``, which is a Unix time."""
         if due_ms and (delay_ms := due_ms - wall_clock().unix_ms()) > 0:
@@ -214,9 +222,8 @@ class Waker:
         for name, due_ms in hints[HINTS_AT_ONCE:]:
             self.hint(name, due_ms)
         forwarded: dict[str, dict[str, int]] = {}
-        servers = awake_servers(self.kind)
         for name, due_ms in hints[:HINTS_AT_ONCE]:
-            if (state := servers.find(name)) is not None and (inbox := state.find(Inbox)) and inbox.is_open:
+            if (inbox := self.open_inbox(name)) is not None:
                 inbox.on_hint()
                 continue
             home, pid = self._whereis(name)

@@ -46,6 +46,7 @@ class StoreQueries:
         self._count_max = count_max
         self._waiting: Waiting = {}
         self._taken: Waiting = {}
+        self.is_answering = False  # otherwise each query without an answer will see all that is committed now
 
     @property
     def has_waiting(self) -> bool:
@@ -70,13 +71,14 @@ class StoreQueries:
 
     async def answer(self) -> None:
         """Send the selected queries. If this is interrupted, the next call sends those that have no answer."""
+        self.is_answering = True
         for request, queries in self._taken.items():
             if locked := self._locked:
                 queries[:] = [q for q in queries if not locked.defers(key_of(q[0]), partial(self.add, request, *q))]
             for first in range(0, len(queries), self._count_max):
                 if part := [each for each in queries[first : first + self._count_max] if not each[1].done()]:
                     await self._send(request, part)
-        self._taken = {}
+        self._taken, self.is_answering = {}, False
 
     async def _send(self, request: Request[R, T], queries: list[tuple[R, Receiver[T]]]) -> None:
         results = await self._requests.ask(request, [query for query, _ in queries])

@@ -111,6 +111,11 @@ class Inbox(Feature):
         elif self._state.writer.stages.present is not Stage.NO_ROWS:
             self._read()
 
+    def on_letter(self) -> None:
+        """As ``on_hint``, for a committed letter without a delay. A read that has not been sent yet will find it."""
+        if not self._is_waiting or self._prepared is not None or self._state.writer.queries.is_answering:
+            self.on_hint()
+
     def pause(self) -> None:
         """Begin no further letter for PAUSE_S."""
         self._paused_until_s = self._state.writer.now_s() + PAUSE_S
@@ -134,8 +139,10 @@ class Inbox(Feature):
         result = self._deliver(server, delivery or self._take())
         if self.is_bulk and isinstance(result, CoroutineType):
             result = self._deliver_more(server, result)
-        if self._letters or self._is_hinted or self.running or self._held or DELIVERING in state.extra_fields:
+        if self._letters or self.running or self._held or DELIVERING in state.extra_fields:
             self._ask_for_turns()
+        elif self._is_hinted:
+            self._read()  # this change is settled before the committer takes the query
         elif state.rows is not None and state.rows.unsettled is not None:  # ``_rest`` would do no more than this
             state.rows.unsettled.callbacks.append(self._drop_returned)
         return result
@@ -148,7 +155,7 @@ class Inbox(Feature):
         """Give letters as many places in the mailbox as other messages have, and one at least."""
         if self._is_waiting:
             return
-        others_count = count_unhandled(self._state.pid) - self._turns_count
+        others_count = count_unhandled(self._state.pid) - self._turns_count if len(self._letters) > 1 else 0
         while not self._turns_count or (self._turns_count < others_count and self._turns_count < len(self._letters)):
             self._turns_count += 1
             send(self._state.pid, TURN)
@@ -167,7 +174,7 @@ class Inbox(Feature):
             state.check_now()  # its answer comes before the page
         self._is_waiting = True
         count_max = BULK_LETTERS_MAX if self.is_bulk and not self._suspects_count else PAGE_LETTERS_MAX
-        wanted = InboxRange(state.store_key, now_ms, count_max, skipped=[*self._held])
+        wanted = tuple.__new__(InboxRange, (state.store_key, now_ms, count_max, b"", [*self._held] or ()))
         writer.queries.add(writer.row_store.read_mail, wanted, self)
 
     def done(self) -> bool:

@@ -64,7 +64,7 @@ def post(
         CommitTooLarge: the handler has added too much. After any of these nothing was added.
     """
     writer = state.writer
-    if writer.stage is Stage.NO_ROWS:
+    if writer.stages.present is Stage.NO_ROWS:
         raise ConfigError(f"{writer.store!r} cannot hold messages between workers: use SQLite or PostgreSQL")
     rows = state.pending_rows()
     body = new_body(method, arguments, keywords, once_key, rows.life, to)
@@ -73,7 +73,7 @@ def post(
 
 
 def post_body(state: SavedState, to: Key, body: Body, due_ms: int = 0) -> None:
-    rows = state.pending_rows()
-    writes = rows.writes()
+    rows = state.rows or state.pending_rows()
+    writes = rows.unsettled or rows.writes()
     clock = state.extra_fields.setdefault(CLOCK, [0, 0])
     writes.send(new_letter(state.store_key, rows.life, clock, to, body, state.writer.clock.unix_ms(), due_ms))

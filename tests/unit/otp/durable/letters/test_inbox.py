@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.unit.otp.durable.letters.post_office import KIND, Account, PostOffice
 from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.letters.inbox import DELIVERING, PAGE_LETTERS_MAX, MailHint
+from zmqcluster.otp.durable.letters.inbox import DELIVERING, PAGE_LETTERS_MAX, Inbox, MailHint
 from zmqcluster.otp.durable.letters.posting import post
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.state_machine import Event, Next, State, StateMachine, Told
@@ -271,3 +271,17 @@ async def test_effects_count_once_with_lost_answers_kills_and_twins(
     await office.drain()
     assert office.saved("b") == [note for note in range(60) if note not in refused]
     assert [note for _, note, _ in office.saved("a", "returned")] == sorted(refused)
+
+
+@pytest.mark.parametrize(("pause_s", "reads_count"), [(None, 1), (0.01, 2)], ids=["not sent", "in flight"])
+async def test_a_letter_needs_another_read_only_if_the_last_one_was_sent(
+    office: PostOffice, store: SlowStore, pause_s: float | None, reads_count: int
+) -> None:
+    await office.open("b")
+    reads, inbox = count_reads(store), current_writer().instance_of(Key(KIND, "b")).feature(Inbox)
+    inbox.on_letter()
+    if pause_s is not None:
+        await asyncio.sleep(pause_s)
+    inbox.on_letter()
+    await asyncio.sleep(1)
+    assert len(reads) == reads_count
