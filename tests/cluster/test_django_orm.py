@@ -53,6 +53,10 @@ def test_node_in_a_web_process_leaves_the_request_alone() -> None:
     check({}, "background", "iterator_keeps_its_connection", "atomic_block_spans_calls")
 
 
+def test_sqlite_keeps_one_connection_for_all_handlers() -> None:
+    check({"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}, "run", "sqlite_has_one_writer")
+
+
 def test_orm_works_in_virtual_time() -> None:
     check({}, "simulation", "virtual_time_allows_queries")
 

@@ -12,11 +12,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import django
 import psycopg
-from asgiref.sync import async_to_sync, sync_to_async
+from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from django.conf import settings
 from django.db import connection, models, transaction
 
@@ -155,7 +156,8 @@ async def handler_has_one_thread_and_few_connects() -> None:
 
     threads, backends = zip(*await in_handler(places, "same"), strict=True)
     assert len(set(threads)) == 1 and len(set(backends)) < 30
-    assert (await in_handler(place, "same"))[1] not in backends
+    under_load = await asyncio.gather(*(in_handler(places) for _ in range(20)))
+    assert len({backend for each in under_load for _, backend in each}) < 100  # of 600 calls
 
 
 async def slow_query_stalls_no_other() -> None:
@@ -228,6 +230,22 @@ async def virtual_time_allows_queries() -> None:
     assert await in_handler(Item.objects.acount) == await in_step(Item.objects.count) == 10
 
 
+async def sqlite_has_one_writer() -> None:
+    await in_handler(sync_to_async(lambda: connection.cursor().execute("CREATE TABLE item (id int)").close()))
+    await asyncio.gather(*(in_handler(partial(upsert, number)) for number in range(20)))
+    assert await in_handler(Item.objects.acount) == 20
+    await in_handler(sync_to_async(lambda: connection.connection.close()))
+
+
+async def upsert(number: int) -> None:
+    await Item.objects.aupdate_or_create(id=number)
+
+
+async def sync_view_under_asgi(node: zc.Background) -> int:
+    async with ThreadSensitiveContext():
+        return await sync_to_async(node.run)(lambda: asyncio.wait_for(Item.objects.acount(), 20))
+
+
 async def run_cases() -> None:
     for case in CASES:
         await globals()[case]()
@@ -259,7 +277,8 @@ with admin:
     else:
         with transaction.atomic(), zc.Background(Tree, **options) as node:  # as a view with ATOMIC_REQUESTS
             node.run(run_cases)
-            assert Item.objects.count() == 10
+            assert Item.objects.count() == asyncio.run(sync_view_under_asgi(node)) == 10
         connection.close()
-    connection.close_pool()
+    if connection.vendor == "postgresql":
+        connection.close_pool()
     asyncio.run(until(lambda: sessions() == 0))

@@ -375,7 +375,15 @@ def check_threads() -> None:
 def _bound(method: str, function: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Callable[[], Any]:
     if not callable(function):
         raise ConfigError(f"{method} takes a function, not {function!r}: write {method}(ask, 1), not {method}(ask(1))")
-    return partial(function, *arguments, **keywords)
+    return partial(_outside_of_request, partial(function, *arguments, **keywords))
+
+
+def _outside_of_request(function: Callable[[], T]) -> T:
+    if "django.db" in sys.modules:
+        from zmqcluster.runtime.django_orm.install import leave_request
+
+        leave_request()
+    return function()
 
 
 async def _called(function: Callable[[], Any]) -> tuple[Any, BaseException | None]:

@@ -45,6 +45,10 @@ class ConnectionSet:
         return any(map(_is_open, self._cursors))
 
     @property
+    def is_in_use(self) -> bool:
+        return self.is_in_transaction or self.has_open_cursor
+
+    @property
     def would_reconnect(self) -> bool:
         """Whether ``close_old`` would close a sound connection, and no pool waits for one."""
         connected = self._connected()
@@ -73,6 +77,13 @@ class ConnectionSet:
             each.queries_log.clear()
             _close_with(each.close_if_unusable_or_obsolete)
         return any(each.errors_occurred for each in failed)
+
+    def close_unusable(self) -> None:
+        """Ping each connection, whatever its age."""
+        for each in self._connected():
+            each.queries_log.clear()
+            if not each.is_usable():
+                _close_with(each.close)
 
     def close(self) -> None:
         """Close all connections, which rolls their transactions back."""

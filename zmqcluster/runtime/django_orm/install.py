@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from contextvars import Context
 from typing import cast
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.apps import apps
+from django.db import connections
 
+from zmqcluster.core import current_scheduler
+from zmqcluster.errors import UsageError
 from zmqcluster.runtime.django_orm.handler_threads import HandlerThreads
 from zmqcluster.runtime.django_orm.lender import ConnectionLender
 from zmqcluster.runtime.thread_pool import ThreadPool
 
-__all__ = ["manage_connections"]
+__all__ = ["leave_request", "manage_connections"]
 
 
 class NodeContext(ThreadSensitiveContext):
@@ -27,9 +31,9 @@ class NodeContext(ThreadSensitiveContext):
 
         It asks before it copies the context variables, which it restores later. So only here can a run be noted.
         """
-        if apps.ready:
+        if is_ours := apps.ready and _has_database_server():
             self._threads.current_run()
-        return apps.ready
+        return is_ours
 
 
 def manage_connections(pool: ThreadPool, context: Context) -> None:
@@ -41,3 +45,17 @@ def manage_connections(pool: ThreadPool, context: Context) -> None:
     ours = NodeContext(cast(HandlerThreads, pool.for_django.executor))
     SyncToAsync.context_to_thread_executor[ours] = pool.for_django
     context.run(SyncToAsync.thread_sensitive_context.set, ours)
+
+
+def leave_request() -> None:
+    """Make the calling task use the node's threads. It has the context of a request, whose thread may wait for it."""
+    variable = SyncToAsync.thread_sensitive_context
+    with suppress(UsageError):  # the loop has no node, or several
+        if (ours := current_scheduler().context.get(variable)) is not None:
+            variable.set(ours)
+
+
+def _has_database_server() -> bool:
+    """SQLite is better off with asgiref's one thread: its concurrent transactions fail with "database is locked"."""
+    engines = {each["ENGINE"].rpartition(".")[2] for each in connections.settings.values()}
+    return not engines <= {"sqlite3", "spatialite", "dummy"}

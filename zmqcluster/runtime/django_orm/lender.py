@@ -2,7 +2,8 @@
 
 After its function, a set of connections is:
 
-    held       for the next call of the same handler: in a transaction, under an iterator, or to save a reconnect
+    held       for the next call of the same handler: in a transaction, under an iterator, or to save a reconnect.
+               In the last case another handler may take it over, or under load each call would connect
     set aside  until its iterator has ended, if no handler holds it
     idle       as far as CONN_MAX_AGE allows, and up to a bound
     closed     otherwise; with Django's pool, that returns it
@@ -39,7 +40,7 @@ class ConnectionLender:
         """Call ``function`` in this thread. A ``holder`` makes one call at a time, and later calls ``release``."""
         if not apps.ready or asyncio._get_running_loop() is not None:  # the latter: no thread can start any more
             return function()
-        lent = self._pop_held(holder) or self._take()
+        lent = self._pop_held(holder) or (None if holder is None else self._take_over()) or self._take()
         try:
             return lent.call(function)
         finally:
@@ -66,6 +67,14 @@ class ConnectionLender:
         with self._lock:
             return self._held.pop(holder, None)
 
+    def _take_over(self) -> ConnectionSet | None:
+        with self._lock:
+            spare = (holder for holder, held in self._held.items() if held.would_reconnect and not held.is_in_use)
+            taken = self._held.pop(next(spare, None), None)
+        if taken is not None:
+            taken.close_unusable()
+        return taken
+
     def _take(self) -> ConnectionSet:
         self._sweep()
         with self._lock:
@@ -76,7 +85,7 @@ class ConnectionLender:
     def _hold(self, holder: object, lent: ConnectionSet) -> bool:
         with self._lock:
             is_worth_it = len(self._held) < self._idle_max and lent.would_reconnect
-            if not self._is_closed and (is_worth_it or lent.is_in_transaction or lent.has_open_cursor):
+            if not self._is_closed and (is_worth_it or lent.is_in_use):
                 self._held[holder] = lent
             return holder in self._held
 
