@@ -1,6 +1,7 @@
 """Cases of tests/unit/test_django_tasks.py. Importing this file sets Django up."""
 
 import asyncio
+import runpy
 import sys
 from datetime import timedelta
 from importlib import import_module
@@ -9,13 +10,16 @@ import django
 import pytest
 from django.conf import settings
 from django.core.checks import run_checks
+from django.db import connections
 from django.test import override_settings
 from django.utils import timezone
 
 import zmqcluster as zc
 from tests.support.django_project import FRAMEWORK
+from zmqcluster.django import framework
 from zmqcluster.django.backend import the_backend
 from zmqcluster.django.framework import InvalidTask, TaskResultDoesNotExist, signals
+from zmqcluster.django.options import Options
 from zmqcluster.testing import SimulatedStore, Simulation
 
 OPTIONS = {"STORE": "unused.db", "LIMITS": {"mail": {"running": 1}}, "KEEP_RESULTS_S": 100}
@@ -97,6 +101,20 @@ async def test_paused_queue_resumes_by_priority_and_delays_no_other(node):
     await mail.reset()
     await asyncio.sleep(10)
     assert runs == ["other", 100, 5, 0, "last of 0", -100]
+
+
+@pytest.mark.parametrize(("options", "running"), [({}, 1), ({"transaction_mode": "IMMEDIATE"}, 10)])
+async def test_tasks_take_turns_where_sqlite_would_fail_them(node, monkeypatch, options, running):
+    monkeypatch.setitem(connections.settings, "default", {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": options})
+    await zc.Supervisor.start_link(Options("default", ["default"], {}).children)
+    assert (await zc.Limit("django.tasks.default").status()).settings["running"] == running
+
+
+def test_missing_backport_is_named(monkeypatch):
+    monkeypatch.setattr(django, "VERSION", (5, 2))
+    monkeypatch.setitem(sys.modules, "django_tasks", None)
+    with pytest.raises(ImportError, match="pip install django-tasks"):
+        runpy.run_path(framework.__file__)
 
 
 async def test_task_waits_for_run_after(node):
@@ -198,6 +216,20 @@ def test_task_ends_after_a_fault_at_each_commit(failure, number):
         assert fault.commit is not None
         assert result.return_value == [result.id, result.attempts]
         assert runs in ([1], [2], [1, 2])
+
+
+def test_task_of_a_committed_transaction_outlasts_an_outage_of_the_store(caplog):
+    with Simulation(seed=1, nodes=2, store=SimulatedStore()) as cluster:
+        cluster.start("a", Tree)
+        cluster.start("b")
+        cluster.run_ms(1_000)
+        cluster.store.away.add("b")
+        for number in range(3):
+            cluster.run_on("b", the_backend()._submission(echo, [number], {})._commit_in_background, within_ms=6_000)
+        assert caplog.text.count("still waits for the store") == 3
+        cluster.store.away.clear()
+        cluster.run_ms(20_000)
+        assert sorted(runs) == [0, 1, 2]
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
+from django.db import connections
 from django.utils.module_loading import import_string
 
 from zmqcluster.cluster.limits.handle import Limit
@@ -75,7 +76,14 @@ def _limits(queues: Collection[str], limits: object) -> list[Limit]:
             raise ConfigError(f"LIMITS has the queue {queue!r}, which is not in QUEUES")
         if not isinstance(settings, Mapping) or settings.keys() - {"running", "rate"}:
             raise ConfigError(f'the limit of {queue!r} is a dict with "running" or "rate", not {settings!r}')
-    return [Limit(limit_name(queue), **{"running": RUNNING, **limits.get(queue, {})}) for queue in sorted(queues)]
+    running = 1 if any(map(_refuses_second_writer, connections.settings.values())) else RUNNING
+    return [Limit(limit_name(queue), **{"running": running, **limits.get(queue, {})}) for queue in sorted(queues)]
+
+
+def _refuses_second_writer(database: Mapping[str, Any]) -> bool:
+    """A deferred transaction of SQLite does not wait for another: it fails with "database is locked"."""
+    mode = database["OPTIONS"].get("transaction_mode") or "deferred"
+    return bool(database["ENGINE"].endswith((".sqlite3", ".spatialite")) and mode.lower() == "deferred")
 
 
 def _project_client(options: Mapping[str, Any]) -> Background:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from dataclasses import dataclass
 from functools import cache
@@ -11,11 +12,13 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from zmqcluster.cluster.workers.mail.transactional.pending_letter import OTHER_DATABASE
+from zmqcluster.core import DEFAULT_TIMEOUT_S
 from zmqcluster.django.framework import TaskResult, signals
 from zmqcluster.django.lookup import Found
 from zmqcluster.django.options import Options
 from zmqcluster.django.records import Record, now_s
 from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.jobs.running_step import STEP
 
 __all__ = ["Submission", "find_uncommitted"]
 
@@ -25,6 +28,8 @@ WEAKER = (
     "a task cannot join the transaction on %r, because the store is in another database or a second transaction is "
     "open. It is stored after the commit, and is lost if the process is killed between the two"
 )
+LATE = "a transaction is committed, and its task %s (%s) still waits for the store"
+LOST = "a transaction is committed, but its task %s (%s) may be lost: %r"
 
 
 @dataclass(slots=True)
@@ -51,10 +56,29 @@ class Submission:
                 connection.on_commit(self._announce)
             case [connection, *_]:
                 _warn_once(connection.alias)
-                connection.on_commit(self.send_from_thread, robust=True)  # a failure is logged, and later hooks run
+                connection.on_commit(self._on_commit, robust=True)  # an error would look like a rollback
 
-    async def _commit(self) -> None:
-        await self.options.workers[self.result.id].accept.enqueue.after(self._delay_s())(self.request)
+    def _on_commit(self) -> None:
+        if _in_transaction():
+            self.send_from_thread()
+        else:
+            self.options.client.run(self._commit_in_background)
+            self._announce()
+
+    async def _commit(self, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
+        await self.options.workers[self.result.id].accept.enqueue.after(self._delay_s()).within(timeout_s)(self.request)
+
+    async def _commit_in_background(self) -> None:
+        """Nobody would retry, so the task outlasts an outage of the store. A view waits only for a while."""
+        committing = asyncio.create_task(self._commit(None))
+        committing.add_done_callback(self._log_loss)
+        await asyncio.wait([committing], timeout=DEFAULT_TIMEOUT_S if STEP.get() is None else None)
+        if not committing.done():
+            log.warning(LATE, self.request["path"], self.result.id)
+
+    def _log_loss(self, committing: asyncio.Task[None]) -> None:
+        if problem := "the process stops" if committing.cancelled() else committing.exception():
+            log.error(LOST, self.request["path"], self.result.id, problem)
 
     def _joins(self, connection: BaseDatabaseWrapper) -> bool:
         """Leave the task to ``enqueue.using``, unless the store is another PostgreSQL database, which that refuses."""
