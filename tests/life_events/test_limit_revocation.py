@@ -35,6 +35,8 @@ class Shared:
 
         class Fragile(Healthy, durable=FRAGILE):
             async def init(self):
+                if shared.fault == "hangs":
+                    await asyncio.Event().wait()
                 if shared.fault:
                     shared.failed_starts[zc.own_key()] += 1
                     raise ValueError
@@ -160,6 +162,17 @@ def test_workers_whose_restarts_have_long_failed_are_passed_quickly(shared):
     shared.ask(shared.healthy["good"].run.start)
     shared.ask(shared.limit.reset)
     shared.expect(["good"], 5)
+
+
+def test_worker_whose_init_hangs_is_named_and_keeps_its_slot_until_the_fix(shared, caplog):
+    shared.queue("stuck")
+    shared.fault = "hangs"
+    shared.ask(shared.healthy["good"].run.start)
+    shared.ask(shared.limit.reset)
+    shared.run(65)
+    assert "'stuck' holds a permit" in caplog.text and not shared.done
+    shared.deploy()
+    shared.expect(["stuck", "good"], 30)
 
 
 def test_short_absence_of_a_kind_keeps_its_order(shared):

@@ -18,7 +18,7 @@ from typing import Literal
 
 from zmqcluster.cluster.workers.job_calls import NotHosted, call_job, stored_jobs
 from zmqcluster.core import UndroppableMessage, current_scheduler
-from zmqcluster.errors import ClusterError, DecodeError, RestartsExceeded, StartFailed
+from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RestartsExceeded, StartFailed
 from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.jobs.listing import records_in
@@ -85,7 +85,8 @@ class Courier:
         except (ClusterError, OSError) as error:
             if is_stopping():
                 return None
-            if (is_broken := self._cannot_start(error)) or self._pause_s >= PAUSE_S_MAX:
+            is_broken = self._cannot_start(error)
+            if is_broken or isinstance(error, CallTimeout) or self._pause_s >= PAUSE_S_MAX:
                 self._warn(error)
         try:
             return await self._revoke() if is_broken else None
