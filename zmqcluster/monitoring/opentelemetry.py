@@ -23,6 +23,7 @@ from zmqcluster.core import Call
 from zmqcluster.errors import ConfigError, Refusal, find_process_exit
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import NodeName
+from zmqcluster.otp.durable.jobs.saved_errors import text_of
 
 __all__ = ["SYSTEM", "CallSpan", "CallTracer", "messaging_attributes"]
 
@@ -110,7 +111,7 @@ class CallSpan:
             self._span.set_attribute("error.type", type(error.error).__name__)
         elif error is not None:
             self._span.set_attribute("error.type", type(error).__name__)
-            self._span.set_status(StatusCode.ERROR, str(error))
+            self._span.set_status(StatusCode.ERROR, text_of(error))
         self._span.end()
 
     def end_call(self, call: Call) -> None:

@@ -54,6 +54,10 @@ class Order(zc.GenServer, durable=KIND):
         self.checkout.start(tag, delay_s)
         return zc.self().node.partition("@")[0]
 
+    @zc.call
+    def ask(self, place: str) -> None:
+        note(place)
+
     @zc.cast
     def tell(self, place: str) -> None:
         note(place)
@@ -332,6 +336,15 @@ def test_work_is_done_once_if_a_span_processor_raises(shop: Shop, hook: str, cap
     assert [*map(len, seen.values())] == [1] * 4
     assert "RuntimeError: broken" in caplog.text
     assert caplog.messages.count(work_tracer.BROKEN) <= 1  # a recent SDK logs it itself
+
+
+def test_spans_of_a_failed_call_have_no_password(shop: Shop) -> None:
+    with pytest.raises(zc.ClusterError):
+        shop.request(lambda: ada.ask("flaky"))
+    shop.simulation.run_ms(100)
+    spans = [each for each in shop.exporter.get_finished_spans() if each.name.endswith(".ask")]
+    assert {each.kind for each in spans if "is down" in each.to_json()} == {SpanKind.CLIENT, SpanKind.SERVER}
+    assert not any("hunter2" in each.to_json() for each in spans)
 
 
 def test_work_is_done_if_a_sampler_raises(caplog: pytest.LogCaptureFixture) -> None:
