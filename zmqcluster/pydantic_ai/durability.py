@@ -20,6 +20,7 @@ from zmqcluster.otp.durable.jobs.functions import sleep
 from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.pydantic_ai.backend import StepBackend
+from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
 from zmqcluster.pydantic_ai.waiter import SCOPE, SignalWaiter
 from zmqcluster.runtime.process import is_duration
@@ -95,13 +96,19 @@ class JobDurability(durable.BaseDurabilityCapability[AgentDepsT]):
             raise UsageError(f"the agent {self.name!r} did not run: another of its runs has the id {ctx.run_id!r}")
         runs.active.add(key)
         try:
-            with _scope(await runs.name_of(self.name, ctx)), durable.replay_scope(), _threads_of_node():
+            with _scope(await runs.name_of(self.name, ctx), ctx), durable.replay_scope(), _threads_of_node():
                 return await super().wrap_run(ctx, handler=handler)
         finally:
             runs.active.remove(key)
 
     async def wrap_tool_execute(self, ctx: RunContext[AgentDepsT], **keywords: Any) -> Any:
-        with _scope(f"{SCOPE.get('')} {ctx.tool_call_id}"):
+        if not self.in_durable_context:
+            return await super().wrap_tool_execute(ctx, **keywords)
+        calls = next((each.tool_calls for each in reversed(ctx.messages) if each.kind == "response"), [])
+        with (
+            current_runs().idle.only_task_of(RUN.get() if len(calls) == 1 else None),
+            _scope(f"{SCOPE.get('')} {ctx.tool_call_id}", None),
+        ):
             return await super().wrap_tool_execute(ctx, **keywords)
 
 
@@ -113,9 +120,10 @@ def _threads_of_node() -> AbstractContextManager[None]:
 
 
 @contextmanager
-def _scope(name: str) -> Generator[None]:
-    token = SCOPE.set(name)
+def _scope(name: str, run: RunContext[Any] | None) -> Generator[None]:
+    token, run_token = SCOPE.set(name), RUN.set(run)
     try:
         yield
     finally:
         SCOPE.reset(token)
+        RUN.reset(run_token)

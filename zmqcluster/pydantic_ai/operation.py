@@ -15,6 +15,7 @@ from pydantic_ai.exceptions import FallbackExceptionGroup, ModelHTTPError
 
 from zmqcluster.otp.durable.jobs.functions import step
 from zmqcluster.otp.durable.jobs.permits.terms import HasTerms
+from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.runs import current_runs, current_steps, unused_name
 
 __all__ = ["Operation", "Options", "StepOperation"]
@@ -49,7 +50,8 @@ class StepOperation:
             await _hold_for_lost_results(run, params)
         name = _name(run, _title(operation.operation_id, params), context.run_step, context.tool_call_id)
         try:
-            saved = await step(name, perform, **options)
+            with current_runs().idle.only_task_of(RUN.get() if operation.config_role == "model" else None):
+                saved = await step(name, perform, **options)
         finally:
             durable.record_durable_unit(executed=has_run)
         try:

@@ -12,6 +12,7 @@ the model nor the toolset, which a deploy may change, nor the ``run_id``, which 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from hashlib import blake2b
 from itertools import count, takewhile
@@ -28,7 +29,8 @@ from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.functions import step
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
-from zmqcluster.otp.durable.jobs.stored_format import NAME_LENGTH_MAX
+from zmqcluster.otp.durable.jobs.stored_format import ACCEPTED, NAME_LENGTH_MAX
+from zmqcluster.pydantic_ai.idle_runs import IdleRuns
 
 __all__ = ["Runs", "current_runs", "current_steps", "unused_name"]
 
@@ -38,6 +40,11 @@ NESTED = (
     "the agent {!r} did not run: its requests are steps, and cannot be inside the step {!r}. Await it directly in the "
     "job, or in a tool that is declared with durable=False"
 )
+RENAMED = (
+    "it begins a run of the agent {0!r}, and has not resumed that of {1!r}. If you have renamed the agent, pass "
+    "JobDurability(name={1!r}). After accept(), {0!r} runs from its beginning"
+)
+PAID_STEP = re.compile(r"((.+?) [0-9]+): (?:request|tool) .+")
 
 
 class Runs:
@@ -45,6 +52,7 @@ class Runs:
 
     def __init__(self) -> None:
         self.active: set[tuple[str, str | None]] = set()
+        self.idle = IdleRuns()
         self._names: dict[tuple[str, str | None], str] = {}
         self._numbers = count(1)
 
@@ -61,6 +69,7 @@ class Runs:
             deps = fingerprint((getattr(context.deps, "__dict__", context.deps),))  # by field: one may be a client
 
             async def begin(_: object) -> int:
+                await _hold_if_renamed(agent)
                 return deps
 
             name = self._names[agent, context.run_id] = _find_run(agent, fingerprint((prompts,)), encode(deps))
@@ -78,7 +87,11 @@ def current_steps() -> Steps:
 
 
 def current_runs() -> Runs:
-    return RUNS.setdefault(current_steps().attempt, Runs())
+    steps = current_steps()
+    if (runs := RUNS.get(steps.attempt)) is None:
+        runs = RUNS[steps.attempt] = Runs()
+        steps.order.inspect = runs.idle.waits_of
+    return runs
 
 
 def unused_name(text: str) -> str:
@@ -108,6 +121,15 @@ def _find_run(agent: str, prompts: int, deps: bytes) -> str:
         key=lambda name: (saved[name].fingerprint != prompts, saved[name].value != deps),
         default=next(_unused(prefix, 1)),
     )
+
+
+async def _hold_if_renamed(agent: str) -> None:
+    """Under a new name it would repeat its tools. It cannot take the saved steps, which may be another agent's."""
+    steps = current_steps()
+    saved, accepted = steps.history.steps, steps.order.details.get(ACCEPTED, 0)
+    for run, former in (found.groups() for name in saved if (found := PAID_STEP.fullmatch(name))):
+        if run in saved and saved[run].number > accepted:
+            await steps.hold(RENAMED.format(agent, former))
 
 
 def _prompts(context: RunContext[Any]) -> list[object]:

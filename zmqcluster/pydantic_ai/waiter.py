@@ -11,7 +11,8 @@ from pydantic_ai.durable_exec import ExternalEventError, ExternalEventWaiter
 from pydantic_core import to_jsonable_python
 
 from zmqcluster.otp.durable.jobs.functions import step, step_key, wait
-from zmqcluster.pydantic_ai.runs import unused_name
+from zmqcluster.pydantic_ai.idle_runs import RUN
+from zmqcluster.pydantic_ai.runs import current_runs, unused_name
 
 __all__ = ["SCOPE", "SignalWaiter"]
 
@@ -30,7 +31,8 @@ class SignalWaiter(ExternalEventWaiter):
         token, answer = await step(unused_name(f"{SCOPE.get()}: ask {name}"), send_token)
         if answer is None:
             try:
-                value = await wait(token, timeout_s=None if timeout is None else timeout.total_seconds())
+                with current_runs().idle.only_task_of(RUN.get()):
+                    value = await wait(token, timeout_s=None if timeout is None else timeout.total_seconds())
             except TimeoutError as error:
                 raise ExternalEventError(f"No answer has arrived within {timeout}.") from error
             answer = to_jsonable_python(value, by_alias=True)

@@ -4,17 +4,21 @@ import asyncio
 import gc
 import json
 import uuid
+from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 
 import pydantic_ai as ai
 import pytest
-from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback
+from pydantic_ai.capabilities import AbstractCapability, HandleDeferredToolCalls, ModelFallback
 from pydantic_ai.exceptions import ModelHTTPError, ModelRateLimitError
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 
 import zmqcluster as zc
+from tests.life_events.life import HOSTS, TIMING
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.pydantic_ai import JobDurability, runs
-from zmqcluster.testing import check_jobs
+from zmqcluster.testing import SimulatedStore, Simulation, check_jobs
 
 SECRET = "sk-0123456789abcdefghijklmn"
 CALLS, FAILURES, RELEASE = [], [], {}
@@ -75,6 +79,10 @@ def agent_with(*tools, name="support", others=(), **options):
 
 async def output(agent, prompt, **keywords):
     return (await agent.run(prompt, **keywords)).output
+
+
+def is_in_memory():
+    return any(each.active for attempt, each in runs.RUNS.items() if attempt.writer is current_writer())
 
 
 def called():
@@ -138,6 +146,24 @@ def test_a_kill_at_any_boundary_repeats_no_finished_step():
     gc.collect()  # what the killed nodes have left raises nothing
 
 
+@pytest.mark.parametrize("after_ms", [500, 2500])
+def test_a_partition_keeps_one_history_for_each_job(after_ms):
+    agent, keys = agent_with(quick, slow, limit=models), "abcd"
+    RELEASE["job"] = lambda: output(agent, "/quick /slow")
+    with Simulation(nodes=HOSTS, timing=TIMING, store=SimulatedStore(latency_s=0.005)) as cluster:
+        for host in HOSTS:
+            cluster.start(host, type("Program", (zc.Supervisor,), {"children": [models, desks]}))
+        cluster.run_ms(1000)
+        ids = {key: cluster.run_on("a", desks[key].work.start) for key in keys}
+        cluster.run_ms(after_ms)
+        cluster.cut(["a"], ["b"])
+        cluster.run_ms(30_000)
+        cluster.heal()
+        for key in keys:
+            assert cluster.run_on("a", partial(desks[key].work.result, ids[key]), 120_000) == "QUICK SLOW"
+    assert sorted(dict(CALLS).values()) == sorted(["request", "quick", "slow", "request"] * len(keys))
+
+
 async def test_a_deploy_adds_a_tool_and_changes_the_model(job):
     await job.start(lambda: output(agent_with(quick, slow), "/slow /quick /quick"), 3)
     assert sorted(called()) == ["quick", "quick", "request", "slow"]
@@ -173,6 +199,74 @@ async def test_another_prompt_or_a_removed_tool_holds_the_job(job, tool, prompt)
     await job.work.accept()
     assert await job.work.result(job.id) == "QUICK"
     assert called() == ["request", "quick", "request"]
+
+
+@pytest.mark.parametrize("is_accepted", [False, True])
+async def test_a_renamed_agent_holds_the_job(job, is_accepted):
+    await job.start(lambda: output(agent_with(quick, slow), "/quick /slow"), 3)
+    await job.deploy(lambda: output(agent_with(quick, slow, name="help"), "/quick /slow"), 10)
+    assert "JobDurability(name='support')" in (await job.info()).problem and len(CALLS) == 3
+    await (job.work.accept() if is_accepted else job.deploy(lambda: output(agent_with(quick, slow), "/quick /slow")))
+    await asyncio.sleep(60)  # for so long the job may still ask for the former steps
+    assert (await job.result(), called().count("quick")) == ("QUICK SLOW", 1 + is_accepted)
+
+
+async def ignore(context, events):
+    async for _ in events:
+        pass
+
+
+async def delegate_with_limit(context: ai.RunContext):
+    return await output(agent_with(name="inner", limit=models), "quick", usage=context.usage)
+
+
+QUEUED = {
+    "request": lambda: agent_with(quick, limit=models),
+    "stream": lambda: agent_with(quick, limit=models, event_stream_handler=ignore),
+    "tool": lambda: agent_with(ai.Tool(quick, metadata={"zmqcluster": {"limit": models}})),
+    "nested": lambda: agent_with(ai.Tool(delegate_with_limit, name="quick", durable=False)),
+}
+
+
+@pytest.mark.parametrize("where", QUEUED)
+async def test_runs_that_wait_for_permits_leave_the_memory(job, where):
+    async def body():
+        await zc.step("pause", lambda: models.set(running=0))
+        return await asyncio.gather(*(output(QUEUED[where](), f"/quick {each}") for each in "ab"))
+
+    await job.start(body, 10)
+    assert not is_in_memory()
+    await models.reset()
+    assert (await job.result(), len(CALLS)) == (["QUICK", "QUICK"], 6)
+
+
+@pytest.mark.parametrize("cause", ["job", "run", "tool", "wait", "hook", "sibling"])
+async def test_a_timer_beside_a_wait_keeps_the_run_in_memory(job, cause):
+    timeouts = {cause: 100}
+
+    async def confirm():
+        async with asyncio.timeout(timeouts.get("wait")):
+            await zc.wait("never")
+
+    async def sibling():
+        await asyncio.sleep(100)
+        raise TimeoutError
+
+    class Hook(AbstractCapability):
+        async def wrap_node_run(self, ctx, *, node, handler):
+            async with asyncio.timeout(timeouts.get("hook")):
+                return await handler(node)
+
+    async def body():
+        tools = ai.Tool(confirm, durable=False, timeout=timeouts.get("tool")), ai.Tool(sibling, durable=False)
+        prompt = "/confirm /sibling" if cause == "sibling" else "/confirm"
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeouts.get("job")):
+                await agent_with(*tools, others=[Hook()]).run(prompt, timeout=timeouts.get("run"))
+        return zc.current_job().attempt
+
+    await job.start(body, 90)
+    assert await job.result() == 1
 
 
 async def test_runs_that_begin_in_another_order_keep_their_answers(job):
@@ -214,6 +308,7 @@ async def test_a_resume_token_is_a_signal_and_survives_a_deploy(job, is_approved
 
     handler = HandleDeferredToolCalls(ask, timeout=timedelta(seconds=120))
     await job.start(lambda: output(agent_with(ai.Tool(quick, requires_approval=True), others=[handler]), "/quick"), 90)
+    assert not is_in_memory()
     await job.deploy(then_s=10)
     if is_approved:
         assert await job.work.signal(*asked[0])
@@ -298,11 +393,7 @@ async def test_run_stream_yields_a_saved_answer(job):
 
 
 async def test_a_test_may_end_in_the_middle_of_a_stream(job):
-    async def show(context, events):
-        async for _ in events:
-            pass
-
-    await job.start(lambda: output(agent_with(event_stream_handler=show), "a long, long answer"), 3)
+    await job.start(lambda: output(agent_with(event_stream_handler=ignore), "a long, long answer"), 3)
     assert (await job.info()).status == "running"
 
 

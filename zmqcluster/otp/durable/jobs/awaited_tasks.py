@@ -13,7 +13,10 @@ from functools import partial
 from types import CellType, CoroutineType, MethodType
 from typing import Any, NamedTuple
 
-__all__ = ["Timer", "awaits_only", "gathering_of", "is_handling", "timers_around"]
+__all__ = [
+    "Inspect", "Timer", "Waits",
+    "awaits_only", "chain_of", "gathering_of", "held_by", "is_handling", "is_timeout", "timers_around", "waits_of",
+]
 
 GATHERING = ("gather.<locals>._done_callback", "TaskGroup._on_task_done")
 TIMEOUTS = ("Timeout", "CancelScope")  # also of async_timeout and anyio
@@ -29,18 +32,37 @@ class Timer(NamedTuple):
     expire: Callable[[], object]
 
 
-def awaits_only(process: Any, tasks: Container[object]) -> bool:
+class Waits(NamedTuple):
+    """What a task has in its variables and context managers, and the futures that it awaits."""
+
+    held: list[Any]
+    awaited: Iterable[Any]
+
+
+Inspect = Callable[[Any], Waits | None]
+
+
+def waits_of(task: Any) -> Waits | None:
+    if not (chain := chain_of(task)):
+        return None
+    held = [each for coroutine in chain for each in held_by(coroutine)]
+    return Waits(held, _awaited_in(chain[-1].cr_frame) or [getattr(task, "_fut_waiter", None)])
+
+
+def is_timeout(value: object) -> bool:
+    return type(value).__name__ in TIMEOUTS and not _is_spent(value)
+
+
+def awaits_only(process: Any, tasks: Container[object], inspect: Inspect | None = None) -> bool:
     """Whether a task can continue only through ``tasks``, without a timeout. So must the tasks in its variables."""
     todo, seen = [process], {process}
     while todo:
-        future, held = todo.pop(), []
+        future, held = todo.pop(), list[Any]()
         awaited = getattr(future, "_children", ())  # of ``gather``
         if hasattr(future, "get_coro"):
-            chain = _chain_of(future)
-            held = [each for coroutine in chain for each in _held_by(coroutine)]
-            if not chain or any(type(each).__name__ in TIMEOUTS and not _is_spent(each) for each in held):
+            if (waits := (inspect or waits_of)(future)) is None or any(map(is_timeout, waits.held)):
                 return False
-            awaited = _awaited_in(chain[-1].cr_frame) or [getattr(future, "_fut_waiter", None)]
+            held, awaited = waits
         pending = [future] if future in tasks else [each for each in awaited if not _is_done(each)]
         if not pending:
             return False
@@ -60,7 +82,7 @@ def gathering_of(task: Any) -> object:
 
 def is_handling(task: Any, error_type: type[BaseException]) -> bool:
     """Whether a task waits in an ``except``, a ``finally`` or an ``__aexit__`` with such an exception."""
-    return any(type(each) is error_type for each in gc.get_referents(*_chain_of(task)))
+    return any(type(each) is error_type for each in gc.get_referents(*chain_of(task)))
 
 
 def timers_around(process: Any, *tasks: Any) -> Iterator[Timer]:
@@ -68,14 +90,14 @@ def timers_around(process: Any, *tasks: Any) -> Iterator[Timer]:
     todo = list(seen := dict.fromkeys((process, *tasks)))
     for future in todo:
         if hasattr(future, "get_coro"):
-            yield from _timers_in(_chain_of(future))
+            yield from _timers_in(chain_of(future))
         if future is not process:
             found = dict.fromkeys(each for each in _waiters_of(future) if each not in seen)
             todo += found
             seen |= found
 
 
-def _chain_of(task: Any) -> list[Any]:
+def chain_of(task: Any) -> list[Any]:
     chain, coroutine = [], task.get_coro()
     while coroutine is not None and getattr(coroutine, "cr_frame", None) is not None:
         chain.append(coroutine)
@@ -87,7 +109,7 @@ def _chain_of(task: Any) -> list[Any]:
     return chain
 
 
-def _held_by(coroutine: Any) -> Iterator[Any]:
+def held_by(coroutine: Any) -> Iterator[Any]:
     """Iterate over its variables and its context managers: its stack has the ``__aexit__`` of each block."""
     todo, seen = gc.get_referents(coroutine), set()
     while todo:
@@ -139,7 +161,7 @@ def _awaited_in(frame: Any) -> Iterable[Any]:
 
 def _timers_in(chain: list[Any]) -> Iterator[Timer]:
     for coroutine in chain:
-        for each in _held_by(coroutine):
+        for each in held_by(coroutine):
             if type(each) is asyncio.Timeout and (each.expired() or not _is_spent(each)):
                 yield Timer(each, each.when() or 0.0, each.expired(), partial(each.reschedule, float("-inf")))
         if (frame := coroutine.cr_frame).f_globals.get("__name__") == "asyncio.tasks":

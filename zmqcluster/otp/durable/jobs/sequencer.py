@@ -17,7 +17,7 @@ from typing import Any, NoReturn
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ProcessExit
 from zmqcluster.otp.durable.jobs.attempt import Attempt, Pause, held
-from zmqcluster.otp.durable.jobs.awaited_tasks import awaits_only, gathering_of, is_handling
+from zmqcluster.otp.durable.jobs.awaited_tasks import Inspect, awaits_only, gathering_of, is_handling
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.replayed_timeouts import ReplayedTimeouts
@@ -50,10 +50,12 @@ class Sequencer:
         overdue: the tasks that a timer has cancelled too early in the replay. It counts after their saved results.
         ending: with which the attempt ends when no step works any more. No step begins meanwhile.
         on_removed: is called when a step has ended, and others are open.
+        inspect: finds what a task awaits inside a library. An adapter sets it.
     """
 
     permit_asked_s = -math.inf
     on_removed: Callable[[], None] | None = None
+    inspect: Inspect | None = None
 
     def __init__(self, attempt: Attempt, history: History, details: dict[str, Any]) -> None:
         self.loop = current_scheduler().loop  # asyncio asks the kernel for the process id to find it
@@ -183,8 +185,8 @@ class Sequencer:
     def idle_until_ms(self, tasks: Iterable[object]) -> int | None:
         """Return when the first rest is due, if the job awaits only rests and these tasks."""
         idle = {*tasks, *(each.task for each in self._rests)}
-        is_idle = all(each.task in idle for each in self.open.values()) and awaits_only(self.process, idle)
-        return self._rests.first_ms() if is_idle else None
+        is_idle = all(each.task in idle for each in self.open.values())
+        return self._rests.first_ms() if is_idle and awaits_only(self.process, idle, self.inspect) else None
 
     async def hold(self, problem: str) -> NoReturn:
         """Hold the job for a release. Its other steps may finish first, or each retry would begin them again."""

@@ -1,0 +1,60 @@
+"""IdleRuns: shows what ``agent.run`` waits for, so that a job which waits inside it is suspended like any other.
+
+The tasks of a run are connected by streams and events, which jobs/awaited_tasks.py cannot follow. But at times a run
+has only one thing to do, and the task that does it says so. At other times, or if this finds less, it stays in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Generator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+from pydantic_ai import AgentRun, RunContext
+
+from zmqcluster.otp.durable.jobs.awaited_tasks import Waits, chain_of, held_by, is_timeout, waits_of
+
+__all__ = ["RUN", "IdleRuns"]
+
+LIBRARIES = ("pydantic_ai", "pydantic_graph", "anyio", "contextlib")
+RUN: ContextVar[RunContext[Any] | None] = ContextVar("zmqcluster.pydantic_ai.run", default=None)  # None in its tools
+
+
+class IdleRuns:
+    """Those of one attempt."""
+
+    def __init__(self) -> None:
+        self._by_task: dict[object, str | None] = {}
+
+    @contextmanager
+    def only_task_of(self, run: RunContext[Any] | None) -> Generator[None]:
+        """Meanwhile, the run waits for nothing but the current task."""
+        task = asyncio.current_task()
+        if run is not None and run.deadline is None and not run.in_flight.live():
+            self._by_task[task] = run.run_id
+        try:
+            yield
+        finally:
+            if run is not None:
+                self._by_task.pop(task, None)
+
+    def waits_of(self, task: Any) -> Waits | None:
+        held, run_ids = _held_in(task)
+        if awaited := [each for each, run_id in self._by_task.items() if run_id in run_ids and each is not task]:
+            return Waits(held, awaited)
+        waits = waits_of(task)
+        return waits._replace(held=held) if waits and task in self._by_task else waits
+
+
+def _held_in(task: object) -> tuple[list[Any], set[str]]:
+    """Return what the program's code holds, with the library's timeouts; and the ids of the runs that it awaits."""
+    own: list[Any] = []
+    inner: list[Any] = []
+    for coroutine in chain_of(task):
+        package = coroutine.cr_frame.f_globals.get("__name__", "").partition(".")[0]
+        (inner if package in LIBRARIES else own).extend(held_by(coroutine))
+    timeouts = [each for each in inner if is_timeout(each) and getattr(each, "deadline", 0) != math.inf]
+    return own + timeouts, {each.run_id for each in inner if type(each) is AgentRun}
