@@ -20,6 +20,8 @@ def write_page(title: str) -> str:
 
 
 def _directive(name: str) -> str:
+    if "." in name:  # an adapter, whose methods only its library calls
+        return f".. autoclass:: zmqcluster.{name}\n"
     thing = getattr(zmqcluster, name) if name in zmqcluster.__all__ else None
     if thing is None or isinstance(thing, ModuleType):
         return f".. automodule:: zmqcluster.{name}\n   :members:\n"

@@ -48,7 +48,7 @@ TOPICS = {
     ),
     "Remote calls and messages": "remote erpc spawn_on spawn_link_on spawn_monitor_on message encode decode",
     "Monitoring": "inspect telemetry metrics_collector trace_calls dashboard",
-    "Pydantic AI": "pydantic_ai",
+    "Pydantic AI": "pydantic_ai.JobDurability",
     "Testing": "testing",
     "Errors": " ".join(zmqcluster.errors.__all__),
 }

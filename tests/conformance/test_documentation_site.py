@@ -25,7 +25,7 @@ def test_each_public_name_is_on_one_page_of_the_reference() -> None:
 
     shown = Counter(name for names in TOPICS.values() for name in names.split())
     assert {name: count for name, count in shown.items() if count > 1} == {}
-    assert shown.keys() - {"pydantic_ai", "testing"} == set(zmqcluster.__all__)
+    assert shown.keys() - {"pydantic_ai.JobDurability", "testing"} == set(zmqcluster.__all__)
 
 
 def test_navigation_has_every_page_of_the_manual() -> None:
