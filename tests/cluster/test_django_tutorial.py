@@ -39,13 +39,15 @@ import os
 from django.db import transaction
 
 with transaction.atomic():
-    transaction.on_commit(lambda: {after_commit})
+    transaction.on_commit(lambda: os._exit(0))
     kept = welcome.enqueue(User.objects.create(username="ada").pk)
     with transaction.atomic():
         dropped = welcome.enqueue(0)
         dropped.refresh()
         transaction.set_rollback(True)
     print(kept.id, dropped.id, flush=True)
+    if {is_joined}:
+        transaction.get_connection().run_and_clear_commit_hooks = lambda: os._exit(0)
 """
 
 
@@ -95,7 +97,7 @@ def test_tests_of_the_project_reach_no_store(project: Project) -> None:
 
 @pytest.mark.parametrize("store", ["same database", *soak("sqlite", "other database")])
 def test_task_is_stored_only_with_its_transaction(project: Project, store: str) -> None:
-    """In the store's own database it is stored even if the process dies right after the commit."""
+    """The process dies in the user's first hook; in the store's own database, right after the commit."""
     url = new_database()
     name, host = url.rpartition("@/")[2].split("?host=")
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": name, "HOST": host, "USER": "test"}
@@ -103,6 +105,6 @@ def test_task_is_stored_only_with_its_transaction(project: Project, store: str) 
     project.append("settings.py", f"DATABASES['default'] = {database}")
     project.append("settings.py", f"TASKS['default']['OPTIONS']['STORE'] = {address!r}")
     project.manage("migrate", "auth")
-    kept, dropped = project.shell(TRANSACTIONS.format(after_commit="os._exit(0)" if address == url else None)).split()
+    kept, dropped = project.shell(TRANSACTIONS.format(is_joined=address == url)).split()
     project.start("manage.py", "runnode")
     assert project.shell(f"print(outcome({kept!r}), outcome({dropped!r}))") == "welcomed ada unknown"

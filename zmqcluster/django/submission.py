@@ -11,13 +11,13 @@ from typing import Any
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from zmqcluster.cluster.workers.mail.transactional.pending_letter import OTHER_DATABASE
+from zmqcluster.cluster.workers.mail.transactional.django_adapter import on_commit_first
+from zmqcluster.cluster.workers.mail.transactional.pending_letter import OtherDatabase
 from zmqcluster.core import DEFAULT_TIMEOUT_S
 from zmqcluster.django.framework import TaskResult, signals
 from zmqcluster.django.lookup import Found
 from zmqcluster.django.options import Options
 from zmqcluster.django.records import Record, now_s
-from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.jobs.running_step import STEP
 
 __all__ = ["Submission", "find_uncommitted"]
@@ -56,7 +56,7 @@ class Submission:
                 connection.on_commit(self._announce)
             case [connection, *_]:
                 _warn_once(connection.alias)
-                connection.on_commit(self._on_commit, robust=True)  # an error would look like a rollback
+                on_commit_first(connection, self._on_commit, robust=True)  # an error would look like a rollback
 
     def _on_commit(self) -> None:
         if _in_transaction():
@@ -85,9 +85,7 @@ class Submission:
         self.options.client.start()
         try:
             self.options.workers[self.result.id].accept.enqueue.after(self._delay_s()).using(connection)(self.request)
-        except ConfigError as error:
-            if connection.needs_rollback or not str(error).startswith(OTHER_DATABASE.partition("{")[0]):
-                raise
+        except OtherDatabase:
             return False
         return True
 

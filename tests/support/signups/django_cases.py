@@ -11,6 +11,7 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection, connections, transaction
+from django.test import TestCase as DjangoCase
 from psycopg.conninfo import conninfo_to_dict
 
 import zmqcluster as zc
@@ -99,6 +100,25 @@ def test_a_sync_test_starts_the_workers_of_the_client(node):
     view()
     cluster.run(asyncio.sleep, 1)
     assert cluster.run(mailers["ada"].get) == [1, 2, 3]
+
+
+def test_a_hook_that_raises_drops_no_message(node):
+    cluster = zc.client(mailers)
+    with pytest.raises(ZeroDivisionError), transaction.atomic():
+        for number in range(3):
+            transaction.on_commit(lambda: 1 / 0)
+            welcome.using(connection)(number)
+            with transaction.atomic():
+                welcome.using(connection)("savepoint")
+                transaction.set_rollback(True)
+    atomics = DjangoCase._enter_atomics()
+    transaction.on_commit(lambda: 1 / 0)
+    with DjangoCase.captureOnCommitCallbacks(execute=True):
+        welcome.using(connection)(3)
+    DjangoCase._rollback_atomics(atomics)
+    connection.close()
+    cluster.run(asyncio.sleep, 1)
+    assert cluster.run(mailers["ada"].get) == [0, 1, 2, 3]
 
 
 async def test_an_async_test(node):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Callable
+from typing import Any
 
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -11,11 +13,25 @@ from zmqcluster.cluster.workers.mail.transactional.transaction import SyncTransa
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.mail_insert import Insert
 
-__all__ = ["DjangoTransaction"]
+__all__ = ["DjangoTransaction", "on_commit_first"]
 
 # Unlike the INSERT, it cannot fail in another database, so the caller's transaction stays usable.
 PROBE = "SELECT 1 FROM pg_class WHERE relname = 'zmqcluster_mail' AND current_database() = %s"
 PROBED: set[str] = set()  # the aliases that have passed it
+
+
+class _OurSavepoints(set[str]):
+    """Marks our entries of ``run_on_commit``: Django rebuilds the tuples, but keeps their sets."""
+
+
+def on_commit_first(connection: BaseDatabaseWrapper, callback: Callable[[], None], robust: bool = False) -> None:
+    """Add a hook after our earlier ones, but before the user's: if one of those raises, Django drops the rest."""
+    connection.on_commit(callback, robust)
+    is_test = any(getattr(each, "_from_testcase", False) for each in connection.atomic_blocks)
+    if connection.in_atomic_block and not is_test:  # captureOnCommitCallbacks finds new hooks by their position
+        hooks: list[Any] = connection.run_on_commit
+        savepoints, *rest = hooks.pop()
+        insort(hooks, (_OurSavepoints(savepoints), *rest), key=lambda hook: not isinstance(hook[0], _OurSavepoints))
 
 
 class DjangoTransaction(SyncTransaction):
@@ -48,5 +64,5 @@ class DjangoTransaction(SyncTransaction):
         connection = self._connection
         has_hook = connection.commit_on_exit if connection.in_atomic_block else connection.get_autocommit()
         if has_hook:
-            connection.on_commit(callback)
+            on_commit_first(connection, callback)
         return has_hook

@@ -20,7 +20,7 @@ from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.mail_insert import Insert, MailLocation
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["PendingLetter"]
+__all__ = ["OtherDatabase", "PendingLetter"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -41,6 +41,10 @@ LOST = "a transaction is committed, but its message to %s %r may be lost: %s"
 LATE = "a transaction is committed, and its message to %s %r still waits for the store"
 
 
+class OtherDatabase(ConfigError):
+    """The connection is not to the database of the store. Its transaction is still usable."""
+
+
 @dataclass(frozen=True, slots=True, repr=False)
 class PendingLetter:
     outbox: Outbox
@@ -51,7 +55,7 @@ class PendingLetter:
     def inserting(self, table: MailLocation, transaction: Transaction) -> Iterator[Insert]:
         """Errors of the setup become ConfigError. Others stay those of the library, for the caller's retries."""
         if not transaction.is_postgres:
-            raise ConfigError(OTHER_DATABASE.format(self.outbox.store))
+            raise OtherDatabase(OTHER_DATABASE.format(self.outbox.store))
         try:
             yield table.insert(self.letter)
         except Exception as error:
@@ -64,7 +68,7 @@ class PendingLetter:
         outbox, letter = self.outbox, self.letter._replace(body=b"")
         if not is_written:
             outbox.call_soon(outbox.forget_table)
-            raise ConfigError(OTHER_DATABASE.format(outbox.store))
+            raise OtherDatabase(OTHER_DATABASE.format(outbox.store))
         if not transaction.on_commit(partial(outbox.call_soon, outbox.hint, letter)):
             outbox.call_soon(outbox.poll, letter)
 
