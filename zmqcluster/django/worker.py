@@ -13,10 +13,9 @@ from zmqcluster.django.framework import InvalidTask
 from zmqcluster.django.records import Record, check_arguments, result_of, with_attempt
 from zmqcluster.errors import JobCancelled, JobFailed
 from zmqcluster.otp.durable.functions import own_key
-from zmqcluster.otp.durable.jobs.functions import step
+from zmqcluster.otp.durable.jobs.functions import current_steps, step
 from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.durable.jobs.method import job
-from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.gen_server import GenServer, call
 from zmqcluster.runtime.current_node import node
 
@@ -55,9 +54,7 @@ class TaskWorker(GenServer):
     async def run(worker: TaskWorker, queue: str, priority: int) -> None:
         result_id, (alias, request) = own_key(), await worker.read()
         if problem := await asyncio.to_thread(_why_held, alias, result_id, request):
-            steps = STEPS.get()
-            assert steps is not None
-            await steps.order.hold(problem)
+            await current_steps().hold(problem)
         progress = await worker.begin()
 
         def task() -> Record:  # without arguments, which would have to be the same in each attempt

@@ -15,15 +15,14 @@ from pydantic_ai.models import Model
 from pydantic_ai.tools import AgentDepsT
 
 from zmqcluster.core import THREAD_POOL, current_scheduler
-from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.otp.durable.jobs.functions import sleep
+from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.jobs.functions import check_tries, sleep
 from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
 from zmqcluster.otp.durable.jobs.steps import STEPS
-from zmqcluster.pydantic_ai.backend import StepBackend
 from zmqcluster.pydantic_ai.idle_runs import RUN
+from zmqcluster.pydantic_ai.operation import StepBackend
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
 from zmqcluster.pydantic_ai.waiter import SCOPE, SignalWaiter
-from zmqcluster.runtime.process import is_duration
 
 __all__ = ["JobDurability"]
 
@@ -61,10 +60,7 @@ class JobDurability(durable.BaseDurabilityCapability[AgentDepsT]):
         name: str | None = None,
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
-        if type(retries) is not int or retries < 0:
-            raise ConfigError(f"retries= is an int of at least 0, not {retries!r}")
-        if timeout_s is not None and not is_duration(timeout_s):
-            raise ConfigError(f"timeout_s= is None or a number of seconds, not {timeout_s!r}")
+        check_tries(retries, timeout_s)
         if limit is not None and not callable(limit):
             limit = terms_of(limit)
         self._options = {"limit": limit, "retries": retries, "timeout_s": timeout_s}

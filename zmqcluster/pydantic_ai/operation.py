@@ -13,17 +13,21 @@ from pydantic_ai import RetryPromptPart, RunContext, ToolReturnPart
 from pydantic_ai import durable_exec as durable
 from pydantic_ai.exceptions import FallbackExceptionGroup, ModelHTTPError
 
-from zmqcluster.otp.durable.jobs.functions import step
+from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.jobs.functions import current_job, current_steps, step
 from zmqcluster.otp.durable.jobs.permits.terms import HasTerms
 from zmqcluster.pydantic_ai.idle_runs import RUN
-from zmqcluster.pydantic_ai.runs import current_runs, current_steps, unused_name
+from zmqcluster.pydantic_ai.runs import current_runs, unused_name
 
-__all__ = ["Operation", "Options", "StepOperation"]
+__all__ = ["StepBackend"]
 
 Operation = durable.DurableOperation[Any, Any, Any]
 Options = Mapping[str, Any]  # keywords of ``zc.step``
 
 TRANSIENT_STATUSES = (408, 409, 429)  # and all from 500 on
+METADATA_KEY = "zmqcluster"
+KEYWORDS = ("retries", "retry_on", "timeout_s", "limit")
+BAD_METADATA = "the tool {!r} did not run: its metadata[{!r}] is a dict with some of {}, not {!r:.80}"
 NAMER = durable.JournalOperationNamer("")
 
 
@@ -58,6 +62,33 @@ class StepOperation:
             return operation.result_codec.load(saved)
         except ValidationError as error:
             await current_steps().hold(f"the result of its step {name!r} cannot be read: {error.errors()[0]['msg']}")
+
+
+class StepBackend(durable.DurableOperationBackend[Options]):
+    """Gives each operation the options of its step. ``options`` are those of model requests."""
+
+    def __init__(self, agent: str, options: Options) -> None:
+        self._agent, self._options = agent, options
+
+    def bind(self, operation: Operation) -> StepOperation:
+        options = self._options if operation.config_role == "model" else {}
+        is_paid = isinstance(operation.operation_id, durable.ModelRequestId | durable.ModelCompactMessagesId)
+        return StepOperation(self._agent, operation, options if is_paid else {**options, "limit": None})
+
+    def config_for_tool(self, operation: Operation, *, tool: Any, tool_name: str) -> Options:
+        if tool is None or not isinstance(operation.operation_id, durable.ToolsetCallToolId):
+            return {}
+        options = (tool.tool_def.metadata or {}).get(METADATA_KEY, {})
+        if not isinstance(options, Mapping) or options.keys() - KEYWORDS:
+            raise ConfigError(BAD_METADATA.format(tool_name, METADATA_KEY, ", ".join(KEYWORDS), options))
+        return options
+
+    def registrations(self) -> tuple[()]:
+        return ()
+
+    def execution_attempt(self) -> int:
+        job = current_job()
+        return job.attempt + job.retry
 
 
 def _resolved(options: Options, context: RunContext[Any]) -> Options:

@@ -26,16 +26,14 @@ from zmqcluster.core import encode
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
-from zmqcluster.otp.durable.jobs.functions import step
+from zmqcluster.otp.durable.jobs.functions import current_steps, step
 from zmqcluster.otp.durable.jobs.running_step import STEP
-from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
-from zmqcluster.otp.durable.jobs.stored_format import ACCEPTED, NAME_LENGTH_MAX
+from zmqcluster.otp.durable.jobs.stored_format import ACCEPTED
 from zmqcluster.pydantic_ai.idle_runs import IdleRuns
 
-__all__ = ["Runs", "current_runs", "current_steps", "unused_name"]
+__all__ = ["Runs", "current_runs", "unused_name"]
 
-SHOWN_LENGTH_MAX = 150  # leaves room for a hash and a number
-assert SHOWN_LENGTH_MAX + 30 < NAME_LENGTH_MAX
+SHOWN_LENGTH_MAX = 150  # leaves room for a hash and a number within NAME_LENGTH_MAX
 NESTED = (
     "the agent {!r} did not run: its requests are steps, and cannot be inside the step {!r}. Await it directly in the "
     "job, or in a tool that is declared with durable=False"
@@ -78,12 +76,6 @@ class Runs:
 
 
 RUNS: WeakKeyDictionary[Attempt, Runs] = WeakKeyDictionary()
-
-
-def current_steps() -> Steps:
-    steps = STEPS.get()
-    assert steps is not None
-    return steps
 
 
 def current_runs() -> Runs:

@@ -16,7 +16,7 @@ from zmqcluster.otp.durable.jobs.step_function import RetryOn, StepFunction
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
 from zmqcluster.runtime.process import is_duration
 
-__all__ = ["CurrentJob", "current_job", "sleep", "step", "step_key", "wait"]
+__all__ = ["CurrentJob", "check_tries", "current_job", "current_steps", "sleep", "step", "step_key", "wait"]
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
@@ -34,7 +34,8 @@ class CurrentJob(NamedTuple):
     retry: int
 
 
-def _own_steps(user: str) -> Steps:
+def current_steps(user: str = "this") -> Steps:
+    """Return the steps of the running job. The UsageError outside of one names ``user``."""
     steps = STEPS.get()
     if steps is None:
         raise UsageError(f"{user} is for the code of a @zc.job method, and this code runs in no job")
@@ -90,17 +91,23 @@ async def step(
     if isinstance(function, CoroutineType):
         function.close()
         raise UsageError(f"pass the function and its arguments, not its call: zc.step({name!r}, function, *arguments)")
-    steps = _own_steps("zc.step()")
+    steps = current_steps("zc.step()")
     if not callable(function):
         raise UsageError(f"the step {name!r} needs a function, not {function!r:.80}: zc.step(name, function, ...)")
-    if type(retries) is not int or retries < 0:
-        raise ConfigError(f"retries= is an int of at least 0, not {retries!r}")
+    if retries or type(retries) is not int or timeout_s is not None:
+        check_tries(retries, timeout_s)
     if retry_on is not Exception:
         _check_retry_on(retry_on)
-    if timeout_s is not None and not is_duration(timeout_s):
-        raise ConfigError(f"timeout_s= is None or a number of seconds, not {timeout_s!r}")
     fields = function, arguments, retries, retry_on, timeout_s, None if limit is None else terms_of(limit)
     return await steps.step(name, tuple.__new__(StepFunction, fields))
+
+
+def check_tries(retries: int, timeout_s: float | None) -> None:
+    """Raise ConfigError for these options of a step."""
+    if type(retries) is not int or retries < 0:
+        raise ConfigError(f"retries= is an int of at least 0, not {retries!r}")
+    if timeout_s is not None and not is_duration(timeout_s):
+        raise ConfigError(f"timeout_s= is None or a number of seconds, not {timeout_s!r}")
 
 
 def _check_retry_on(retry_on: Any) -> None:
@@ -118,7 +125,7 @@ async def sleep(name: str, delay_s: float | None = None, /) -> None:
 
     A sleep of more than a minute ends the attempt, so the worker may sleep too. The job then resumes at its top.
     """
-    steps = _own_steps("zc.sleep(), unlike asyncio.sleep(),")
+    steps = current_steps("zc.sleep(), unlike asyncio.sleep(),")
     if delay_s is None or not _is_seconds(delay_s):
         raise ConfigError('a durable sleep takes a name and a number of seconds, as in zc.sleep("reminder", 3600)')
     await steps.sleep(name, delay_s)
@@ -133,7 +140,7 @@ async def wait(name: str, /, *, timeout_s: float | None = None) -> Any:
         TimeoutError: no signal has come within ``timeout_s`` of the first time that the job got here. A later one is
             not taken, unless the job waits for that name again.
     """
-    steps = _own_steps("zc.wait(), unlike asyncio.wait(),")
+    steps = current_steps("zc.wait(), unlike asyncio.wait(),")
     if timeout_s is not None and not _is_seconds(timeout_s):
         raise ConfigError(f"timeout_s= is None or a number of seconds, not {timeout_s!r}")
     return await steps.wait(checked_signal(name), timeout_s)
@@ -145,7 +152,7 @@ def _is_seconds(value: object) -> bool:
 
 def current_job() -> CurrentJob:
     """Return the ``id`` of the running job, the ``key`` of its worker, its ``attempt``, and the ``retry`` of a step."""
-    attempt, running = _own_steps("zc.current_job()").attempt, STEP.get()
+    attempt, running = current_steps("zc.current_job()").attempt, STEP.get()
     return CurrentJob(attempt.id, attempt.key.name, attempt.number, 0 if running is None else running.retry)
 
 
