@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
-from pathlib import PurePath
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
@@ -23,7 +22,6 @@ REPR_CHARS_MAX = 60
 # Types that are easily converted to one that can be sent; the first match counts.
 CONVERSIONS: dict[type, str] = {
     str: "str",
-    PurePath: "str",
     BaseException: "str",
     bytes: "bytes",
     bytearray: "bytes",
@@ -59,11 +57,15 @@ def path_to_problem(value: object, depth: int, is_unencodable: Callable[[object,
 
 def describe_problem(value: object) -> str:
     """Return the reason why a value of this type cannot be sent, and what to do."""
+    from pathlib import PurePath  # a seventh of the time of ``import zmqcluster``
+
     cls: Any = type(value)
     name = cls.__qualname__ if cls.__module__ == "builtins" else f"{cls.__module__}.{cls.__qualname__}"
     if is_mapped(cls):
         return f"{name} is a table of SQLAlchemy, whose rows belong to a session: take its key, or a model of no table"
-    if can_register(cls) and not isinstance(value, PurePath | bytearray):
+    if isinstance(value, PurePath):
+        return f"a value of type {name} cannot be encoded: take str(...) of it"
+    if can_register(cls) and not isinstance(value, bytearray):
         return (
             f"{name} is not registered: name it in the annotation of a typed method or a durable attribute, "
             "or decorate the class with @message"
