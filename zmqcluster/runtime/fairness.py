@@ -11,27 +11,30 @@ from collections.abc import Callable
 from zmqcluster.core import Scheduler, has_used_turn
 from zmqcluster.node_local import NodeKey
 
-__all__ = ["AWAITS_MAX", "end_long_turn", "let_others_run", "wait_until"]
+__all__ = ["AWAITS_MAX", "count_await", "end_long_turn", "let_others_run", "wait_until"]
 
 AWAITS_MAX = 256  # awaits between two yields; each takes 2 to 30 microseconds
 POLL_S_MAX = 0.02
-COUNT: NodeKey[int] = NodeKey("runtime.awaits")
+COUNT: NodeKey[int] = NodeKey("runtime.awaits")  # left until the next yield
+
+
+def count_await(scheduler: Scheduler) -> bool:
+    """Count an await on this node; return whether it must yield to the event loop."""
+    node_local = scheduler.node_local
+    count = node_local[COUNT] = (node_local.get(COUNT, 0) or AWAITS_MAX) - 1
+    return not count
 
 
 async def let_others_run(scheduler: Scheduler) -> None:
     """Yield to the event loop once in ``AWAITS_MAX`` awaits on this node."""
-    node_local = scheduler.node_local
-    count = node_local[COUNT] = node_local.get(COUNT, 0) + 1
-    if count % AWAITS_MAX == 0:
+    if count_await(scheduler):
         await asyncio.sleep(0)
 
 
 async def end_long_turn(scheduler: Scheduler) -> None:
     """Like ``let_others_run``, but also yield if the process has used up its turn. For awaits that run user code."""
-    if has_used_turn():
+    if has_used_turn() or count_await(scheduler):
         await asyncio.sleep(0)
-    else:
-        await let_others_run(scheduler)
 
 
 async def wait_until(is_over: Callable[[], bool], limit_s: float | None) -> None:

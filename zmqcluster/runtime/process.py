@@ -18,7 +18,7 @@ from zmqcluster import core
 from zmqcluster.core import Scheduler, message
 from zmqcluster.errors import ConfigError, LinkBusy, MailboxOverloaded, ProcessExit
 from zmqcluster.ids import Destination, Pid, Ref, Via
-from zmqcluster.runtime.fairness import let_others_run
+from zmqcluster.runtime.fairness import count_await
 
 __all__ = [
     "Destination",
@@ -93,10 +93,8 @@ async def asend(dest: Destination, message: Any) -> None:
             await asyncio.sleep(0)
         else:
             break
-    if core.is_paused():
+    if core.is_paused() or count_await(core.current_scheduler()):
         await asyncio.sleep(0)
-    else:
-        await let_others_run(core.current_scheduler())
 
 
 async def forever() -> NoReturn:

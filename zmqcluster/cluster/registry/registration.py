@@ -17,7 +17,7 @@ from zmqcluster.errors import AlreadyRegistered, ConfigError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.replication.keys import encode_key
-from zmqcluster.runtime.fairness import let_others_run
+from zmqcluster.runtime.fairness import count_await
 
 __all__ = ["register_name", "unregister_name"]
 
@@ -39,7 +39,8 @@ async def _register_here(
     scheduler: Scheduler, registry: NodeKey[UniqueNames], key: Any, pid: Pid, value: Any, rank: int
 ) -> None:
     """Register a process of this node, usually without a message."""
-    await let_others_run(scheduler)
+    if count_await(scheduler):
+        await asyncio.sleep(0)
     names = scheduler.node_local.get(registry)
     if names is not None and names.has_slow_reader:
         pause_writer(str(registry))
