@@ -68,7 +68,7 @@ cdef inline double share_of(PyObject* value, Estimate* estimate) noexcept:
     return share_among(value, Py_REFCNT(value), estimate)
 
 
-cdef double share_among(PyObject* value, Py_ssize_t references, Estimate* estimate) noexcept:
+cdef inline double share_among(PyObject* value, Py_ssize_t references, Estimate* estimate) noexcept:
     cdef Py_ssize_t shares = 1
     cdef double size_bytes
     if estimate.passing_references >= 0:
@@ -78,19 +78,19 @@ cdef double share_among(PyObject* value, Py_ssize_t references, Estimate* estima
     if value == Py_None or shares > SHARES_MAX or estimate.depth == DEPTH_READ_MAX:
         return 0
     estimate.objects_left -= 1
-    estimate.depth += 1
-    size_bytes = zc_basic_bytes(<object>value) + 8 + content_bytes(<object>value, estimate)
-    estimate.depth -= 1
-    return size_bytes / shares
+    size_bytes = zc_basic_bytes(<object>value) + 8
+    if isinstance(<object>value, str):
+        size_bytes += zc_text_bytes(<object>value)
+    elif type(<object>value) is not int and type(<object>value) is not float and type(<object>value) is not Pid:
+        estimate.depth += 1
+        size_bytes += content_bytes(<object>value, estimate)
+        estimate.depth -= 1
+    return size_bytes if shares == 1 else size_bytes / shares
 
 
 cdef double content_bytes(object value, Estimate* estimate) noexcept:
-    if type(value) is int or type(value) is float:
-        return 0
     if type(value) is bytes:
         return len(<bytes>value)
-    if isinstance(value, str):
-        return zc_text_bytes(value)
     if FREE_THREADED and isinstance(value, (list, dict)):
         return copied_bytes(value, estimate)
     if isinstance(value, (tuple, list)):

@@ -153,7 +153,10 @@ cdef int deliver_unpaused(Scheduler scheduler, object dest, object message) exce
     """The samples of a broadcast seldom meet the one receiver that is behind, so that is measured on its own."""
     cdef Process process = None
     send_accepted(scheduler, dest, message)
-    if type(dest) is Ref or (type(dest) is Pid and scheduler.is_local(<Pid>dest)):
+    if type(dest) is Pid:
+        if scheduler.is_local(<Pid>dest):
+            process = scheduler.find_any_pid(<Pid>dest)
+    elif type(dest) is Ref:
         process = find_receiver_of(scheduler, dest)
     if process is not None and process.mailbox.used & 15 == 15:
         add_arrivals(process, last_message_bytes(process), 0)
