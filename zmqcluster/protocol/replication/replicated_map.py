@@ -319,7 +319,7 @@ class ReplicatedMap:
 
         def merge(some: list[Entry]) -> list[Effect]:
             now = copy.entries.by_key
-            return self.merge(copy, [now.get(entry[KEY], entry[:1]) for entry in some], of_node=True)
+            return self.merge(copy, [now.get(entry[KEY]) or entry[:1] for entry in some], of_node=True)
 
         return self.backlog.do(entries, merge)
 
