@@ -142,9 +142,9 @@ Child = ChildSpec | type[GenServer] | tuple[Any, ...] | _HasChildSpec
 
 def child_spec(child: Child) -> ChildSpec:
     """The specification of ``child``. Raises ConfigError if ``child`` is none of the accepted forms."""
+    if isinstance(child, ChildSpec):  # faster than a case
+        return child
     match child:
-        case ChildSpec():
-            return child
         case type() if issubclass(child, GenServer):
             return _spec_of(child, ())
         case (type() as server, *arguments) if issubclass(server, GenServer):

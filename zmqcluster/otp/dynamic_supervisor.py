@@ -207,7 +207,7 @@ class DynamicSupervisor(SystemServer):
         request.launched_count = min(first + STARTS_MAX, len(specs))
         for position in range(first, request.launched_count):
             spec = specs[position]
-            if self._is_full():
+            if self._children_max is not None and self.size() >= self._children_max:
                 request.finish(position, MaxChildren(self._children_max))
                 continue
             pid, has_started = self._start_nowait(spec)
@@ -226,9 +226,6 @@ class DynamicSupervisor(SystemServer):
     def _start_nowait(self, spec: ChildSpec) -> tuple[Pid, bool]:
         args = self._extra + spec.args
         return start_child_nowait(spec.server, args, spec.kwargs, spec.name, spec.start_timeout_s)
-
-    def _is_full(self) -> bool:
-        return self._children_max is not None and self.size() >= self._children_max
 
     def _without_arguments(self, spec: ChildSpec) -> ChildSpec:
         """The specification to keep for a temporary child, which is never restarted; shared by all of its kind."""

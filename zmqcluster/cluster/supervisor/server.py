@@ -270,9 +270,10 @@ class SupervisorServer(Replica):
         return lag is not None and lag.was_blocked(time.monotonic(), self._stale_after_s)
 
     def on_event(self, event: Any) -> None:
+        if type(event) is StartProcess:  # faster than a case
+            self._start(event)
+            return
         match event:
-            case StartProcess():
-                self._start(event)
             case StopProcess():
                 self._processes.stop(event)
             case StopWhenIdle(run):
@@ -314,8 +315,8 @@ class SupervisorServer(Replica):
             send(self._me, SpawnFailed(order.run, (MAX_CHILDREN, self._max_children)))
             return
         pid = self._processes.start(order)
-        if pid is not None:
-            self.perform(self._supervisor.on_started(order.run, pid, self.now_ms()))
+        if pid is not None and (effects := self._supervisor.on_started(order.run, pid, self.now_ms())):
+            self.perform(effects)
         if not self._is_flush_due:
             self.flush_soon()  # publishes the child's name, even if its init is still running
 
@@ -345,8 +346,8 @@ class SupervisorServer(Replica):
                 self._on_started(pid)
             case StatesLoaded():
                 for run, started in self._processes.start_loaded():
-                    if started is not None:
-                        self.perform(self._supervisor.on_started(run, started, self.now_ms()))
+                    if started is not None and (effects := self._supervisor.on_started(run, started, self.now_ms())):
+                        self.perform(effects)
             case Exit(pid, reason):
                 self._on_ended(self._processes.ended(pid), reason)
             case NotStarted(pid, reason):

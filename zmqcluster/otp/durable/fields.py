@@ -104,7 +104,7 @@ def _forget_after_s(cls: type[Any], names: tuple[str, ...]) -> float | None:
 
 def _has_extensions(state: bytes) -> bool:
     """Whether the state may have more than numbers, texts, lists and dicts."""
-    return b"\xc7" in state or b"\xc9" in state
+    return 0xC7 in state or 0xC9 in state
 
 
 class DurableFields:

@@ -50,7 +50,7 @@ def decode_state(encoded: bytes) -> dict[str, Any]:
 
 def decode_entries(encoded: bytes) -> dict[str, Any]:
     """As ``decode_state``, with an Undecoded for an entry or a kept reply whose class this program lacks or refuses."""
-    if _NOTES_TEXT not in encoded:
+    if encoded.find(_NOTES_TEXT) < 0:  # ``in`` first tries it as an int, and builds a TypeError
         try:
             return decode(encoded)  # type: ignore[return-value]
         except DecodeError:

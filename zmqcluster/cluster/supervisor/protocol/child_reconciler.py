@@ -197,9 +197,10 @@ class ChildReconciler:
             if record.owner == self._me and record.state in (STARTING, WAITING):  # handed over just too late
                 self._moves.pass_on(record, now_ms)
             return []
-        if record.owner == self._me:
+        owner = record.owner
+        if owner == self._me:
             return [self._hosted.start(ChildRun(record, (), record.failures, has_run=True))]
-        if not self._members.is_alive(record.owner) and self._selection.chosen(child_id) == self._me.node:
+        if not self._members.is_alive(owner) and self._selection.chosen(child_id) == self._me.node:
             return self._take_over(record, now_ms)
         return []
 

@@ -46,7 +46,7 @@ class HostedChildren:
         """Write the state of a run. The run does not adopt a record that revokes it, or it would never be stopped."""
         written = run.record.next_version(state, pid)
         merged = self.write(written, now_ms)
-        run.record = written if revokes(merged, written) else merged
+        run.record = written if merged is written or revokes(merged, written) else merged
 
     def needing_reconciliation(self, child_ids: Iterable[str], is_elsewhere: Callable[[Pid], bool]) -> list[str]:
         """Return those children that have a run here, or whose owner is not ``is_elsewhere``: usually none."""

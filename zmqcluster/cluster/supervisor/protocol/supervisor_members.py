@@ -192,6 +192,9 @@ class SupervisorMembers:
         known = self.by_node.get(replica.node)
         if known is not None:
             return known == replica
-        if self.awaited.get(replica.node) == replica:
+        if self.awaited and self.awaited.get(replica.node) == replica:
             return True
-        return any(replica in reached for reached in self._reports.values())
+        for reached in self._reports.values():  # noqa: SIM110  no generator: a failover asks for each child
+            if replica in reached:
+                return True
+        return False
