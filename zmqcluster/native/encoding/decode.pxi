@@ -375,6 +375,9 @@ cdef object get_identifier(Cursor* payload, int code):
     return new_pid(node, incarnation, id) if code == 5 else new_ref(node, incarnation, id)
 
 
+cdef object int_from_bytes = int.from_bytes
+
+
 cdef object get_scalar(Cursor* payload, const char* start, int code):
     cdef bytes content
     if code != 4 and code not in scalar_readers:
@@ -383,7 +386,7 @@ cdef object get_scalar(Cursor* payload, const char* start, int code):
     if code == 4:
         if not content:
             raise_decode_error(payload, start, "a number without digits")
-        return int.from_bytes(content, "big", signed=True)
+        return int_from_bytes(content) if <uint8_t>content[0] < 0x80 else int_from_bytes(content, signed=True)
     try:
         return scalar_readers[code](content)
     except ValueError as error:

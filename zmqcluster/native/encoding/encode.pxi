@@ -291,8 +291,9 @@ cdef int put_big_int(Buffer* buffer, object value) except -1:
     if 0 <= value <= 0xffffffffffffffff:
         return put_unsigned(buffer, value)
     # One bit for the sign; -2**71 needs no more bytes than 2**71 - 1.
-    bits = (value if value >= 0 else ~value).bit_length()
-    return put_payload(buffer, 4, value.to_bytes(bits // 8 + 1, "big", signed=True))
+    if value > 0:                                   # such as each revision of a copy; keywords take long to parse
+        return put_payload(buffer, 4, value.to_bytes(value.bit_length() // 8 + 1))
+    return put_payload(buffer, 4, value.to_bytes((~value).bit_length() // 8 + 1, signed=True))
 
 
 cdef int put_scalar(Buffer* buffer, object value, tuple writer) except -1:

@@ -48,6 +48,9 @@ class CopyHolders:
 
     def parts(self, rows: list[Row]) -> dict[str, list[Row]]:
         """Return the rows that each of the other nodes must hold."""
+        if len(self._ring) <= COPIES:  # each holder has every row
+            holders = self.holders_of(rows[0][NAME]) if rows else ()
+            return {holder: rows.copy() for holder in holders if holder != self.me}
         parts: dict[str, list[Row]] = defaultdict(list)
         for row in rows:
             for holder in self._cache.get(row[NAME]) or self.holders_of(row[NAME]):

@@ -86,7 +86,7 @@ class CopyTable:
         for row in rows:
             key = (row[KIND], row[NAME])
             held = self.rows.get(key)
-            if is_later(row, held):
+            if held is None or row[REVISION] > held[REVISION] or is_later(row, held):  # seldom needs the call
                 self._replace(key, held, row)
 
     def _replace(self, key: Key, held: Row | None, row: Row) -> None:
