@@ -12,6 +12,7 @@ cdef class CopyTable:
 
     @cython.locals(held=tuple)
     cdef tuple _write_one(self, tuple change, term_start)
+
     @cython.locals(row=tuple, held=tuple)
     cpdef put(self, rows)
     cdef _replace(self, tuple key, tuple held, tuple row)
