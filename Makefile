@@ -27,7 +27,8 @@ library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cl
 	tests/unit/discovery tests/cluster/test_discovery.py tests/conformance/test_deploy.py \
 	tests/unit/stores $(wildcard tests/netlab/test_postgres*.py) \
 	tests/unit/testing tests/conformance/test_plugin.py tests/conformance/test_asyncio_interoperability.py \
-	tests/unit/otp/durable/test_fields.py
+	tests/unit/otp/durable/test_fields.py tests/unit/cluster/workers/test_transactional.py tests/unit/test_django_tasks.py \
+	tests/cluster/test_django_orm.py
 suites := python3.11 python3.12 python3.13 python3.14 python3.15
 install = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requirements.txt \
 	&& $(pip) -r $(venv)/requirements.txt 2>$(venv)/pip.log || { cat $(venv)/pip.log; exit 1; }
@@ -55,6 +56,9 @@ test-lowest:  ## install the lowest versions that pyproject.toml allows, and run
 		$(filter-out build dist %.egg-info,$(wildcard *)) .ci | tar -x -C $(lowest)
 	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
 	@cd $(lowest) && .venv-python3.11/bin/python -m pytest -n auto $(or $(ARGS),$(library_tests))
+	@$(if $(ARGS),,cd $(lowest) && rm .venv-python3.11/.test && python=.venv-python3.11/bin/python \
+		&& $$python -m pip install --quiet $$($$python .ci/requirements --lowest pydantic-ai) \
+		&& $$python -m pytest -n auto tests/unit/pydantic_ai tests/conformance/test_pydantic_ai_engine.py)
 	@$(if $(ARGS),,cd $(lowest) && PYTHONPATH=. .venv-python3.11/bin/python docs/site/build.py build/docs)
 
 test-kubernetes: $(venv)/.built  ## apply the manifests to a real control plane and run their pods; needs root
