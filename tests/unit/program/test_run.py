@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import gc
-import inspect
 import sysconfig
+import types
 import weakref
 from pathlib import Path
 from typing import Any
@@ -177,7 +177,7 @@ def test_plain_process_is_hidden_from_the_collector_until_it_exits(end: object) 
             raise zc.ProcessExit(zc.Shutdown())
 
     def seen_count() -> int:
-        return sum(inspect.iscoroutine(each) or type(each) is contextvars.Context for each in gc.get_objects())
+        return sum(type(each) in (types.CoroutineType, contextvars.Context) for each in gc.get_objects())
 
     async def main() -> None:
         before = seen_count()
