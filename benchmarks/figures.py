@@ -14,22 +14,23 @@ from typing import Any
 
 Row = dict[str, Any]
 ROOT = Path(__file__).parents[1]
-HEADLINES = {  # name: its text, the format of a figure, and the baseline of the last column
-    "workers.failover_ms": ("from a `kill -9` of its node to a worker's next answer", "{} ms", None),
-    "durable.takeover_ms": ("from a `kill -9` until all 1,000 workers of that node have answered", "{} ms", None),
-    "detect.kill9_ms": ("time to detect a `kill -9` of a node", "{} ms", None),
-    "durable.sqlite": ("committed changes of 1,000 workers on one node, SQLite", "{}/s", None),
-    "durable.postgres": ("the same with PostgreSQL", "{}/s", None),
-    "workers.call": ("reads from workers of the same node, by key", "{}/s", None),
-    "local.call": ("calls to a process of the same node", "{}/s", "asyncio_queue"),
-    "link.one_way": ("messages to another node", "{}/s", "zmq_asyncio"),
-    "link.call_100": ("calls to another node, by 100 callers", "{}/s", "zmq_asyncio"),
-    "link.call_p50_us": ("a single such call, p50", "{} µs", "zmq_asyncio"),
-    "direct.call_p50_us": ("the same with [`direct_ipc`](docs/guides/nodes.md#nodes-on-one-host)", "{} µs", None),
-    "local.memory_server": ("memory of an idle server", "{} bytes", "asyncio_queue"),
-    "overload.goodput_10x": ("goodput in 10 s of tenfold overload, as a share of capacity", "{} %", None),
+HEADLINES = {  # name: its text, and the format of a figure
+    "served.changes": ("committed changes, from a client, on PostgreSQL", "{}/s"),
+    "served.transfers": ("exactly-once transfers between workers, likewise", "{}/s"),
+    "served.jobs": ("jobs of three steps, likewise", "{}/s"),
+    "served.lone_job_ms": ("a single such job, p50", "{} ms"),
+    "durable.sqlite": ("committed changes of 1,000 workers within one node, on SQLite", "{}/s"),
+    "workers.failover_ms": ("from a `kill -9` of its node to a worker's next answer", "{} ms"),
+    "local.call": ("calls to a process of the same node", "{}/s"),
+    "link.one_way": ("messages to another node", "{}/s"),
+    "link.call_100": ("calls to another node, by 100 callers", "{}/s"),
+    "link.call_p50_us": ("a single such call, p50", "{} µs"),
 }
-DETAILS = ("workers.", "commit.", "index.", "jobs.", "limits.", "served.", "follow.")
+PEERS = {"restate": "Restate", "dbos": "DBOS", "beam": "Erlang", "asyncio_queue": "asyncio", "zmq_asyncio": "pyzmq"}
+DETAILS = (
+    *("durable.", "workers.", "commit.", "using.", "index.", "jobs.", "limits.", "served.", "follow."),
+    *("local.memory_server", "direct.call_p50_us", "detect.kill9_ms", "overload.goodput_10x"),
+)
 VERDICTS = {"": "", "ok": "holds", "BELOW ITS FLOOR": "**missed**"}
 
 
@@ -44,12 +45,12 @@ def table(*lines: list[str]) -> str:
 
 
 def headline_table(rows: list[Row]) -> str:
-    lines = [["", "zmqcluster", f"Erlang/OTP {rows[0]['versions'].get('otp', '')}".strip(), "asyncio, pyzmq"]]
-    for name, (text, form, other) in HEADLINES.items():
+    lines = [["", "zmqcluster", "others"]]
+    for name, (text, form) in HEADLINES.items():
         if own := [row for row in rows if row["name"] == name]:
-            baselines = {row["baseline_name"]: row["baseline"] for row in own}
-            values, scale = [own[0]["value"], baselines.get("beam"), baselines.get(other)], 100 if "%" in form else 1
-            lines.append([text, *("" if each is None else form.format(rounded(each * scale)) for each in values)])
+            figures = {row["baseline_name"]: form.format(rounded(row["baseline"])) for row in own}
+            others = "; ".join(f"{title} {figures[peer]}" for peer, title in PEERS.items() if peer in figures)
+            lines.append([text, form.format(rounded(own[0]["value"])), others])
     return table(*lines)
 
 
