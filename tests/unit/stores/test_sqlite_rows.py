@@ -130,10 +130,25 @@ def test_file_of_the_program_in_utf_16_has_rows_and_mail(tmp_path: Path) -> None
 
 def test_number_of_a_forgotten_server_goes_with_its_tombstone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main(store: SqliteStore) -> None:
-        await store.save([row_change(1), row_change(1, key=OTHER_KEY)])
+        await store.save([change("a", 0, b"1", key) for key in (KEY, OTHER_KEY)])
+        store._reader().executemany("INSERT INTO zmqcluster_numbers VALUES (?, ?, 'a', 1)", [KEY, OTHER_KEY])  # as 0.2
         monkeypatch.setattr(sql_rows, "TOMBSTONE_MS", -1)
         await store.save([change("tool", 0, None)])
         assert store._reader().execute("SELECT name FROM zmqcluster_numbers").fetchall() == [(OTHER_KEY.name,)]
+
+    using(tmp_path / "s.db", main)
+
+
+def test_writer_is_known_with_and_without_its_number(tmp_path: Path) -> None:
+    async def main(store: SqliteStore) -> None:
+        own, others = change("a", 0, b"plain"), ["", "aa", "a#", "b"]
+        for each in (own, row_change(9), row_change(10), own, row_change(16), row_change(256)):
+            assert (await store.save([each]), (await load(store)).state) == ([True], each.state)
+            stale = [change(other, 0, b"stale") for other in others]
+            assert await store.check([own, *stale]) == [True, False, False, False, False]
+            assert not any(await store.save([*stale, *(row_change(300, writer=other) for other in others)]))
+        assert await store.save([own, change("b", 0, b"stale")]) == [True, False]
+        assert (await store.save([row_change(256)]), (await load(store)).state) == ([True], b"plain")
 
     using(tmp_path / "s.db", main)
 

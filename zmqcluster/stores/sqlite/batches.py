@@ -1,7 +1,7 @@
-"""SQL statements about many rows at once, for SQLite.
+"""Loading of many states at once, for SQLite.
 
 The GIL is released and reacquired for each statement and for each row of a result. While the event loop is busy, that
-takes up to 5 ms each time. One statement therefore saves many changes, and a result is one JSON text.
+takes up to 5 ms each time. One statement therefore has many rows, and a result is one JSON text.
 
 The GIL is held while such a text is read, which blocks the event loop, so large states are loaded in several parts.
 """
@@ -11,23 +11,12 @@ from __future__ import annotations
 import json
 import sqlite3
 
-from zmqcluster.stores.sql_rows import FORGET_STEP, PART_BYTES_MAX, SMALL_STATE_BYTES, parts_of_large, rows_of
-from zmqcluster.stores.sqlite.statements import filled_up, prepared, read, write
-from zmqcluster.stores.store import Change, Key, Saved
+from zmqcluster.stores.sql_rows import PART_BYTES_MAX, SMALL_STATE_BYTES, parts_of_large
+from zmqcluster.stores.sqlite.statements import filled_up, prepared
+from zmqcluster.stores.store import Key, Saved
 
-__all__ = ["check", "load", "save"]
+__all__ = ["load"]
 
-SAVE = f"""
-INSERT INTO zmqcluster_state AS saved (kind, name, writer, revision, version, state, wake_ms)
-SELECT column1, column2, column3, column4, column5, column6, nullif(column7, -1) FROM (VALUES {{rows}}) WHERE 1
-ON CONFLICT (kind, name) DO UPDATE
-SET revision = saved.revision + CASE WHEN excluded.state IS NULL THEN {FORGET_STEP} ELSE 1 END,
-    writer = excluded.writer, version = excluded.version, state = excluded.state, wake_ms = excluded.wake_ms
-WHERE saved.writer = excluded.writer OR saved.revision = excluded.revision - 1
-    OR excluded.state IS NULL AND saved.revision < excluded.revision + {FORGET_STEP} - 1
-"""
-SAVED_ROW = "(?, ?, ?, ?, ?, ?, ?)"  # an expression in each row would make the prepared statements 60 % larger
-WRITER = "SELECT writer FROM zmqcluster_state WHERE kind = ? AND name = ?"
 LOAD = f"""
 SELECT json_group_array(json_array(
     wanted.key, revision, version, length(state), CASE WHEN length(state) <= {SMALL_STATE_BYTES} THEN hex(state) END))
@@ -38,23 +27,6 @@ LARGE_ROW = ", ".join(
     f"(SELECT {column} FROM zmqcluster_state WHERE kind = ? AND name = ?)"
     for column in ("revision", "version", "state")
 )
-CHECK = """
-SELECT json_group_array(column1) FROM (VALUES {rows}) CROSS JOIN zmqcluster_state ON kind = column2 AND name = column3
-WHERE writer <> column4 AND revision <> column5
-"""
-CHECKED_ROW = "({position}, ?, ?, ?, ?)"
-
-
-def save(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
-    """Save changes; return which were accepted."""
-    values: list[object] = []
-    for kind, name, writer, loaded, version, state, wake_ms in rows_of(changes):
-        blob = state and bytearray(state)
-        values += kind, name, writer, loaded + 1, version, blob, -1 if wake_ms is None else wake_ms
-    saved_count = write(database, SAVE, SAVED_ROW, values)
-    if saved_count == len(changes):
-        return [True] * saved_count
-    return [database.execute(WRITER, change.key).fetchone() == (change.writer,) for change in changes]
 
 
 def load(database: sqlite3.Connection, keys: list[Key]) -> list[Saved]:
@@ -88,13 +60,3 @@ def _load_large(database: sqlite3.Connection, keys: list[Key]) -> list[Saved]:
     values = [*(value for key in keys for value in key * 3), *[None] * 6 * (count - len(keys))]
     row = database.execute(prepared(LOAD_LARGE, LARGE_ROW, count), values).fetchone()
     return [Saved(row[first] or 0, row[first + 1] or 0, row[first + 2]) for first in range(0, 3 * len(keys), 3)]
-
-
-def check(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
-    """Return which changes would be accepted."""
-    answers = [True] * len(changes)
-    claims = [(*change.key, change.writer, change.loaded) for change in changes]
-    for first, refused in read(database, CHECK, CHECKED_ROW, claims):
-        for position in refused:
-            answers[first + position] = False
-    return answers

@@ -1,7 +1,7 @@
 """Writes of rows and mail, for SQLite: a few statements for each table, however many changes a batch has.
 
 A batch is written optimistically: the counts of written rows show whether a change was stale or repeated, or has missed
-a letter. Only then is it rolled back, and written again without the changes that a query finds.
+a letter. Only then is its transaction rolled back, and repeated without the changes that a query finds.
 """
 
 from __future__ import annotations
@@ -12,28 +12,16 @@ from itertools import compress
 
 from zmqcluster.stores.row_store import Letter, RowChange
 from zmqcluster.stores.sql_rows import FORGET_STEP
-from zmqcluster.stores.sqlite import batches
+from zmqcluster.stores.sqlite import state_writes
 from zmqcluster.stores.sqlite.index_writes import write_entries
 from zmqcluster.stores.sqlite.statements import read, write
 from zmqcluster.stores.store import Change, Key
 
-__all__ = ["PUT_LETTERS", "PUT_ROWS", "remove_life", "replace_letter", "save"]
+__all__ = ["PUT_LETTERS", "PUT_ROWS", "Conflict", "remove_life", "replace_letter", "save"]
 
-STALE_OR_REPEATED = """
-SELECT json_group_array(json_array(column1, NOT coalesce(saved.writer <> column4 AND revision <> column5, 0)))
-FROM (VALUES {rows})
-LEFT JOIN zmqcluster_state AS saved ON saved.kind = column2 AND saved.name = column3
-LEFT JOIN zmqcluster_numbers AS last ON last.kind = column2 AND last.name = column3
-WHERE saved.writer <> column4 AND revision <> column5 OR last.writer = column4 AND number >= column6
-"""
 MISSING_LETTERS = """
 SELECT json_group_array(column1) FROM (VALUES {rows}) WHERE column1 IS NOT NULL
 AND NOT EXISTS (SELECT 1 FROM zmqcluster_mail WHERE kind = column2 AND name = column3 AND id = column4)
-"""
-PUT_NUMBERS = """
-INSERT INTO zmqcluster_numbers (kind, name, writer, number) VALUES {rows}
-ON CONFLICT (kind, name) DO UPDATE SET writer = excluded.writer, number = excluded.number
-WHERE writer <> excluded.writer OR number < excluded.number
 """
 DELETE_ROWS = """
 DELETE FROM zmqcluster_rows WHERE rowid IN (
@@ -67,11 +55,24 @@ AND NOT EXISTS (SELECT 1 FROM zmqcluster_state WHERE kind = ? AND name = ? AND r
 """
 
 
-def save(database: sqlite3.Connection, changes: list[Change], *, has_tombstones: bool) -> list[bool]:
-    """Save changes with their rows, mail and index entries; return which were accepted."""
+class Conflict(sqlite3.IntegrityError):
+    """A RowChange was not written. The caller rolls back, which is cheaper than a savepoint in every transaction."""
+
+
+def save(
+    database: sqlite3.Connection, changes: list[Change], *, has_tombstones: bool, checks_first: bool
+) -> list[bool]:
+    """Save changes with their rows, mail and index entries; return which were accepted.
+
+    Raises:
+        Conflict: with ``checks_first`` only if the program's own trigger interferes.
+    """
     if not has_tombstones and set(map(type, changes)) <= {Change}:
-        return batches.save(database, changes)
-    return [answer for part in _independent_parts(changes) for answer in _save_part(database, part)]
+        return state_writes.save(database, changes)
+    answers: list[bool] = []
+    for part in _independent_parts(changes):
+        answers += _check_and_save(database, part) if checks_first else _save_part(database, part)
+    return answers
 
 
 def replace_letter(database: sqlite3.Connection, old: Letter, new: Letter | None) -> bool:
@@ -89,6 +90,9 @@ def remove_life(database: sqlite3.Connection, key: Key, life: int, count_max: in
 
 def _independent_parts(changes: list[Change]) -> Iterator[list[Change]]:
     """Split a batch before each change whose key has changed earlier in it. Most batches are one part."""
+    if len({change.key for change in changes}) == len(changes):
+        yield changes
+        return
     part: dict[Key, Change] = {}
     for change in changes:
         if change.key in part:
@@ -99,52 +103,43 @@ def _independent_parts(changes: list[Change]) -> Iterator[list[Change]]:
 
 
 def _save_part(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
-    if not any(isinstance(change, RowChange) for change in changes):
-        return _save_states(database, changes)
-    database.execute("SAVEPOINT part")  # the commit releases it
-    if _write_rows(database, changes) and all(accepted := _save_states(database, changes)):
-        return accepted
-    database.execute("ROLLBACK TO part")
-    known = _answers_without_writing(database, changes)
-    new = [change for position, change in enumerate(changes) if position not in known]
-    if not _write_rows(database, new):
-        raise sqlite3.IntegrityError("a trigger ignores writes of numbers or of mail")
-    answers = iter(_save_states(database, new))
-    return [known[position] if position in known else next(answers) for position in range(len(changes))]
-
-
-def _save_states(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
-    accepted = batches.save(database, changes)
+    with_rows = [change for change in changes if isinstance(change, RowChange)]
+    if with_rows and not (state_writes.save_numbered(database, with_rows) and _write_rows(database, with_rows)):
+        raise Conflict("a trigger ignores writes of states or of mail")
+    accepted = [True] * len(changes)
+    if len(with_rows) < len(changes):
+        answers = iter(state_writes.save(database, [each for each in changes if not isinstance(each, RowChange)]))
+        accepted = [isinstance(change, RowChange) or next(answers) for change in changes]
     write_entries(database, compress(changes, accepted))
     return accepted
 
 
-def _answers_without_writing(database: sqlite3.Connection, changes: list[Change]) -> dict[int, bool]:
-    """Return by position the RowChanges that are refused (False) or repeated (True). All other ones are accepted."""
-    with_rows = [(position, change) for position, change in enumerate(changes) if isinstance(change, RowChange)]
-    consumed = [(at, *each.key, bytearray(letter_id)) for at, each in with_rows for letter_id in each.rows.consumed]
-    known: dict[int, bool] = {}
+def _check_and_save(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
+    known = _answers_without_writing(database, [change for change in changes if isinstance(change, RowChange)])
+    answers = iter(_save_part(database, [change for change in changes if change.key not in known]))
+    return [known[change.key] if change.key in known else next(answers) for change in changes]
+
+
+def _answers_without_writing(database: sqlite3.Connection, changes: list[RowChange]) -> dict[Key, bool]:
+    """Return the changes that are refused (False) or repeated (True). All other ones are accepted."""
+    checked = zip(changes, state_writes.check(database, changes), strict=True)
+    known = {change.key: False for change, is_current in checked if not is_current}
+    consumed = [(at, *each.key, bytearray(own_id)) for at, each in enumerate(changes) for own_id in each.rows.consumed]
     for _, positions in read(database, MISSING_LETTERS, "(?, ?, ?, ?)", consumed):
-        known.update(dict.fromkeys(positions, False))
-    claims = [(at, *each.key, each.writer, each.loaded, each.rows.number) for at, each in with_rows]
-    for _, found in read(database, STALE_OR_REPEATED, "(?, ?, ?, ?, ?, ?)", claims):
-        known.update((position, bool(is_repeated)) for position, is_repeated in found)  # its letters are gone
-    return known
+        known.update((changes[position].key, False) for position in positions)
+    repeated = compress(changes, state_writes.find_repeated(database, changes))  # their letters are gone too
+    return known | {change.key: True for change in repeated}
 
 
-def _write_rows(database: sqlite3.Connection, changes: list[Change]) -> bool:
-    """Write all but the states. Return False, with a part written, if a change is repeated or misses a letter."""
-    numbers: list[object] = []
+def _write_rows(database: sqlite3.Connection, changes: list[RowChange]) -> bool:
+    """Write all but the states. Return False, with a part written, if a change misses a letter."""
     deleted: list[object] = []
     written: list[object] = []
     consumed: list[object] = []
     letters: list[Letter] = []
     for change in changes:
-        if not isinstance(change, RowChange):
-            continue
         kind, name = change.key
-        number, life, ranges, rows, letter_ids, sent = change.rows
-        numbers += kind, name, change.writer, number
+        _, life, ranges, rows, letter_ids, sent = change.rows
         for collection, start, end in ranges:
             deleted += kind, name, life, collection, bytearray(start), bytearray(end)
         for collection, key, value in rows:
@@ -156,8 +151,6 @@ def _write_rows(database: sqlite3.Connection, changes: list[Change]) -> bool:
             for letter_id in dict.fromkeys(letter_ids):
                 consumed += kind, name, bytearray(letter_id)
         letters += sent
-    if 4 * write(database, PUT_NUMBERS, "(?, ?, ?, ?)", numbers) < len(numbers):
-        return False
     if 3 * write(database, DELETE_LETTERS, "(?, ?, ?)", consumed) < len(consumed):
         return False
     write(database, DELETE_ROWS, "(?, ?, ?, ?, ?, ?)", deleted)

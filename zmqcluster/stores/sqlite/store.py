@@ -20,7 +20,7 @@ from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowRange, Stag
 from zmqcluster.stores.sql_rows import FORGET_STEP, expired_tombstones
 from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.sqlite import batches as sqlite_batches
-from zmqcluster.stores.sqlite import index_reads, index_writes, row_reads, row_writes
+from zmqcluster.stores.sqlite import index_reads, index_writes, row_reads, row_writes, state_writes
 from zmqcluster.stores.sqlite.file import SqliteFile, explained_errors
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.schema import apply_next, change_stage, check_library, read_schema, read_stage
@@ -35,7 +35,7 @@ SHORT_COUNT = 5_000  # entries that the thread of the commits counts, in less th
 REVISION = "SELECT revision FROM zmqcluster_state WHERE kind = ? AND name = ?"
 TOMBSTONES = "FROM zmqcluster_state WHERE kind = ? AND wake_ms BETWEEN ? AND ? AND state IS NULL"
 REMOVE = f"DELETE {TOMBSTONES}"
-REMOVE_NUMBERS = f"DELETE FROM zmqcluster_numbers WHERE kind = ? AND name IN (SELECT name {TOMBSTONES})"
+REMOVE_NUMBERS = f"DELETE FROM zmqcluster_numbers WHERE kind = ? AND name IN (SELECT name {TOMBSTONES})"  # of 0.2
 DUE = """
 SELECT wake_ms, name FROM zmqcluster_state
 WHERE kind = ? AND wake_ms <= ? AND (wake_ms, name) > (?, ?) ORDER BY wake_ms, name LIMIT ?
@@ -291,10 +291,16 @@ class SqliteStore(SqlStore):
             return False
 
     def _save(self, changes: list[Change]) -> list[bool]:
+        try:
+            return self._commit(changes, checks_first=False)
+        except row_writes.Conflict:
+            return self._commit(changes, checks_first=True)
+
+    def _commit(self, changes: list[Change], *, checks_first: bool) -> list[bool]:
         with self._open().transaction() as database:
             self._verify(database, changes)
             tombstones = expired_tombstones(changes)
-            accepted = row_writes.save(database, changes, has_tombstones=bool(tombstones))
+            accepted = row_writes.save(database, changes, has_tombstones=bool(tombstones), checks_first=checks_first)
             if tombstones:
                 database.executemany(REMOVE_NUMBERS, [(each[0], *each) for each in tombstones])
                 database.executemany(REMOVE, tombstones)
@@ -310,7 +316,7 @@ class SqliteStore(SqlStore):
     def _check(self, changes: list[Change]) -> list[bool]:
         database = self._reader()
         self._verify(database, changes)
-        return sqlite_batches.check(database, changes)
+        return state_writes.check(database, changes)
 
     def _verify(self, database: sqlite3.Connection, changes: list[Change]) -> None:
         if (key := self._last_commit.key_for(changes)) is not None:
