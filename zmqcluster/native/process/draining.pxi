@@ -43,7 +43,7 @@ def hurry_drain(Pid pid not None):
         state_of(process.server).drain_count = 0
         state_of(process.server).is_hurried = 1
         wake_draining(process)
-    elif is_durable(process) and process.traps_exits:
+    elif is_durable(process) and process.bits.traps_exits:
         move_exit(process, process.parent, count_until_last_cast(process))
 
 
@@ -58,7 +58,7 @@ def exit_first(sender, Pid pid not None, reason):
     """Send an exit signal to a process of this node. If that traps it, it handles no other message before."""
     cdef Process process = require_scheduler("exit_first()").find_pid(pid)
     deliver_exit(process, sender, reason, False)
-    if process is not None and process.traps_exits:
+    if process is not None and process.bits.traps_exits:
         move_exit(process, sender, 0)
 
 
@@ -82,7 +82,7 @@ cdef int replace_mailbox(Process process, list messages) except -1:
 def is_draining_at(Pid pid not None):
     """Whether a process of this node is a durable server that was told to end, and finishes its messages first."""
     cdef Process process = require_scheduler("is_draining_at()").find_pid(pid)
-    return is_draining(process) or (is_durable(process) and process.traps_exits and process.mailbox.used > 1)
+    return is_draining(process) or (is_durable(process) and process.bits.traps_exits and process.mailbox.used > 1)
 
 
 cdef inline bint is_draining(Process process) except -1:

@@ -38,7 +38,14 @@ cdef extern from *:
     #ifdef Py_GIL_DISABLED          /* does not compile unless ``thread_local`` in setup.py has done its work */
     static __thread struct __pyx_obj_10zmqcluster_5_core_Process *zc_running;
     #endif
+    typedef struct {
+        _Bool traps_exits: 1, failed: 1, was_cancelled: 1, hibernated: 1;
+        _Bool must_cancel: 1, blocking: 1, ready_while_paused: 1, never_paused: 1;
+    } ProcessBits;
     """
+    ctypedef struct ProcessBits:    # failed: outcome holds an exception
+        bint traps_exits, failed, was_cancelled, hibernated
+        bint must_cancel, blocking, ready_while_paused, never_paused
 
 cdef Process running "zc_running"   # the process whose code runs now, or None
 
@@ -105,16 +112,9 @@ cdef class Process(Runnable):
     cdef object __weakref__
     cdef uint16_t receives_left     # awaits that may return at once, in this step
     cdef uint16_t flags
-    cdef uint8_t traps_exits
-    cdef uint8_t failed             # outcome holds an exception
-    cdef uint8_t was_cancelled
+    cdef ProcessBits bits           # one byte more would make each process 16 bytes larger
     cdef uint8_t mailbox_rules
-    cdef uint8_t hibernated
-    cdef uint8_t must_cancel
-    cdef uint8_t blocking
     cdef uint8_t pause_count        # of full connections and mailboxes that it waits for; it runs only at 0
-    cdef uint8_t ready_while_paused
-    cdef uint8_t never_paused
     cdef uint8_t receive_unawaited  # receive() was called and is not awaited yet
 
     def __dealloc__(self):
@@ -136,7 +136,7 @@ cdef class Process(Runnable):
         if self.exiting:
             return run_exit(self)
         if self.pause_count:
-            self.ready_while_paused = 1
+            self.bits.ready_while_paused = 1
             return 1
         if self.phase == SERVING:
             return serve(self)
@@ -204,11 +204,11 @@ cdef class Process(Runnable):
 
     @property
     def _asyncio_future_blocking(self):
-        return bool(self.blocking)
+        return bool(self.bits.blocking)
 
     @_asyncio_future_blocking.setter
     def _asyncio_future_blocking(self, value):
-        self.blocking = 1 if value else 0
+        self.bits.blocking = 1 if value else 0
 
     def get_coro(self):
         return self.coroutine
@@ -235,7 +235,7 @@ cdef class Process(Runnable):
         return bool(self.exited)
 
     def cancelled(self):
-        return bool(self.was_cancelled)
+        return bool(self.bits.was_cancelled)
 
     def cancelling(self):
         return 0 if self.extras is None else self.extras.cancelling
@@ -244,7 +244,7 @@ cdef class Process(Runnable):
         if self.extras is not None and self.extras.cancelling > 0:
             self.extras.cancelling -= 1
             if self.extras.cancelling == 0:
-                self.must_cancel = 0
+                self.bits.must_cancel = 0
                 if type(self.pending_exception) is CancelledError:
                     self.pending_exception = None
         return self.cancelling()
@@ -259,7 +259,7 @@ cdef class Process(Runnable):
         self.extras.cancelling += 1
         if self.waiting_for is not None and self.waiting_for.cancel(msg=msg):
             return True
-        self.must_cancel = 1
+        self.bits.must_cancel = 1
         self.pending_exception = CancelledError() if msg is None else CancelledError(msg)
         if not self.stepping:
             enqueue(self)
@@ -268,16 +268,16 @@ cdef class Process(Runnable):
     def result(self):
         if not self.exited:
             raise InvalidStateError("Result is not ready.")
-        if self.failed:
+        if self.bits.failed:
             raise self.outcome
         return self.outcome
 
     def exception(self):
         if not self.exited:
             raise InvalidStateError("Exception is not set.")
-        if self.was_cancelled:
+        if self.bits.was_cancelled:
             raise self.outcome
-        return self.outcome if self.failed else None
+        return self.outcome if self.bits.failed else None
 
     def add_done_callback(self, callback, *, context=None):
         notice_nest_asyncio(self.scheduler)
@@ -304,11 +304,11 @@ cdef class Process(Runnable):
 
     @property
     def _must_cancel(self):
-        return bool(self.must_cancel)
+        return bool(self.bits.must_cancel)
 
     @property
     def _cancel_message(self):
-        return self.outcome.args[0] if self.was_cancelled and self.outcome.args else None
+        return self.outcome.args[0] if self.bits.was_cancelled and self.outcome.args else None
 
     @property
     def _source_traceback(self):
@@ -332,7 +332,7 @@ cdef class Process(Runnable):
 
     @property
     def _state(self):
-        return "CANCELLED" if self.was_cancelled else "FINISHED" if self.exited else "PENDING"
+        return "CANCELLED" if self.bits.was_cancelled else "FINISHED" if self.exited else "PENDING"
 
     @property
     def _fut_waiter(self):
@@ -340,10 +340,10 @@ cdef class Process(Runnable):
 
     @property
     def _exception(self):
-        return self.outcome if self.failed else None
+        return self.outcome if self.bits.failed else None
 
     def _make_cancelled_error(self):
-        return self.outcome if self.was_cancelled else CancelledError()
+        return self.outcome if self.bits.was_cancelled else CancelledError()
 
     def get_stack(self, *, limit=None):
         return asyncio.base_tasks._task_get_stack(self, limit)

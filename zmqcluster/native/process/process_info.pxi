@@ -7,7 +7,7 @@ cdef dict description(Process process):
         "links": list(extras.links or ()),
         "monitors": [what[0] if type(what) is tuple else what for what in (extras.monitors or {}).values()],
         "watchers": list((extras.watchers or {}).values()),
-        "trap_exits": bool(process.traps_exits),
+        "trap_exits": bool(process.bits.traps_exits),
         "aliases": list(extras.aliases or ()),
         "queued": process.mailbox.used - process.mailbox.holes,
         "bound": extras.bound if process.mailbox_rules & HAS_BOUND else None,
@@ -26,7 +26,7 @@ cdef str status_of(Process process):
         return "running"
     if process.queued:
         return "ready"
-    return "hibernated" if process.hibernated else "waiting"
+    return "hibernated" if process.bits.hibernated else "waiting"
 
 
 cdef object code_of(Process process):

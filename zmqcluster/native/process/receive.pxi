@@ -168,7 +168,7 @@ cdef PySendResult resume_process_result(PyObject* outcome, PyObject* sent, PyObj
         Py_INCREF(value)
         result[0] = <PyObject*>value
         return PYGEN_RETURN
-    process.blocking = 1
+    process.bits.blocking = 1
     return wait_for_mailbox(process, result)
 
 

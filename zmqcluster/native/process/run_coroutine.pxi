@@ -27,7 +27,7 @@ cdef int step(Process process) except -1:
     process.stepping = 1
     process.receives_left = scheduler.receives_max
     if process.phase == COROUTINE:
-        process.hibernated = 0
+        process.bits.hibernated = 0
     if process.pending_exception is not None:
         status = throw_into(process, &result)
     else:
@@ -53,7 +53,7 @@ cdef PySendResult throw_into(Process process, PyObject** result) noexcept:
     process.timed_out = 0
     pending_exception, process.pending_exception = process.pending_exception, None
     process.waiting_for = None                      # a future that refused to be cancelled
-    process.must_cancel = 0
+    process.bits.must_cancel = 0
     try:
         value = process.coroutine.throw(pending_exception)
     except StopIteration as stop:
@@ -76,7 +76,7 @@ cdef inline int handle_step(Process process, PySendResult status, object value) 
     if process.flags & CLEANING_UP:
         return handle_cleanup_step(process, status, value)
     if status == PYGEN_NEXT:
-        if value is process and not process.blocking and process.pending_exception is None:
+        if value is process and not process.bits.blocking and process.pending_exception is None:
             return 0                                # it waits for its mailbox, as most processes do
         if type(value) is Call and (<Call>value).waiter is None:
             return wait_for_call(process, <Call>value)
@@ -89,8 +89,8 @@ cdef inline int handle_step(Process process, PySendResult status, object value) 
 cdef int wait_for(Process process, object yielded) except -1:
     """Arrange that what the coroutine yielded wakes the process."""
     if yielded is process:                          # the mailbox
-        if process.blocking:                        # ``await`` of the process itself, see ProcessResult
-            process.blocking = 0
+        if process.bits.blocking:                        # ``await`` of the process itself, see ProcessResult
+            process.bits.blocking = 0
             process.pending_exception = RuntimeError(f"{process!r} cannot await itself")
         if process.pending_exception is not None:
             enqueue(process)
@@ -109,8 +109,8 @@ cdef inline int wait_for_call(Process process, Call call) except -1:
         return enqueue(process)
     call.waiter = process
     process.waiting_for = call
-    if process.must_cancel:
-        process.must_cancel = 0
+    if process.bits.must_cancel:
+        process.bits.must_cancel = 0
         process.pending_exception = None
         call.cancel()
     return 0
@@ -122,9 +122,9 @@ cdef int wait_for_future(Process process, object future) except -1:
         future._asyncio_future_blocking = False
         process.waiting_for = future
         future.add_done_callback(process.wakeup, context=process.get_context())
-        if process.must_cancel and future.cancel(
+        if process.bits.must_cancel and future.cancel(
                 msg=process.pending_exception.args[0] if process.pending_exception.args else None):
-            process.must_cancel = 0
+            process.bits.must_cancel = 0
             process.pending_exception = None
     except Exception as error:                      # raised by check_future, or by a future of a foreign class
         process.waiting_for = None
@@ -165,7 +165,7 @@ cdef int step_now(Process process) except -1:
     if process.exiting:
         return enqueue(process)
     if process.pause_count:
-        process.ready_while_paused = 1
+        process.bits.ready_while_paused = 1
         return 0
     cdef object outer_task = process.scheduler.current.task     # None, unless a process runs the loop: nest_asyncio
     process.in_context = 1
@@ -182,8 +182,8 @@ cdef int step_now(Process process) except -1:
 cdef int coroutine_returned(Process process, object value) except -1:
     if process.phase != COROUTINE:
         return handler_returned(process, value)
-    if process.must_cancel:
-        process.was_cancelled = 1
+    if process.bits.must_cancel:
+        process.bits.was_cancelled = 1
         return end_as_task(process, process.pending_exception, Shutdown("cancelled"), 1)
     return end_as_task(process, value, NORMAL, 0)
 
@@ -195,7 +195,7 @@ cdef int coroutine_raised(Process process, object error) except -1:
     if end is not None:
         return end_as_task(process, error, end.reason, 1)
     if isinstance(error, CancelledError):
-        process.was_cancelled = 1
+        process.bits.was_cancelled = 1
         return end_as_task(process, error, Shutdown("cancelled"), 1)
     end_as_task(process, error, NORMAL if process.id == 0 else process.scheduler.crash_reason(process, error), 1)
     if isinstance(error, KeyboardInterrupt) or (isinstance(error, SystemExit) and not process.flags & FOR_PEER):
@@ -210,5 +210,5 @@ cdef int end_as_task(Process process, object outcome, object reason, uint8_t fai
         process.pending_exception = outcome
     end_process(process, reason)
     process.outcome = outcome
-    process.failed = failed
+    process.bits.failed = failed
     return 0

@@ -66,7 +66,7 @@ cdef int serve(Process process) except -1:
                 message = ring_pop(&process.mailbox)
             taken = steal(message)
             count += 1
-            process.hibernated = 0
+            process.bits.hibernated = 0
             handle(process, taken)
             if is_timed:
                 end_timing(process)
@@ -76,7 +76,7 @@ cdef int serve(Process process) except -1:
                 break
             if not process.mailbox.used:
                 break
-            if (count & (count - 1) == 0 or process.never_paused) and is_turn_over(scheduler):
+            if (count & (count - 1) == 0 or process.bits.never_paused) and is_turn_over(scheduler):
                 break                               # the clock is read after 1, 2, 4 ... messages
     except Exception as error:
         scheduler.report_error(f"{process!r} lost a message", error)

@@ -78,7 +78,7 @@ cdef bint start_timeout(Process process) except -1:
             return False
         process.timed_out = 1
         return True
-    if not process.hibernated:
+    if not process.bits.hibernated:
         if process.extras.hibernate_after_s > 0:
             arm(process, process.extras.hibernate_after_s)
         else:
@@ -93,7 +93,7 @@ cdef int on_server_timeout(Process process) except -1:
         return 0
     if process.flags & HAS_TIMEOUT:
         process.flags &= ~HAS_TIMEOUT
-        process.hibernated = 0
+        process.bits.hibernated = 0
         handle(process, TIMEOUT)
     elif process.flags & AUTO_HIBERNATE and not process.flags & SUSPENDED:
         hibernate_process(process)
@@ -104,7 +104,7 @@ cdef int hibernate_process(Process process) except -1:
     """Free the memory of an empty mailbox. The next message wakes the process."""
     if process.mailbox.used == 0:
         ring_clear(&process.mailbox)
-        process.hibernated = 1
+        process.bits.hibernated = 1
     return 0
 
 

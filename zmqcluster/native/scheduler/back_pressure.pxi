@@ -24,7 +24,7 @@ cdef class Pause:
 
 
 cdef bint is_exempt(Scheduler scheduler, object message) except -1:
-    if scheduler.is_sending_accepted or (running is not None and running.never_paused):
+    if scheduler.is_sending_accepted or (running is not None and running.bits.never_paused):
         return True
     if type(message) is Call:
         return is_system_call(<Call>message)
@@ -32,7 +32,7 @@ cdef bint is_exempt(Scheduler scheduler, object message) except -1:
 
 
 cdef inline bint may_pause(object message) noexcept:
-    return (running is not None and running.id != 0 and not running.never_paused
+    return (running is not None and running.id != 0 and not running.bits.never_paused
             and (type(message) is not Call or (<Call>message).timeout_s < 0))
 
 
@@ -72,7 +72,7 @@ cdef object refusal_of(Process process, object message):
     cdef Scheduler scheduler = process.scheduler
     cdef MailboxBacklog backlog = refreshed_backlog(process) if process.mailbox_rules & HAS_PRESSURE else None
     if backlog is None or not (backlog.pressure == REFUSING or would_overflow(scheduler.backlogs, backlog, message)):
-        if scheduler.backlogs.total.pressure != REFUSING or process.never_paused or not is_large(message) \
+        if scheduler.backlogs.total.pressure != REFUSING or process.bits.never_paused or not is_large(message) \
                 or (process.waiting and not process.mailbox.used):
             return None
     if process.exiting or is_exempt(scheduler, message) or (process is not running and is_forwarding(message)):
@@ -249,8 +249,8 @@ cdef int end_pauses(Backlogs backlogs) except -1:
 cdef int resume_process(Process process) except -1:
     """End one of the pauses of a process."""
     process.pause_count -= 1
-    if process.ready_while_paused and not process.pause_count:
-        process.ready_while_paused = 0
+    if process.bits.ready_while_paused and not process.pause_count:
+        process.bits.ready_while_paused = 0
         enqueue(process)
     return 0
 

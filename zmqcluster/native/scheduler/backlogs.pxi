@@ -349,7 +349,7 @@ cdef inline int64_t fair_bytes(Backlogs backlogs) noexcept:
 cdef int update_pressure(Process process, MailboxBacklog backlog) except -1:
     cdef Backlogs backlogs = process.scheduler.backlogs
     cdef uint8_t pressure
-    if process.never_paused:                        # it limits its mailbox itself
+    if process.bits.never_paused:                        # it limits its mailbox itself
         return 0
     if must_scan(backlogs, backlog):
         scan(process, backlog)

@@ -92,7 +92,7 @@ cdef int deliver_exit(Process process, object sender, object reason, bint linked
     extras = process.extras                     # may be None, and Cython would not notice
     if not linked and extras is not None and extras.end_callbacks is not None and is_stopper(process, sender):
         run_end_callbacks(process, True)
-    if process.traps_exits:
+    if process.bits.traps_exits:
         message = Exit.__new__(Exit)
         (<Exit>message).pid = sender
         (<Exit>message).reason = reason

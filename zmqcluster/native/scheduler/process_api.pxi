@@ -241,8 +241,8 @@ def unlink(Pid pid not None):
 
 def trap_exits(bint flag):
     cdef Process process = require_running("trap_exits()")
-    was = bool(process.traps_exits)
-    process.traps_exits = 1 if flag else 0
+    was = bool(process.bits.traps_exits)
+    process.bits.traps_exits = 1 if flag else 0
     return was
 
 
@@ -411,7 +411,7 @@ def pause_until_writable(str node not None):
 def is_never_paused(Scheduler scheduler not None, Pid pid not None):
     """Whether a process of this node has called ``never_pause``."""
     cdef Process process = scheduler.find_any_pid(pid)
-    return process is not None and process.never_paused != 0
+    return process is not None and process.bits.never_paused != 0
 
 
 def never_pause():
@@ -419,7 +419,7 @@ def never_pause():
 
     Each of its messages may take milliseconds, so the clock is read after every one, to end the turn in time.
     """
-    require_running("never_pause()").never_paused = 1
+    require_running("never_pause()").bits.never_paused = 1
 
 
 # --- for the layers above
