@@ -2,7 +2,8 @@
 
 Each measure is asked of zmqcluster and of its baselines in turn, round after round in one run, after one round to warm
 up; so a slow phase of the machine slows all of them. The median of the rounds counts; quote the ratios. A row
-that takes longer than ``ROW_S`` has fewer rounds, down to one.
+that takes longer than ``ROW_S`` has fewer rounds, down to one; near its floor, on either side, the bound is
+``CLOSE_ROW_S``.
 With ``--against FOLDER`` the only baseline is another checkout of this project: was a change slower or faster?
 A baseline that fails is left out of its row, with a line. If zmqcluster fails, the other rows are measured, nothing is
 written, and the exit code is 1.
@@ -26,7 +27,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -40,7 +41,8 @@ from tests.support.postgres_server import postgres_program
 OURS = "zmqcluster"
 OTHER = "other_checkout"
 ROUNDS_COUNT = 5
-ROW_S = 4.0
+ROW_S, CLOSE_ROW_S = 4.0, 45.0
+CLOSE_FACTOR = 1.33  # single rounds often differ by this much
 ANSWER_S_MAX = 60.0
 TIMEOUT_FACTORS = {"index": 5, "jobs": 5, "limits": 10}  # by family: one of its answers fills a large store
 OUTPUT = Path(__file__).parent / "latest.json"
@@ -205,34 +207,41 @@ class Pace:
     rounds_count: int
     row_s: float
 
-    def rounds(self) -> Iterator[None]:
-        began_s = time.monotonic()
-        for _ in range(self.rounds_count):
-            yield
-            if time.monotonic() - began_s > self.row_s:
-                return
+    def wants_more(self, measure: Measure, found: Rounds, began_s: float) -> bool:
+        if not found or (count := len(found[OURS][measure.figures()[0]])) >= self.rounds_count:
+            return False
+        taken_s = time.monotonic() - began_s
+        return not count or taken_s <= self.row_s or (taken_s <= CLOSE_ROW_S and is_close(measure, found))
+
+
+def is_close(measure: Measure, found: Rounds) -> bool:
+    """Return whether noise could decide if a floor of the row holds."""
+
+    def verdict(row: Row, factor: float) -> bool | None:
+        return holds(row["name"], measure.kind, row["value"] * factor, row["baseline_name"], row["baseline"])
+
+    return any(verdict(row, CLOSE_FACTOR) != verdict(row, 1 / CLOSE_FACTOR) for row in rows_of(measure, found, {}))
 
 
 def measure_rounds(measure: Measure, names: list[str], contenders: Contenders, pace: Pace) -> Rounds:
     """Ask the contenders in turn; return the rounds of those that never failed.
 
-    The first round warms up and does not count, unless the row is so slow that it is the only one.
+    The first round warms up and does not count, unless it takes all the time of the row.
     """
     contenders.start(names)
     began_s = time.monotonic()
     found = ask_all(measure, contenders, no_rounds(measure, names))
-    if time.monotonic() - began_s > pace.row_s:
-        return found
-    found = no_rounds(measure, found)
-    for _ in pace.rounds():
+    if time.monotonic() - began_s <= pace.row_s:
+        found, began_s = no_rounds(measure, found), time.monotonic()
+    while pace.wants_more(measure, found, began_s):
         ask_all(measure, contenders, found)
     return found
 
 
 def measure_fresh(measure: Measure, names: list[str], baselines: Baselines, pace: Pace) -> Rounds:
     """As ``measure_rounds`` with new processes in each round, in which nothing needs to warm up."""
-    found = no_rounds(measure, names)
-    for _ in pace.rounds():
+    found, began_s = no_rounds(measure, names), time.monotonic()
+    while pace.wants_more(measure, found, began_s):
         with Contenders(measure.request.split(".")[0], baselines) as contenders:
             contenders.start(found)
             ask_all(measure, contenders, found)
