@@ -44,7 +44,8 @@ EPOCH = 1
 def members_of_0_2(node: Node) -> list[str]:
     """Return the connected nodes of release 0.2, without clients. They may join, but know no feature that is newer."""
     up = node.links.up if node.links else {}
-    return sorted(name for name in node.nodes_without_clients() if INDEXES not in up[name].capabilities)
+    old = [name for name, described in up.items() if INDEXES not in described.capabilities]
+    return old and [name for name in node.nodes_without_clients() if name in old]
 
 
 async def find_old_nodes(node: Node) -> list[str]:

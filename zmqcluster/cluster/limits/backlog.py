@@ -104,6 +104,7 @@ def _key_of(request: Request) -> str:
     return _hash_of(request.group) + _rank_of(request.priority) + request.ticket
 
 
+@lru_cache(maxsize=CURSORS_MAX)
 def _rank_of(priority: int) -> str:
     return f"{PRIORITY_MAX - priority:0{RANK_LENGTH}x}"
 

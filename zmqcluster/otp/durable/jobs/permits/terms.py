@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import NamedTuple
 
 from zmqcluster.errors import ConfigError
@@ -58,6 +59,7 @@ class Pace(NamedTuple):
     burst_ms: float = 0.0
 
 
+@lru_cache(maxsize=1024)
 def key_of_limit(name: str) -> Key:
     """Workers are placed by their keys, so with one key all limits would run on one node."""
     return Key(KIND_PREFIX + name, name)
