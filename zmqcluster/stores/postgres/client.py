@@ -49,6 +49,7 @@ class PostgresClient:
         self._connection: Connection | None = None
         self._turn = asyncio.Lock()
         self._was_connected = False
+        self._needed: set[str] = set()  # the statements whose ``is_needed`` has ever had a row
         self._watch: asyncio.TimerHandle | asyncio.Task[None] | None = None
 
     async def transact(self, *statements: Statement) -> list[list[Row]]:
@@ -62,7 +63,7 @@ class PostgresClient:
                 if not is_prepared:
                     await prepare_tables(connection, only_reads=self._only_reads())
                     is_prepared = self._was_connected = True
-                return await _transact(connection, statements)
+                return await self._transact(connection, statements)
             except BaseException as error:
                 if not (is_prepared and isinstance(error, Rejected | Unfinished) and connection.is_idle):
                     self.close()
@@ -76,6 +77,21 @@ class PostgresClient:
         self.has_rows = False
         if connection is not None:
             connection.close()
+
+    async def _transact(self, connection: Connection, statements: tuple[Statement, ...]) -> list[list[Row]]:
+        sent = [each if each.text in self._needed else each.is_needed or each for each in statements]
+        try:
+            answers = await connection.transact(*sent)
+        except Unfinished as error:
+            if connection.is_idle:
+                for table, pid in (await connection.transact(LOCKED_TABLE))[0]:
+                    raise OSError(f"{error}: the server process {pid} locks {table}") from None
+            raise
+        for position, statement in enumerate(statements):
+            if sent[position] is not statement and answers[position]:
+                self._needed.add(statement.text)
+                return await self._transact(connection, statements)
+        return answers
 
     async def _connect(self) -> Connection:
         try:
@@ -97,13 +113,3 @@ class PostgresClient:
                     connection.close("no answer, and another server has become the primary")
                     return
             await asyncio.sleep(LATE_S)
-
-
-async def _transact(connection: Connection, statements: tuple[Statement, ...]) -> list[list[Row]]:
-    try:
-        return await connection.transact(*statements)
-    except Unfinished as error:
-        if connection.is_idle:
-            for table, pid in (await connection.transact(LOCKED_TABLE))[0]:
-                raise OSError(f"{error}: the server process {pid} locks {table}") from None
-        raise

@@ -21,7 +21,7 @@ from psycopg.pq.abc import PGresult
 
 from zmqcluster.stores.postgres import row_security
 from zmqcluster.stores.postgres.failures import Rejected, Unfinished, error_for
-from zmqcluster.stores.postgres.values import Row, Value, encode, rows_in
+from zmqcluster.stores.postgres.values import Row, Value, encode, rows_in, type_of
 
 __all__ = ["Connection", "Rejected", "Statement"]
 
@@ -34,6 +34,8 @@ class Statement(NamedTuple):
     extra_s: float = 0.0
     fires_triggers: bool = False
     sequels: Sequence[Statement] = ()  # small statements that run before COMMIT; their rows are not returned
+    # A cheaper query without rows while this one would do nothing. If it has one, the client repeats the transaction.
+    is_needed: Statement | None = None
 
 
 BEGIN = Statement("BEGIN ISOLATION LEVEL READ COMMITTED")
@@ -48,6 +50,8 @@ SELECT pg_postmaster_start_time(), pg_is_in_recovery(), pg_backend_pid(),
 COMMIT, ROLLBACK = Statement("COMMIT"), Statement("ROLLBACK")
 RUN_DEFERRED = Statement("SET CONSTRAINTS ALL IMMEDIATE")  # statement_timeout does not end a trigger during COMMIT
 ALLOW_OPEN_POLICIES = Statement(row_security.ALLOW_OPEN_POLICIES)
+IN_EACH_COMMIT = {each.text for each in (BEGIN, SETTINGS, ALLOW_OPEN_POLICIES, RUN_DEFERRED, COMMIT)}
+BINARY, FATAL_ERROR, PIPELINE_SYNC = pq.Format.BINARY, pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_SYNC
 # The end of a request waits in the buffers of kernels and proxies, where its progress cannot be seen.
 BUFFERED_BYTES_MAX, LINK_BYTES_PER_S_MIN = 4 * 1024 * 1024, 32 * 1024
 DRAIN_S = 0.002  # see ``_receive``
@@ -96,11 +100,10 @@ class Connection:
             Rejected: it was not committed.
         """
         settings = self._settings
-        ending = [sequel for each in statements for sequel in each.sequels]
-        failed = await self._prepare([*statements, *ending]) if self.is_direct else None
+        transaction = [BEGIN, *settings, *statements, *_ending_of(statements)]
+        failed = await self._prepare(transaction) if self.is_direct else None
         self._warning_sources.clear()
-        ending += [RUN_DEFERRED, COMMIT] if any(each.fires_triggers for each in statements) else [COMMIT]
-        results = [] if failed else await self._exchange([BEGIN, *settings, *statements, *ending])
+        results = [] if failed else await self._exchange(transaction)
         if failed := failed or _failed(results):
             error = _error_of(failed)
             if self._pq.transaction_status == pq.TransactionStatus.INERROR:
@@ -111,11 +114,8 @@ class Connection:
             raise error
         if "SyncRepWaitForLSN" in self._warning_sources:  # PostgreSQL reports such a commit as a success
             raise OSError(UNREPLICATED)
-        ((self.server, is_standby, process_id, *_),) = rows_in(results[1])
-        self.is_direct = process_id == self._pq.backend_pid
-        if is_standby and self._needs_primary:
-            raise OSError(STANDBY)
-        return [rows_in(result) for result in results[1 + len(settings) : -len(ending)]]
+        self._note_server(results[1])
+        return list(map(rows_in, results[1 + len(settings) :][: len(statements)]))
 
     async def execute(self, statement: Statement) -> None:
         """Run a statement that cannot be part of a transaction. Raises as ``transact``."""
@@ -132,10 +132,16 @@ class Connection:
         self._end_wait()
         self._pq.finish()
 
+    def _note_server(self, settings: PGresult) -> None:
+        self.server = int.from_bytes(settings.get_value(0, 0) or b"")
+        self.is_direct = int.from_bytes(settings.get_value(0, 2) or b"") == self._pq.backend_pid
+        if settings.get_value(0, 1) != b"\0" and self._needs_primary:
+            raise OSError(STANDBY)
+
     async def _prepare(self, statements: Sequence[Statement]) -> PGresult | None:
-        """Prepare the settings, and the statements that have parameters. Return the result that has failed, if any."""
-        for statement in (*self._settings, *(each for each in statements if each.values)):
-            if statement.text not in self._prepared:
+        """Prepare the statements of each commit, and those with parameters. Return the result that failed, if any."""
+        for statement in statements:
+            if statement.text not in self._prepared and (statement.values or statement.text in IN_EACH_COMMIT):
                 name = b"zmqcluster_%d" % len(self._prepared)
                 results = await self._exchange([*self._settings, statement], last_as=name)  # it may wait for a lock
                 if failed := _failed(results):
@@ -146,34 +152,40 @@ class Connection:
     async def _exchange(self, statements: list[Statement], last_as: bytes = b"") -> list[PGresult]:
         """Return the result of each statement. With ``last_as`` the last one is only prepared, under that name."""
         results: list[PGresult] = []
-        silence_s, sent_bytes = self.silence_s_max, 0
+        is_busy, get_result = self._pq.is_busy, self._pq.get_result
         try:
-            for number, (text, values, extra_s, _, _) in enumerate(statements, 1):
-                encoded = [encode(value) for value in values]
-                types, fields = [each[0] for each in encoded], [each[1] for each in encoded]
-                formats = [pq.Format.BINARY] * len(fields)
-                silence_s, sent_bytes = silence_s + extra_s, sent_bytes + sum(map(len, fields))
-                if last_as and number == len(statements):
-                    self._pq.send_prepare(last_as, text.encode(), types)
-                elif text in self._prepared:
-                    self._pq.send_query_prepared(self._prepared[text], fields, formats, pq.Format.BINARY)
-                else:
-                    self._pq.send_query_params(text.encode(), fields, types, formats, pq.Format.BINARY)
-            self._pq.pipeline_sync()
-            silence_s += min(sent_bytes, BUFFERED_BYTES_MAX) // LINK_BYTES_PER_S_MIN
+            silence_s = self._send(statements, last_as)
+            await self._receive(silence_s, silence_s)
             for _ in range(2 * len(statements) + 1):  # None follows each result
-                if self._pq.flush() or self._pq.is_busy():
-                    await self._receive(silence_s, DRAIN_S if results else silence_s)
-                result = self._pq.get_result()
-                if result is not None and result.status == pq.ExecStatus.PIPELINE_SYNC:
-                    return results
-                if result is not None:
+                if is_busy():
+                    await self._receive(silence_s, DRAIN_S)
+                if (result := get_result()) is not None:
+                    if result.status == PIPELINE_SYNC:
+                        return results
                     results.append(result)
             problem = "the server closed the connection"
         except psycopg.OperationalError as error:
             problem = " ".join(str(error).split())
         last_words = (_field(result, pq.DiagnosticField.MESSAGE_PRIMARY) for result in results)
         raise Unfinished(next(filter(None, last_words), problem))
+
+    def _send(self, statements: list[Statement], last_as: bytes) -> float:
+        """Pass the statements to libpq. Return how long the socket may then be silent."""
+        silence_s, sent_bytes = self.silence_s_max, 0
+        for statement in statements[:-1] if last_as else statements:
+            text, values, fields, formats = statement.text, statement.values, None, None
+            silence_s += statement.extra_s
+            if values:
+                fields, formats = [encode(value) for value in values], [BINARY] * len(values)
+                sent_bytes += sum(map(len, fields))
+            if name := self._prepared.get(text):
+                self._pq.send_query_prepared(name, fields, formats, BINARY)
+            else:
+                self._pq.send_query_params(text.encode(), fields, list(map(type_of, values)), formats, BINARY)
+        if last_as:
+            self._pq.send_prepare(last_as, statements[-1].text.encode(), list(map(type_of, statements[-1].values)))
+        self._pq.pipeline_sync()
+        return silence_s + min(sent_bytes, BUFFERED_BYTES_MAX) // LINK_BYTES_PER_S_MIN
 
     async def _receive(self, silence_s: float, pause_s: float) -> None:
         """Send and read until there is a result. Raises Unfinished if the socket is not ready for ``silence_s``.
@@ -219,12 +231,24 @@ class Connection:
                 ready.set_result(is_ready)
 
 
+def _ending_of(statements: Sequence[Statement]) -> list[Statement]:
+    sequels: list[Statement] = []
+    fires_triggers = False
+    for statement in statements:
+        sequels += statement.sequels
+        fires_triggers |= statement.fires_triggers
+    return [*sequels, RUN_DEFERRED, COMMIT] if fires_triggers else [*sequels, COMMIT]
+
+
 def _field(result: PGresult, field: pq.DiagnosticField) -> str:
     return (result.error_field(field) or b"").decode(errors="replace")
 
 
 def _failed(results: list[PGresult]) -> PGresult | None:
-    return next((each for each in results if each.status == pq.ExecStatus.FATAL_ERROR), None)
+    for result in results:
+        if result.status == FATAL_ERROR:
+            return result
+    return None
 
 
 def _is_about_policies(result: PGresult) -> bool:

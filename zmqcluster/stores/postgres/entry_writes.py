@@ -8,11 +8,20 @@ sequel has a new snapshot. It gets its input in settings of the transaction, so 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import count
 
 from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.postgres.connection import Statement
-from zmqcluster.stores.postgres.statement_parts import CATALOG, CATALOG_ROW, NO_LIFE, indexed, insert_rows, is_catalog
+from zmqcluster.stores.postgres.statement_parts import (
+    CATALOG,
+    CATALOG_ROW,
+    NO_LIFE,
+    indexed,
+    insert_rows,
+    is_catalog,
+    unnested,
+)
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Row, Value, columns_of
 from zmqcluster.stores.row_store import Entries
 
@@ -50,22 +59,25 @@ NO_PLACEHOLDERS = "SELECT name, revision, NULL::tid AS place FROM repairs WHERE 
 DELETE_NO_STATES = Statement(
     "DELETE FROM zmqcluster_state WHERE ctid = ANY(current_setting('zmqcluster.placeholders')::tid[])"
 )
-IS_APPLIED = "((name, revision) IN (SELECT name, revision FROM applied)) IS TRUE"
+IS_APPLIED = "((name, {}) IN (SELECT name, revision FROM applied)) IS TRUE"
 
 
-def entry_rows(kind: str, name: str, entries: Entries, revision: int = 0) -> Iterable[Row]:
-    """Yield the values for ENTRY_TYPES. An index without entries has one row, without a key."""
+def entry_rows(kind: str, name: str, entries: Entries, change: int) -> Iterable[Row]:
+    """Yield the values for ENTRY_TYPES. An index without entries has one row, without a key.
+
+    ``change`` is for the condition of ``entry_steps``: the position in a batch, or the revision of a repair.
+    """
     for index, keys in entries.items():
         if not keys:
-            yield kind, name, revision, index, None, None
+            yield kind, name, change, index, None, None
         for key, columns in keys.items():
-            yield kind, name, revision, index, key, columns
+            yield kind, name, change, index, key, columns
 
 
-def entry_steps(parameters: str, condition: str) -> str:
+def entry_steps(numbers: Iterator[int], condition: str) -> str:
     """Return the steps of a WITH. Its query must evaluate NOTE, and have the sequel DELETE_REPLACED."""
     return f"""entries AS MATERIALIZED (
-    SELECT *, 0 AS life FROM unnest({parameters}) AS e(kind, name, revision, collection, key, value) WHERE {condition}
+    SELECT *, 0 AS life FROM {unnested("kind, name, change, collection, key, value", numbers)} AS e WHERE {condition}
 ), kept AS ({insert_rows("entries WHERE key IS NOT NULL")} RETURNING ctid AS place
 ), replaced AS (SELECT DISTINCT kind, {indexed("name")} AS name, collection FROM entries)"""
 
@@ -79,9 +91,9 @@ WITH swapped AS ({{swap}} RETURNING 1), repairs AS MATERIALIZED (
         SELECT FROM zmqcluster_state s WHERE s.kind = $1 AND s.name = r.name AND s.revision = r.revision
         FOR NO KEY UPDATE SKIP LOCKED
     ) AS locked WHERE (SELECT count(*) FROM placeholders) >= 0
-), {entry_steps("$6, $7, $8, $9, $10, $11", IS_APPLIED)}
+), {entry_steps(count(6), IS_APPLIED.format("change"))}
 SELECT EXISTS (SELECT FROM swapped),
-    (SELECT coalesce(string_agg(({IS_APPLIED})::int::text, '' ORDER BY position), '') FROM repairs),
+    (SELECT coalesce(string_agg(({IS_APPLIED.format("revision")})::int::text, '' ORDER BY position), '') FROM repairs),
     length({NOTE} || set_config('zmqcluster.placeholders', ARRAY(SELECT place FROM placeholders)::text, true))
 """
 

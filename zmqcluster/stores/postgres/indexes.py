@@ -19,7 +19,7 @@ from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.entry_writes import swap_catalog
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.row_queries import is_full
-from zmqcluster.stores.postgres.statement_parts import BY_INDEX, REPLICATED
+from zmqcluster.stores.postgres.statement_parts import BY_INDEX, REPLICATED, REPLICATED_READ
 from zmqcluster.stores.postgres.values import TEXT, Array, Row, Value
 from zmqcluster.stores.row_store import Page
 from zmqcluster.stores.store import Saved
@@ -101,7 +101,7 @@ class PostgresIndexes(ABC):
         """Whether the table of rows exists, and this role may use it."""
 
     async def _query_on(self, client: PostgresClient, text: str, *values: Value) -> list[Row]:
-        return await self._fetch_on(client, REPLICATED, BY_INDEX, Statement(text, values))
+        return await self._fetch_on(client, REPLICATED_READ, BY_INDEX, Statement(text, values))
 
     async def _fetch_on(self, client: PostgresClient, *statements: Statement) -> list[Row]:
         try:

@@ -9,8 +9,9 @@ is the mail.
 from __future__ import annotations
 
 from zmqcluster.stores.migrations import FORMAT
+from zmqcluster.stores.postgres.connection import Statement
 
-__all__ = ["CHECK", "CHECK_AND_MARK"]
+__all__ = ["BEFORE_READ", "CHECK", "CHECK_AND_MARK"]
 
 PROBLEM = (
     "its states were restored from a dump from before release 0.2, and zmqcluster_mail has messages that were sent "
@@ -41,3 +42,4 @@ THEN
 END IF"""
 CHECK = f"DO $$ BEGIN {_CHECK}; END $$"
 CHECK_AND_MARK = f"DO $$ BEGIN {_CHECK}; {_MARK}; END $$"  # without mail, a mark that is left over is removed
+BEFORE_READ = Statement(CHECK, is_needed=Statement("SELECT true FROM zmqcluster_store WHERE format < $1", [FORMAT]))

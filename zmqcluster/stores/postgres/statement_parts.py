@@ -6,7 +6,7 @@ An entry of an index has at most 2,704 bytes, and a long name would leave no roo
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from zmqcluster.core import new_pair
@@ -25,6 +25,7 @@ __all__ = [
     "LETTER_TYPES",
     "NO_LIFE",
     "REPLICATED",
+    "REPLICATED_READ",
     "ROW_TYPES",
     "indexed",
     "insert_letters",
@@ -32,6 +33,7 @@ __all__ = [
     "is_catalog",
     "letter_of",
     "row_of_letter",
+    "unnested",
 ]
 
 NAME_CHARS_MAX = 256  # in an index; part of the format
@@ -41,12 +43,14 @@ LETTER_TYPES = (TEXT, TEXT, BYTEA, TEXT, TEXT, BIGINT, BYTEA)
 ROW_TYPES = (TEXT, TEXT, BIGINT, TEXT, BYTEA, BYTEA)
 # Statistics of a queue say that it is empty just when it is not, and a plan for a small table is kept while it grows.
 # With these settings of the transaction, each query has one possible plan. A sort that cannot be avoided then seems
-# expensive, which would start the JIT compiler.
+# expensive, which would start the JIT compiler. The query has no row, which the node would have to decode.
 BY_INDEX = Statement(
     """
-SELECT set_config('enable_seqscan', $1, true), set_config('enable_bitmapscan', $1, true),
+SELECT WHERE num_nulls(
+    set_config('enable_seqscan', $1, true), set_config('enable_bitmapscan', $1, true),
     set_config('enable_sort', $1, true), set_config('enable_incremental_sort', $1, true), set_config('jit', $1, true),
     set_config('plan_cache_mode', 'force_generic_plan', true)
+) > 0
 """,
     ["off"],
 )
@@ -58,10 +62,19 @@ DO $$ BEGIN
     END IF;
 END $$
 """)
+# A block is compiled each time. A query that names the function would need the right to call it, even without standbys.
+REPLICATED_READ = REPLICATED._replace(
+    is_needed=Statement("SELECT true WHERE current_setting('synchronous_standby_names') <> $1", [""])
+)
 # With a plain 0, a lookup of one server's entries might read all of the partial index, if that was empty at ANALYZE.
 NO_LIFE = "(SELECT 0::bigint)"
 CATALOG = "zc.catalog"
 CATALOG_ROW = f"chr({ord(CATALOG_NAME)}), {NO_LIFE}, '{CATALOG}', ''::bytea"  # its primary key, after the kind
+
+
+def unnested(columns: str, numbers: Iterator[int]) -> str:
+    """Return a subquery that takes each column from the next parameter. ``unnest`` in FROM would copy each array."""
+    return f"(SELECT {', '.join(f'unnest(${next(numbers)}) AS {column}' for column in columns.split(', '))})"
 
 
 def is_catalog(kind: str) -> str:

@@ -37,6 +37,7 @@ from zmqcluster.stores.postgres.statement_parts import (
     BY_INDEX,
     LETTER_TYPES,
     REPLICATED,
+    REPLICATED_READ,
     ROW_TYPES,
     letter_of,
     row_of_letter,
@@ -141,8 +142,9 @@ class PostgresStore(PostgresIndexes, SqlStore):
 
     async def save(self, changes: list[Change]) -> list[bool]:
         first = {change.key: change for change in reversed(changes)}
-        refused = await self._write(list(first.values()))
-        for tombstones in expired_tombstones(changes):
+        expired = expired_tombstones(changes)
+        refused = await self._write(list(first.values()), has_entries=bool(expired) and await self._has_rows())
+        for tombstones in expired:
             with suppress(ConfigError):  # the user may have no right to delete rows
                 await self._fetch(BY_INDEX, Statement(REMOVE, tombstones))
         if not refused and len(first) == len(changes):
@@ -152,31 +154,28 @@ class PostgresStore(PostgresIndexes, SqlStore):
         accepted = iter(await self.save(others) if others else ())
         return [change.key not in refused if first[change.key] is change else next(accepted) for change in changes]
 
-    async def _write(self, changes: list[Change]) -> set[Key]:
+    async def _write(self, changes: list[Change], *, has_entries: bool) -> set[Key]:
         """Commit changes with distinct keys. Return the keys of those that were refused."""
-        deleted = [change.key for change in changes if change.state is None]
-        if deleted and not await self._has_rows():
-            deleted = []
         self._saves_count += 1
         last_key = self._last_commit.key_for(changes)
         last = ("", "", 0) if last_key is None else (last_key.kind, last_key.name, self._last_commit.revision)
         lock_ms = SHORT_LOCK_MS if time.monotonic() < self._short_locks_until_s else LOCK_MS
-        statements, began_s = statements_for(changes, self._saves_count, last, lock_ms, deleted), time.monotonic()
+        statements, began_s = statements_for(changes, self._saves_count, last, lock_ms, has_entries), time.monotonic()
         try:
-            answer = await self._fetch(*statements)
+            [(last_revision, verdicts, kind, name, revision)] = await self._fetch(*statements)
         except Unfinished as error:
             if error.sqlstate != LOCK_TIMEOUT:
                 raise
             self._short_locks_until_s = time.monotonic() + SHORT_LOCK_S
             raise RowLocked(f"another transaction has locked a row of this commit: {error}") from None
         self._client.quickest_commit_s = min(self._client.quickest_commit_s, time.monotonic() - began_s)
-        revisions = {(kind, name): revision for position, kind, name, revision in answer if position is None}
-        last_revision = revisions.pop((None, None))
         if last_key is not None:
             self._verify(last_revision)
-        for key, revision in revisions.items():
-            self._last_commit.note(Key(*key), revision)
-        unwritten = [changes[position] for position, *_ in answer if position is not None]
+        if revision is not None:
+            self._last_commit.note(new_pair(Key, kind, name), revision)
+        if verdicts is None:
+            return set()
+        unwritten = [change for change, verdict in zip(changes, verdicts, strict=True) if verdict == "f"]
         return {change.key for change in unwritten} - await self._committed_before(unwritten)
 
     def _verify(self, last_revision: int) -> None:
@@ -253,14 +252,14 @@ class PostgresStore(PostgresIndexes, SqlStore):
         if await self._fetch(HAS_ROWS) != [(True,)]:
             return Stage.NO_ROWS
         mark = [] if self.only_reads else [Statement(leftover_mail.CHECK_AND_MARK)]
-        return Stage((await self._read(*mark, STAGE))[0][0])
+        return Stage((await self._fetch(REPLICATED, *mark, STAGE))[0][0])
 
     async def _has_rows(self) -> bool:
         self._client.has_rows = self._client.has_rows or await self._fetch(HAS_ROWS) == [(True,)]
         return self._client.has_rows
 
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
-        rows = await self._read(Statement(migration_sql.change_stage(old, new)), STAGE)
+        rows = await self._fetch(REPLICATED, Statement(migration_sql.change_stage(old, new)), STAGE)
         return Stage(rows[0][0])
 
     async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
@@ -298,7 +297,7 @@ class PostgresStore(PostgresIndexes, SqlStore):
         return await self._delete(row_queries.REMOVE_LIFE, *key, life, count_max, restored)
 
     async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
-        pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values, Statement(leftover_mail.CHECK))
+        pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values, leftover_mail.BEFORE_READ)
         return [
             new_pair(Page, [letter_of(wanted.key, row[1:]) for row in rows], is_full(rows, wanted.count_max))
             for wanted, rows in zip(ranges, pages, strict=True)
@@ -362,11 +361,11 @@ class PostgresStore(PostgresIndexes, SqlStore):
     async def _delete(self, text: str, *values: Value) -> int:
         """Return the count of a statement that deletes without locking a state."""
         wait = Statement(LOCK_WAIT, [str(LOCK_MS)])
-        return int((await self._read(AFTER_RESTORE, wait, BY_INDEX, Statement(text, values)))[0][0])
+        return int((await self._fetch(REPLICATED, AFTER_RESTORE, wait, BY_INDEX, Statement(text, values)))[0][0])
 
     async def _read(self, *statements: Statement) -> list[Row]:
         """Return the rows of a query when the synchronous standbys have them: its commit follows all it has seen."""
-        return await self._fetch(REPLICATED, *statements)
+        return await self._fetch(REPLICATED_READ, *statements)
 
     async def _fetch(self, *statements: Statement, attempts_count: int = 3) -> list[Row]:
         """Commit the statements, and return the rows of the last. Raises OSError if a retry may succeed."""
