@@ -9,18 +9,17 @@ from typing import Any
 import pytest
 
 from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
-from zmqcluster.cluster.workers.mail.sends import OnCommit
+from zmqcluster.cluster.workers.waker import Waker
 from zmqcluster.core import current_scheduler
 from zmqcluster.otp.durable.change_batch import ChangeBatch
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.forgetting import delete_state
 from zmqcluster.otp.durable.letters.body import Body, with_body
-from zmqcluster.otp.durable.letters.delivery import Delivery
 from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.server_state import ServerState
-from zmqcluster.otp.durable.write_set import WriteSet
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.stores.row_store import Letter, RowChange
+from zmqcluster.stores.row_store import Letter, Page, RowChange
 from zmqcluster.stores.store import Key
 
 __all__ = [
@@ -43,18 +42,34 @@ def repeated_batch_applied_twice(patch: pytest.MonkeyPatch) -> None:
 
 def delete_in_own_transaction(patch: pytest.MonkeyPatch) -> None:
     """The receiver commits its change, and then deletes the letter, as one acknowledges a message to a broker."""
+    save = ChangeBatch._save
 
-    def consume(delivery: Delivery) -> None:
-        store = delivery._state.writer.store
-        delivery._after_commit(lambda: current_scheduler().spawn(store.replace_letter(delivery.letter, None)))
+    async def save_then_delete(batch: ChangeBatch, changes: list[Any]) -> Any:
+        store: Any = batch._store
+        stripped = [_without_consumed(each) for each in changes]
+        answers = await save(batch, stripped)
+        for change, saved, answer in zip(changes, stripped, answers, strict=True):
+            if answer is True and saved is not change:
+                handled = set(change.rows.consumed) - set(saved.rows.consumed)
+                for letter in filter(None, [store.mail_table.get(change.key, each) for each in sorted(handled)]):
+                    current_scheduler().spawn(store.replace_letter(letter, None))
+        return answers
 
-    patch.setattr(Delivery, "consume", consume)
+    patch.setattr(ChangeBatch, "_save", save_then_delete)
+
+
+def _without_consumed(change: Any) -> Any:
+    """Return a change that deletes only the letters that it replaces."""
+    if not isinstance(change, RowChange):
+        return change
+    replaced = [each.id for each in change.rows.sent if each.id in change.rows.consumed]
+    return RowChange.of(change, change.rows._replace(consumed=replaced))
 
 
 def hint_taken_for_the_message(patch: pytest.MonkeyPatch) -> None:
     """A hint carries its letters, and the receiver handles them without asking whether they still exist."""
-    carried: defaultdict[tuple[MemoryStore, Key], list[Letter]] = defaultdict(list)
-    save_rows, on_hint = MemoryStore._save_rows, Inbox.on_hint
+    carried: defaultdict[tuple[object, Key], list[Letter]] = defaultdict(list)
+    save_rows, open_inbox = MemoryStore._save_rows, Waker.open_inbox
 
     def save_without_check(store: MemoryStore, change: RowChange) -> bool:
         existing = [each for each in change.rows.consumed if store.mail_table.get(change.key, each)]
@@ -63,15 +78,14 @@ def hint_taken_for_the_message(patch: pytest.MonkeyPatch) -> None:
                 carried[store, letter.to].append(letter)
         return save_rows(store, RowChange.of(change, change.rows._replace(consumed=existing)))
 
-    def take_letters(inbox: Inbox) -> None:
-        state: Any = inbox._state
-        if not inbox.is_busy and (letters := carried.pop((state.writer.store, state.store_key), None)):
-            inbox._letters.extend(letters)
-            inbox._ask_for_turns()
-        on_hint(inbox)
+    def take_letters(waker: Waker, name: str) -> Inbox | None:
+        inbox, store = open_inbox(waker, name), current_writer().store
+        if inbox is not None and not inbox.is_busy and (letters := carried.pop((store, Key(waker.kind, name)), None)):
+            inbox.set_result(Page(letters, False))
+        return inbox
 
     patch.setattr(MemoryStore, "_save_rows", save_without_check)
-    patch.setattr(Inbox, "on_hint", take_letters)
+    patch.setattr(Waker, "open_inbox", take_letters)
 
 
 def lost_hint_is_not_made_up_for(patch: pytest.MonkeyPatch) -> None:
@@ -89,18 +103,19 @@ def retry_loses_its_place(patch: pytest.MonkeyPatch) -> None:
 
 
 def delay_is_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(OnCommit, "after", lambda send, delay_s: send)
+    patch.setattr("zmqcluster.cluster.workers.mail.on_commit.checked_delay", lambda delay_s: 0.0)
 
 
 def rows_of_later_handlers_are_dropped(patch: pytest.MonkeyPatch) -> None:
     """Of the handlers that share a commit, only the first writes its rows."""
-    extend = WriteSet.extend
+    take_state = ServerState.take_state
 
-    def extend_without_rows(writes: WriteSet, key: Key, later: WriteSet) -> None:
-        later.written.clear()
-        extend(writes, key, later)
+    def take_without_rows(state: ServerState, server: Any) -> None:
+        if state.rows is not None and state.rows._settled and state.rows.unsettled:
+            state.rows.unsettled.written.clear()
+        take_state(state, server)
 
-    patch.setattr(WriteSet, "extend", extend_without_rows)
+    patch.setattr(ServerState, "take_state", take_without_rows)
 
 
 def self_deletion_is_not_fenced(patch: pytest.MonkeyPatch) -> None:

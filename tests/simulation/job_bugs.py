@@ -15,7 +15,6 @@ from zmqcluster.otp.durable.jobs.running_step import RunningStep
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import Steps
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord, StepRecord
-from zmqcluster.otp.durable.write_set import WriteSet
 
 
 def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
@@ -75,4 +74,4 @@ def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
 
 
 def steps_are_not_deleted(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(WriteSet, "delete_range", lambda *arguments: None)
+    patch.setattr("zmqcluster.otp.durable.jobs.server_jobs.row_range", lambda job_id: (b"", b""))

@@ -11,7 +11,7 @@ from tests.simulation.conftest import SEEDS, failed_seeds
 from tests.simulation.follow_faults import Followers
 from zmqcluster.cluster.workers.follow.feed import Feed
 from zmqcluster.cluster.workers.follow.publisher import Publisher
-from zmqcluster.otp.durable.pending_rows import PendingRows
+from zmqcluster.otp.durable.committer import Committer
 
 SEEDS_PER_BUG = 200  # at most
 SEEDS_STEP = 10  # a run takes four nodes and a long virtual time, so CI takes every tenth seed
@@ -36,15 +36,16 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def push_before_the_commit(patch: pytest.MonkeyPatch) -> None:
-    attach = PendingRows.attach
+    take_changes = Committer.take_changes
 
-    def attach_and_push(rows: PendingRows, change: Any) -> Any:
-        state, settled = rows._state, rows._settled
-        if settled is not None and (publish := state.writer.followed.get(state.store_key)) is not None:
-            publish(state, settled)
-        return attach(rows, change)
+    def take_and_push(writer: Committer, *arguments: Any) -> Any:
+        taken = take_changes(writer, *arguments)
+        for state in taken[0]:
+            if state.rows is not None and state.rows._sent and (publish := writer.followed.get(state.store_key)):
+                publish(state, state.rows._sent)
+        return taken
 
-    patch.setattr(PendingRows, "attach", attach_and_push)
+    patch.setattr(Committer, "take_changes", take_and_push)
 
 
 def pushes_are_trusted_to_arrive(patch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from zmqcluster.cluster.workers.call_retries import CallRetries
-from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
+from zmqcluster.cluster.workers.mail.on_commit import OnCommit
+from zmqcluster.cluster.workers.mail.sends import Enqueue
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import BoundCall, WorkerRequest, request_of, speed_up_calls

@@ -8,7 +8,8 @@ from typing import Any, TypeAlias
 
 from zmqcluster.cluster.workers.call import WorkerCall
 from zmqcluster.cluster.workers.follow.reader import log_properties
-from zmqcluster.cluster.workers.mail.sends import Enqueue, OnCommit
+from zmqcluster.cluster.workers.mail.on_commit import OnCommit
+from zmqcluster.cluster.workers.mail.sends import Enqueue
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
@@ -39,11 +40,6 @@ class WorkerHandle:
             raise AttributeError(f"{self._starter.server.__name__} has no call or cast {name!r}")
         return _binder(method)(self)
 
-    def _cast(self, method: CastMethod[...], /, *arguments: Any, **keywords: Any) -> None:
-        starter = self._starter
-        via = WorkerVia(starter.kind, self._key)
-        current_send_queue().cast(via, starter, method.name, arguments, keywords)
-
     def __repr__(self) -> str:
         return f"Workers({self._starter.server.__name__})[{self._key!r}]"
 
@@ -56,16 +52,20 @@ class WorkerCast(partial[None]):
     @property
     def on_commit(self) -> OnCommit:
         """The same message, sent exactly once if the running handler's change is committed."""
-        return OnCommit(*self._address())
+        method, handle = self.args
+        return OnCommit(new_pair(Key, handle._starter.kind, handle._key), method)
 
     @property
     def enqueue(self) -> Enqueue:
         """The same message, committed to the worker's inbox from outside a durable server."""
-        return Enqueue(*self._address())
+        method, handle = self.args
+        return Enqueue(new_pair(Key, handle._starter.kind, handle._key), method)
 
-    def _address(self) -> tuple[Key, CastMethod[...]]:
-        handle, method = self.args
-        return new_pair(Key, handle._starter.kind, handle._key), method
+
+def _cast(method: CastMethod[...], handle: WorkerHandle, /, *arguments: Any, **keywords: Any) -> None:
+    starter = handle._starter
+    via = WorkerVia(starter.kind, handle._key)
+    current_send_queue().cast(via, starter, method.name, arguments, keywords)
 
 
 def handle_template(starter: WorkerStarter) -> SlotTemplate:
@@ -90,7 +90,7 @@ def _descriptor(starter: WorkerStarter, handles: SlotTemplate, method: TypedMeth
 def _binder(method: TypedMethod) -> Callable[[WorkerHandle], Any]:
     """Return a function that binds ``method`` to the worker of a handle."""
     if isinstance(method, CastMethod):
-        return lambda handle: WorkerCast(WorkerHandle._cast, handle, method)
+        return partial(WorkerCast, _cast, method)
     if isinstance(method, StreamMethod):
         return lambda handle: BoundStream(method.name, _binder(method.opening)(handle))
     if isinstance(method, JobMethod):

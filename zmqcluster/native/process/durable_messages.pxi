@@ -57,6 +57,11 @@ def is_in_durable():
     return is_in_process() and is_durable(running)
 
 
+def running_state():
+    """Return the state of the running process if that is a durable server, otherwise None."""
+    return state_of(running.server) if is_in_process() and is_durable(running) else None
+
+
 def cast_with_receipt(dest not None, str method not None, tuple arguments, dict keywords):
     """Cast to a durable server. Return a Call, whose reply comes when the cast is handled and its change committed.
 

@@ -8,6 +8,13 @@ def new_pair(type cls not None, first, second):
     return new_named_tuple(cls, fields, 2)
 
 
+def new_tuple(*cls_and_fields):
+    """As ``new_pair``, for any number of fields. None of them has a default."""
+    cdef type cls = <type?>PySequence_GetItem(cls_and_fields, 0)
+    require_named_tuple(cls)
+    return new_named_tuple(cls, PySequence_Fast_ITEMS(cls_and_fields) + 1, len(cls_and_fields) - 1)
+
+
 cdef class TableLookup:
     """Base class of ``Registry``. It has no fields, so that Python can copy and pickle its subclass."""
 

@@ -1,9 +1,12 @@
+# cython: language_level=3, annotation_typing=False
 """Uncommitted rows and mail of one durable server. They take the same steps as its attributes:
 
     a handler writes ──> unsettled ──its state is settled──> settled ──a request begins──> sent ──> committed
                              └──it raises: they end with the server
 
 The core makes these steps: see native/process/commit_tracker.pxi.
+
+Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
 
 from __future__ import annotations
@@ -22,21 +25,18 @@ __all__ = ["LIFE", "PendingRows"]
 
 LIFE = "zc.life"  # entry of the state: which rows are its own, see stores/row_store.py
 TOO_LARGE = "one commit has at most {} bytes of rows, messages and jobs; write them in several messages"
+_convert = tuple.__new__  # Cython would call the ``__new__`` of the named tuple in its place
 
 
 class PendingRows:
     """``unsettled`` is None while the running handler has written nothing."""
-
-    __slots__ = (
-        *("_number", "_sent", "_settled", "_state", "_writer"),
-        *("created", "is_collecting", "life", "reads", "sent_bytes", "settled_count", "unsettled"),
-    )
 
     def __init__(self, state: CommitTracker, writer: Committer) -> None:
         self._state = state
         self._writer = writer
         writer.kinds_with_rows.add(state.store_key.kind)
         self.unsettled: WriteSet | None = None
+        self.delivered: Any = None  # the Delivery of the last letter whose handler has returned, until that is settled
         self._settled: WriteSet | None = None
         self._sent: WriteSet | None = None
         self.sent_bytes = 0
@@ -63,7 +63,7 @@ class PendingRows:
         Raises:
             CommitTooLarge: the write set is full.
         """
-        writes = self.unsettled or self.writes()
+        writes = self.writes()
         added_bytes = writes.added_bytes + ROW_BYTES + size_bytes
         if added_bytes > COMMIT_BYTES_MAX:
             raise CommitTooLarge(f"{what} {name}", TOO_LARGE.format(COMMIT_BYTES_MAX))
@@ -72,19 +72,19 @@ class PendingRows:
 
     def discard(self) -> None:
         """Drop what the running handler has written."""
-        self.unsettled = None
+        self.unsettled = self.delivered = None
 
     # --- called by the core
 
     def settle(self) -> int:
         """Include the handler's writes in the next commit; return their size in bytes."""
-        writes, self.unsettled = self.unsettled, None
+        writes, self.unsettled, self.delivered = self.unsettled, None, None
         assert writes is not None
         self.settled_count += 1
         if self._settled is None:
             self._settled = writes
         else:
-            self._settled.extend(self._state.store_key, writes)
+            self._settled.extend(writes)
         return writes.size_bytes
 
     def attach(self, change: Change) -> Change:
@@ -94,19 +94,23 @@ class PendingRows:
             self.sent_bytes = 0
             return change
         self._settled, self.sent_bytes = None, sent.size_bytes
-        if not (sent.size_bytes or sent.consumed):  # it has only callbacks
+        if not sent.has_writes():
             return change
         self._number += 1
-        return RowChange.of(change, sent.for_store(self._number, self.life))
+        rows = sent.for_store(self._number, self.life)
+        if type(change) is not Change:
+            return RowChange.of(change, rows)
+        with_rows = _convert(RowChange, change)
+        with_rows.rows = rows
+        return with_rows
 
     def on_saved(self) -> None:
         if (sent := self._sent) is None:
             return
         self._sent = None
-        if (publish := self._writer.followed.get(self._state.store_key)) is not None:
+        if (followed := self._writer.followed) and (publish := followed.get(self._state.store_key)) is not None:
             publish(self._state, sent)
-        for callback in sent.callbacks:
-            callback()
+        sent.run_callbacks()
 
 
 def _new_life(state: CommitTracker) -> int:

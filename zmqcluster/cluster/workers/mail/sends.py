@@ -1,19 +1,15 @@
-"""``worker.method.on_commit`` and ``worker.method.enqueue``. Whatever can be wrong with a letter raises at its send."""
+"""``worker.method.enqueue``. Whatever can be wrong with a letter raises at its send."""
 
 from __future__ import annotations
 
-import inspect
 import itertools
-import math
 import sys
 import threading
 from functools import partial
-from opcode import opmap
-from types import FrameType
 from typing import Any
 
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
+from zmqcluster.cluster.workers.mail.on_commit import MISFIT, checked_delay, checked_key, is_awaited
 from zmqcluster.cluster.workers.mail.transactional.adapters import transaction_of
 from zmqcluster.cluster.workers.mail.transactional.send import Send
 from zmqcluster.cluster.workers.mail.transactional.transaction import SyncTransaction
@@ -22,80 +18,22 @@ from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_dur
 from zmqcluster.errors import ConfigError, Overloaded, UsageError
 from zmqcluster.otp.durable.jobs.handle_command import check_awaited, is_result_dropped
 from zmqcluster.otp.durable.jobs.running_step import STEP
-from zmqcluster.otp.durable.letters.posting import new_body, post
-from zmqcluster.otp.durable.own_state import is_dry_run, own_state
+from zmqcluster.otp.durable.letters.posting import new_body
 from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.stores.store import Key
 
-__all__ = ["Enqueue", "OnCommit"]
+__all__ = ["Enqueue"]
 
-KEY_BYTES_MAX = 2_000  # an entry of an index of PostgreSQL has at most 2,704
-OUTSIDE = (
-    "{0}.on_commit() sends with the commit of a worker's handler, and this code runs in none (a task that a handler "
-    "starts is outside it). Write: await worker.{0}.enqueue(...)"
-)
-NO_WORKER = (
-    "{0}.on_commit() is for workers, which are started when a message comes back as Undelivered, and no Workers of "
-    "{1!r} run on this node. Run the class with zc.Workers(...)"
-)
 INSIDE = (
     "{0}.enqueue() would commit apart from the state of this durable server, so a crash could lose one of the two, or "
     "send twice. Write worker.{0}.on_commit(...), without await"
 )
-AWAITED = "{0}.on_commit() has no reply, because the message is sent after this handler has returned: remove the await"
-MISFIT = "{}: {}. Nothing was sent"
-ONCE = "{0}.on_commit() takes effect exactly once without an idempotency key: remove once(...)"
 NOT_CALLED = "{0}.enqueue.using(connection) sends nothing until it is called: write {0}.enqueue.using(connection)(...)"
 NOT_ASYNC = "{}(...) has a blocking connection, and returns nothing: remove the await. Nothing was sent"
 OTHER_THREAD = (
     "{}(...) is called in another thread than using(), where it may miss your transaction. Call it directly, without "
     "run() or arun() of the client. Nothing was sent"
 )
-
-
-class OnCommit:
-    """A method of one worker, as a message that is committed with the running handler's change."""
-
-    __slots__ = ("_delay_s", "_method", "_to")
-
-    def __init__(
-        self,
-        to: Key,
-        method: CallMethod[..., Any] | CastMethod[...],
-        delay_s: float = 0.0,
-        once_key: str | None = None,
-    ) -> None:
-        if once_key is not None:
-            raise UsageError(ONCE.format(method.name))
-        self._to, self._method, self._delay_s = to, method, delay_s
-
-    def after(self, delay_s: float) -> OnCommit:
-        """Return the same method with a delay in seconds, which counts from the send."""
-        return OnCommit(self._to, self._method, _checked_delay(delay_s))
-
-    def __call__(self, /, *arguments: Any, **keywords: Any) -> None:
-        """Send the message if, and only if, the handler's change is committed. It takes effect exactly once.
-
-        Raises:
-            UsageError: this is not the handler of a worker, or the arguments do not fit the method.
-            EncodeError: an argument cannot be stored. InboxFull: the receiver is too far behind.
-            CommitTooLarge: the handler has added too much to its commit.
-            ConfigError: the store cannot hold messages, or this key. After any of these nothing is sent.
-        """
-        to, name = _checked_key(self._to), self._method.name
-        if not is_in_durable():
-            if is_dry_run():
-                return
-            raise UsageError(OUTSIDE.format(name))
-        if _is_awaited(sys._getframe(1)):
-            raise UsageError(AWAITED.format(name))
-        state = own_state("on_commit()")
-        if not waker_of(state.store_key.kind).has_workers:
-            raise UsageError(NO_WORKER.format(name, state.store_key.kind))
-        if problem := misfit(self._method.function, len(arguments), *keywords):
-            raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
-        waker_of(to.kind).inboxes.admit(to.name)
-        post(state, to, name, arguments, keywords, delay_s=self._delay_s)
 
 
 class Enqueue:
@@ -118,7 +56,7 @@ class Enqueue:
 
     def after(self, delay_s: float) -> Enqueue:
         """Return the same method with a delay in seconds, which counts from the send."""
-        return Enqueue(self._to, self._method, _checked_delay(delay_s), self._once_key, self._timeout_s)
+        return Enqueue(self._to, self._method, checked_delay(delay_s), self._once_key, self._timeout_s)
 
     def once(self, key: str) -> Enqueue:
         """Return the same method with an idempotency key, so that the caller can retry: see ``BoundCall.once``."""
@@ -143,7 +81,7 @@ class Enqueue:
             CallTimeout: the store has not answered in time; the message may be committed.
             Overloaded: too many messages wait for the store. Nothing is sent, as after the errors of ``OnCommit``.
         """
-        to, name = _checked_key(self._to), self._method.name
+        to, name = checked_key(self._to), self._method.name
         if is_in_durable():
             raise UsageError(INSIDE.format(name))
         if problem := misfit(self._method.function, len(arguments), *keywords):
@@ -195,43 +133,13 @@ class EnqueueUsing:
         if problem := misfit(method.function, len(arguments), *keywords):
             raise UsageError(MISFIT.format(method.function.__qualname__, problem))
         body = partial(new_body, method.name, arguments, keywords, enqueue._once_key, to=enqueue._to)
-        send = Send(_checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s)
+        send = Send(checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s)
         transaction = transaction_of(self._connection, name)
         if isinstance(transaction, SyncTransaction):
-            if _is_awaited(sys._getframe(1)):
+            if is_awaited(sys._getframe(1)):
                 raise UsageError(NOT_ASYNC.format(name))
             return send.run(transaction)
         check_awaited(name)
         sending = send.arun(transaction)
         transaction.expect(sending)
         return sending
-
-
-def _checked_key(to: Key) -> Key:
-    """A key that the store refuses would fail the whole commit, with the letters of others."""
-    name = to.name
-    try:
-        is_storable = len(name.encode()) <= KEY_BYTES_MAX and "\0" not in name
-    except UnicodeEncodeError:
-        is_storable = False
-    if not is_storable:
-        raise ConfigError(f"the key of an inbox is at most {KEY_BYTES_MAX} bytes of UTF-8 without NUL: {name[:80]!r}")
-    if name.startswith(SHARD_PREFIX):  # with shards, now or later, no worker could receive the letter
-        raise ConfigError(f"keys that begin with {SHARD_PREFIX!r} are reserved for shards: {name!r:.100}")
-    return to if type(name) is str else Key(to.kind, str.__str__(name))
-
-
-def _checked_delay(delay_s: object) -> float:
-    if isinstance(delay_s, bool) or not isinstance(delay_s, int | float) or not 0 <= delay_s < math.inf:
-        raise ConfigError(f"a delay is a finite number of seconds, 0 or more, not {delay_s!r}")
-    return delay_s
-
-
-def _is_awaited(caller: FrameType) -> bool:
-    """Whether the caller's next instruction is an await. Python's own error for awaiting None names no remedy."""
-    if not caller.f_code.co_flags & inspect.CO_COROUTINE:
-        return False
-    code, position = caller.f_code.co_code, caller.f_lasti + 2
-    while code[position] == opmap["CACHE"]:
-        position += 2
-    return code[position] == opmap["GET_AWAITABLE"]

@@ -1,3 +1,4 @@
+# cython: language_level=3, annotation_typing=False
 """Stored format of a letter: its id and its body.
 
     id      Unix time in ms | sequence number | life of the sender          three big-endian numbers of 8 bytes
@@ -5,6 +6,8 @@
 
 The arguments are encoded apart, with their notes, so a release that lacks one of their classes still reads the rest.
 Unknown entries are kept and written back. A later release that must not be misread raises ``format``.
+
+Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import struct
 from typing import Any, NamedTuple
 
 from zmqcluster.constants import STATE_BYTES_MAX
-from zmqcluster.core import decode, encode
+from zmqcluster.core import decode, encode, new_tuple
 from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.stores.row_store import Letter
@@ -44,7 +47,7 @@ class Body(NamedTuple):
     def encoded(self) -> bytes:
         entries = {"method": self.method, "arguments": self.arguments, "life": self.life}
         if self[3:] != DEFAULTS:
-            entries.update(entry for entry in zip(TYPES, self, strict=False) if entry[1] != getattr(PLAIN, entry[0]))
+            entries.update([entry for entry in zip(TYPES, self, strict=False) if entry[1] != getattr(PLAIN, entry[0])])
             entries.update(self.unknown)
         return encode(entries)
 
@@ -63,7 +66,7 @@ TYPES = {name: type(getattr(PLAIN, name)) for name in Body._fields[:-1]}
 
 def plain_body(method: str, arguments: bytes, life: int) -> Body:
     """Return the body that most letters have, in half the time that its class takes."""
-    return tuple.__new__(Body, (method, arguments, life) + DEFAULTS)  # noqa: RUF005
+    return new_tuple(Body, method, arguments, life, *DEFAULTS)
 
 
 def body_of(letter: Letter) -> Body:

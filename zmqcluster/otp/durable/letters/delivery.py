@@ -1,3 +1,4 @@
+# cython: language_level=3, annotation_typing=False
 """Delivery of one letter: the call of its handler, and the writes for each outcome.
 
     the handler returns ───────────────> consumed, in the commit of its change
@@ -6,6 +7,8 @@
     this release cannot call it ───────> it is held
 
 Rule: only the first outcome commits anything that the handler has done.
+
+Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from zmqcluster.otp.durable.retry_rules import backoff_ms, misfit, spread_backof
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_entries import FORMER_LIVES
 from zmqcluster.otp.durable.tracing import Destination, Tracer
+from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.stores.row_store import Letter
 
 __all__ = ["MISFITS", "Delivery", "Undelivered"]
@@ -63,8 +67,6 @@ class Undelivered:
 
 class Delivery:
     """A letter in the inbox of the running server ``state``. Raises DecodeError if its body is malformed."""
-
-    __slots__ = ("_state", "body", "is_counted", "letter", "refusal")
 
     def __init__(self, state: SavedState, letter: Letter) -> None:
         self._state = state
@@ -118,7 +120,7 @@ class Delivery:
     # --- outcomes
 
     def consume(self) -> None:
-        self._state.pending_rows().writes().consume(self.letter.to, self.letter.id)
+        self._writes().consume(self.letter.id)
 
     def mark(self) -> None:
         """Write that an attempt begins. If no other outcome follows, its node was killed, perhaps by this letter."""
@@ -168,7 +170,7 @@ class Delivery:
         body, sender = self.body, self.letter.sender
         if body.error or sender.kind.startswith("zc."):
             self._replace(None, is_running=False, retry_ms=0, problem=_text_of(error))
-            self._after_commit(log.error, PARKED, *self._about(), self.body.problem)
+            self._writes().callbacks.append(partial(log.error, PARKED, *self._about(), self.body.problem))
         else:
             self.consume()
             failure = encode(failure_code(error, True, is_declared))
@@ -177,11 +179,11 @@ class Delivery:
 
     def _replace(self, due_ms: int | None = 0, **fields: Any) -> None:
         self.body = self.body._replace(**fields)
-        self.consume()
-        self._state.pending_rows().writes().send(with_body(self.letter, self.body, due_ms))
+        self._writes().replace(self.letter.id, with_body(self.letter, self.body, due_ms))
 
-    def _after_commit(self, function: Callable[..., object], *arguments: Any) -> None:
-        self._state.pending_rows().writes().callbacks.append(partial(function, *arguments))
+    def _writes(self) -> WriteSet:
+        rows = self._state.rows or self._state.pending_rows()
+        return rows.writes()
 
     def _retry_ms(self, attempts: int) -> int:
         return max(1, self._state.writer.clock.unix_ms() + backoff_ms(attempts))

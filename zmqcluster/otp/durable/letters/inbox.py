@@ -1,3 +1,4 @@
+# cython: language_level=3, annotation_typing=False
 """Inbox of a running durable server: it reads a page of letters after a hint, and handles each as a message.
 
     state       it has            until
@@ -13,13 +14,15 @@ whose deletion is in flight. Each read begins at the first id, and leaves out th
 A retry commits its mark first: see agenda.py. A first attempt does not, because that would cost a commit for each
 letter. Instead, a server commits DELIVERING, a mark for its whole inbox, before it handles letters that are no longer
 new, and removes it when the inbox is empty. A successor that finds it marks each letter of one page.
+
+Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import Coroutine
+from collections.abc import Iterator
+from functools import partial
 from types import CoroutineType
 from typing import Any
 
@@ -31,12 +34,14 @@ from zmqcluster.core import (
     at_end,
     count_unhandled,
     current_scheduler,
+    new_tuple,
 )
 from zmqcluster.errors import CallRefused, DecodeError, Refusal
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.durable import tracing
-from zmqcluster.otp.durable.agenda import Feature
+from zmqcluster.otp.durable.feature import Feature
 from zmqcluster.otp.durable.idle_round import ASLEEP
+from zmqcluster.otp.durable.letters.async_handlers import await_each, finish_later
 from zmqcluster.otp.durable.letters.body import time_of
 from zmqcluster.otp.durable.letters.delivery import MISFITS, Delivery
 from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms
@@ -76,10 +81,10 @@ class Inbox(Feature):
     """The letters that one server has read and not handled. ``running`` is the one whose handler has not returned."""
 
     def __init__(self, state: SavedState) -> None:
-        self._state = state
+        self._state, self._writer = state, state.writer
         self.is_open = True  # until its server stops gracefully
         self.is_bulk = False  # it reads large pages, and handles many letters as one message
-        self._letters: deque[Letter] = deque()
+        self._letters: list[Letter] = []  # the next is the last
         self._held: dict[Key, int] = {}  # senders whose first letter waits, and until when
         self._misfits: dict[Key, int] = {}  # by sender: how often this release could not handle that letter
         self._is_yielding = False  # at the last mark that it has found
@@ -89,7 +94,6 @@ class Inbox(Feature):
         self._turns_count = 0  # of TURN in the mailbox
         self._suspects_count = PAGE_LETTERS_MAX if DELIVERING in state.extra_fields else 0
         self._prepared: Delivery | None = None  # it runs after that commit
-        self._returned: Delivery | None = None  # the last one whose handler has returned
         self.running: Delivery | None = None
 
     @property
@@ -108,17 +112,17 @@ class Inbox(Feature):
         """Any process of the node may call it."""
         if self._is_hinted or self._is_waiting or self._turns_count or self._letters or self.running:
             self._is_hinted = True
-        elif self._state.writer.stages.present is not Stage.NO_ROWS:
+        elif self._writer.stages.present is not Stage.NO_ROWS:
             self._read()
 
     def on_letter(self) -> None:
         """As ``on_hint``, for a committed letter without a delay. A read that has not been sent yet will find it."""
-        if not self._is_waiting or self._prepared is not None or self._state.writer.queries.is_answering:
+        if not self._is_waiting or self._prepared is not None or self._writer.queries.is_answering:
             self.on_hint()
 
     def pause(self) -> None:
         """Begin no further letter for PAUSE_S."""
-        self._paused_until_s = self._state.writer.now_s() + PAUSE_S
+        self._paused_until_s = self._writer.now_s() + PAUSE_S
         self._letters.clear()
 
     def next_due_ms(self) -> int | None:
@@ -138,18 +142,12 @@ class Inbox(Feature):
             return self._read() if self._is_hinted else self._rest()
         result = self._deliver(server, delivery or self._take())
         if self.is_bulk and isinstance(result, CoroutineType):
-            result = self._deliver_more(server, result)
+            result = await_each(self._deliver_more(server, result))
         if self._letters or self.running or self._held or DELIVERING in state.extra_fields:
             self._ask_for_turns()
         elif self._is_hinted:
             self._read()  # this change is settled before the committer takes the query
-        elif state.rows is not None and state.rows.unsettled is not None:  # ``_rest`` would do no more than this
-            state.rows.unsettled.callbacks.append(self._drop_returned)
         return result
-
-    def _drop_returned(self) -> None:
-        """Free the last letter. No handler is between its return and its settlement when a commit is answered."""
-        self._returned = None
 
     def _ask_for_turns(self) -> None:
         """Give letters as many places in the mailbox as other messages have, and one at least."""
@@ -163,7 +161,7 @@ class Inbox(Feature):
     # --- reading
 
     def _read(self) -> None:
-        state, writer, self._is_hinted = self._state, self._state.writer, False
+        state, writer, self._is_hinted = self._state, self._writer, False
         now_ms = writer.clock.unix_ms()
         if self._held:
             self._held = {sender: until_ms for sender, until_ms in self._held.items() if until_ms > now_ms}
@@ -174,7 +172,7 @@ class Inbox(Feature):
             state.check_now()  # its answer comes before the page
         self._is_waiting = True
         count_max = BULK_LETTERS_MAX if self.is_bulk and not self._suspects_count else PAGE_LETTERS_MAX
-        wanted = tuple.__new__(InboxRange, (state.store_key, now_ms, count_max, b"", [*self._held] or ()))
+        wanted = new_tuple(InboxRange, state.store_key, now_ms, count_max, b"", tuple(self._held))
         writer.queries.add(writer.row_store.read_mail, wanted, self)
 
     def done(self) -> bool:
@@ -182,11 +180,11 @@ class Inbox(Feature):
         return not self._state.is_awake
 
     def set_result(self, page: Page[Letter]) -> None:
-        if self._paused_until_s is None or self._state.writer.now_s() >= self._paused_until_s:
-            self._letters.extend(page.items)
-            self._is_hinted |= page.may_have_more
+        if self._paused_until_s is None or self._writer.now_s() >= self._paused_until_s:
+            self._letters[:0] = page.items[::-1]
+            self._is_hinted = self._is_hinted or page.may_have_more
             if self.is_bulk:
-                self._state.writer.defers_commit = lambda: self.is_mid_page
+                self._writer.defers_commit = partial(bool, self._letters)
         self._resume()
 
     def set_exception(self, _: BaseException) -> None:
@@ -198,7 +196,7 @@ class Inbox(Feature):
 
     def _rest(self) -> None:
         """Nothing is left to handle now."""
-        self._suspects_count, self._returned = 0, None
+        self._suspects_count = 0
         self._misfits = {sender: count for sender, count in self._misfits.items() if sender in self._held}
         if not (self._held and self._is_yielding):  # else the commit would stop the rival
             self._state.extra_fields.pop(DELIVERING, None)
@@ -207,7 +205,7 @@ class Inbox(Feature):
     def _take(self) -> Delivery | None:
         """Remove and return the first letter whose sender is not held back."""
         while self._letters:
-            letter = self._letters.popleft()
+            letter = self._letters.pop()
             if letter.sender in self._held:
                 continue
             try:
@@ -225,16 +223,14 @@ class Inbox(Feature):
                 delivery.on_lost()
             retry_ms = delivery.body.retry_ms
             # A longer pause than any backoff comes from a clock that was ahead.
-            if not retry_ms or not 0 < retry_ms - self._state.writer.clock.unix_ms() <= BACKOFF_MS_MAX:
+            if not retry_ms or not 0 < retry_ms - self._writer.clock.unix_ms() <= BACKOFF_MS_MAX:
                 return delivery
             self._held[letter.sender] = retry_ms
         return None
 
     def _park_malformed(self, letter: Letter, error: DecodeError) -> None:
         log.error(MALFORMED, *letter.to, *letter.sender, error)
-        writes = self._state.pending_rows().writes()
-        writes.consume(letter.to, letter.id)
-        writes.send(letter._replace(due_ms=None))
+        self._state.pending_rows().writes().replace(letter.id, letter._replace(due_ms=None))
 
     # --- handling
 
@@ -246,7 +242,7 @@ class Inbox(Feature):
         except MISFITS as error:
             delivery.hold(error)
             count = self._misfits[delivery.letter.sender] = self._misfits.get(delivery.letter.sender, 0) + 1
-            self._held[delivery.letter.sender] = self._state.writer.clock.unix_ms() + backoff_ms(count + 1)
+            self._held[delivery.letter.sender] = self._writer.clock.unix_ms() + backoff_ms(count + 1)
             return None
         if not delivery.is_counted and not self._may_run(delivery, server.max_delivery_attempts):
             return None
@@ -258,17 +254,16 @@ class Inbox(Feature):
         except Refusal as refusal:
             result = refusal
         if isinstance(result, CoroutineType):
-            return self._finish_later(server, delivery, result)
+            return finish_later(agenda, server, result, partial(self._finish, server, delivery))
         return self._finish(server, delivery, result)
 
-    async def _deliver_more(self, server: Any, first: Coroutine[Any, Any, Any]) -> None:
+    def _deliver_more(self, server: Any, first: Any) -> Iterator[Any]:
         """A turn for each letter would not keep up with many senders. If one fails, the others are rolled back too."""
-        await first
+        yield first
         for _ in range(PAGE_LETTERS_MAX - 1):
             if self._is_waiting or self._state.is_leaving or not self._letters:
                 return
-            if isinstance(result := self._deliver(server, self._take()), CoroutineType):
-                await result
+            yield self._deliver(server, self._take())
 
     def _may_run(self, delivery: Delivery, attempts_max: int) -> bool:
         """Return whether the handler may run now; otherwise write what must be committed before, or instead."""
@@ -279,19 +274,12 @@ class Inbox(Feature):
         if body.attempts or body.retry_ms or self._suspects_count:
             self._suspects_count = max(0, self._suspects_count - 1)
             delivery.mark()
-        elif DELIVERING in state.extra_fields or abs(state.writer.clock.unix_ms() - time_of(delivery.letter)) < NEW_MS:
+        elif DELIVERING in state.extra_fields or abs(self._writer.clock.unix_ms() - time_of(delivery.letter)) < NEW_MS:
             return True
         state.extra_fields[DELIVERING] = True
         self._prepared, self._is_waiting = delivery, True
         state.pending_rows().writes().callbacks.append(self._resume)
         return False
-
-    async def _finish_later(self, server: Any, delivery: Delivery, handler: Coroutine[Any, Any, Any]) -> Any:
-        try:
-            result = await self._state.agenda.watch(server, handler)
-        except Refusal as refusal:
-            result = refusal
-        return self._finish(server, delivery, result)
 
     def _finish(self, server: Any, delivery: Delivery, result: Any) -> Any:
         if isinstance(result, Refusal):
@@ -302,14 +290,17 @@ class Inbox(Feature):
             result = None
         else:
             delivery.consume()
-        self.running, self._returned, self._state.is_in_once = None, delivery, False
+        rows = self._state.rows
+        assert rows is not None
+        self.running, rows.delivered, self._state.is_in_once = None, delivery, False
         return NoReply(timeout_s=result.timeout_s) if type(result) is Reply else result
 
     # --- the end of the server
 
     def on_failure(self, server: Any, reason: Any) -> Any:
         """If a letter ends the server, save its outcome with the last settled state. Return the exit reason."""
-        state, delivery = self._state, self.running or self._unsettled()
+        state = self._state
+        delivery = self.running or state.pending_rows().delivered  # which has left a state that cannot be saved
         if delivery is None:
             return reason
         self.running = None
@@ -324,11 +315,6 @@ class Inbox(Feature):
             error = error if isinstance(error, Exception) else CallRefused(state.key, crash.kind, crash.text)
             delivery.fail(error, crash.trace, server.max_delivery_attempts)
         return state.agenda.commit_failure(settled, crash)
-
-    def _unsettled(self) -> Delivery | None:
-        """Return the letter whose handler has left a state that cannot be saved."""
-        writes, delivery = self._state.pending_rows().unsettled, self._returned
-        return delivery if writes is not None and delivery and delivery.letter.id in writes.consumed else None
 
     def on_shutdown(self, reason: Any) -> None:
         """What it has not consumed stays in the store."""

@@ -1,13 +1,17 @@
+# cython: language_level=3, annotation_typing=False
 """Transactional outbox: a letter is a write of its sender's commit, after which a hint goes to its receiver.
 
 The ids of one sender grow through restarts, moves and clock skew, because its state holds a hybrid logical clock: the
 highest time that it has seen, and a count of its letters. A delayed letter has the time at which it is due.
+
+Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
+from zmqcluster.core import new_tuple
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.letters.body import Body, encode_arguments, letter_id, plain_body
@@ -44,7 +48,7 @@ def new_letter(sender: Key, life: int, clock: list[int], to: Key, body: Body, no
         clock[0] = now_ms
     clock[1] += 1
     time_ms = max(clock[0], due_ms) if due_ms else clock[0]
-    return tuple.__new__(Letter, (to, letter_id(time_ms, clock[1], life), sender, due_ms, body.encoded()))
+    return new_tuple(Letter, to, letter_id(time_ms, clock[1], life), sender, due_ms, body.encoded())
 
 
 def post(
@@ -53,7 +57,6 @@ def post(
     method: str,
     arguments: tuple[Any, ...],
     keywords: dict[str, Any],
-    *,
     delay_s: float = 0.0,
     once_key: str | None = None,
 ) -> None:
@@ -66,7 +69,7 @@ def post(
     writer = state.writer
     if writer.stages.present is Stage.NO_ROWS:
         raise ConfigError(f"{writer.store!r} cannot hold messages between workers: use SQLite or PostgreSQL")
-    rows = state.pending_rows()
+    rows = state.rows or state.pending_rows()
     body = new_body(method, arguments, keywords, once_key, rows.life, to)
     rows.reserve(len(to.name) + len(body.arguments), "a message for", method)
     post_body(state, to, body, writer.clock.unix_ms_after(delay_s) if delay_s > 0 else 0)
@@ -74,6 +77,6 @@ def post(
 
 def post_body(state: SavedState, to: Key, body: Body, due_ms: int = 0) -> None:
     rows = state.rows or state.pending_rows()
-    writes = rows.unsettled or rows.writes()
-    clock = state.extra_fields.setdefault(CLOCK, [0, 0])
+    writes, entries = rows.writes(), state.extra_fields
+    clock = entries.setdefault(CLOCK, [0, 0])
     writes.send(new_letter(state.store_key, rows.life, clock, to, body, state.writer.clock.unix_ms(), due_ms))

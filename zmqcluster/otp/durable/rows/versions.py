@@ -58,7 +58,7 @@ def changing_code(server: Any) -> Generator[None]:
     earlier, state.is_in_once = rows.unsettled, True  # nothing is settled half way
     if earlier is not None:
         rows.unsettled = WriteSet()
-        rows.unsettled.extend(state.store_key, earlier)
+        rows.unsettled.extend(earlier)
     try:
         rows.created = _create_missing(state, fields)
         undeclared = _show_undeclared(server)

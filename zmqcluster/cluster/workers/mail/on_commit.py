@@ -1,0 +1,111 @@
+# cython: language_level=3, annotation_typing=False
+"""``worker.method.on_commit``, and the checks that it shares with sends.py. Whatever is wrong raises at the send.
+
+Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+import sys
+from opcode import opmap
+from types import FrameType
+from typing import Any
+
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+from zmqcluster.cluster.workers.waker import waker_of
+from zmqcluster.core import CallMethod, CastMethod, running_state
+from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.otp.durable.letters.posting import post
+from zmqcluster.otp.durable.own_state import is_dry_run
+from zmqcluster.otp.durable.retry_rules import misfit
+from zmqcluster.stores.store import Key
+
+__all__ = ["MISFIT", "OnCommit", "checked_delay", "checked_key", "is_awaited"]
+
+KEY_BYTES_MAX = 2_000  # an entry of an index of PostgreSQL has at most 2,704
+OUTSIDE = (
+    "{0}.on_commit() sends with the commit of a worker's handler, and this code runs in none (a task that a handler "
+    "starts is outside it). Write: await worker.{0}.enqueue(...)"
+)
+NO_WORKER = (
+    "{0}.on_commit() is for workers, which are started when a message comes back as Undelivered, and no Workers of "
+    "{1!r} run on this node. Run the class with zc.Workers(...)"
+)
+AWAITED = "{0}.on_commit() has no reply, because the message is sent after this handler has returned: remove the await"
+MISFIT = "{}: {}. Nothing was sent"
+ONCE = "{0}.on_commit() takes effect exactly once without an idempotency key: remove once(...)"
+
+
+class OnCommit:
+    """A method of one worker, as a message that is committed with the running handler's change."""
+
+    def __init__(
+        self,
+        to: Key,
+        method: CallMethod[..., Any] | CastMethod[...],
+        delay_s: float = 0.0,
+        once_key: str | None = None,
+    ) -> None:
+        if once_key is not None:
+            raise UsageError(ONCE.format(method.name))
+        self._to, self._method, self._delay_s = to, method, delay_s
+
+    def after(self, delay_s: float) -> OnCommit:
+        """Return the same method with a delay in seconds, which counts from the send."""
+        return OnCommit(self._to, self._method, checked_delay(delay_s))
+
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> None:
+        """Send the message if, and only if, the handler's change is committed. It takes effect exactly once.
+
+        Raises:
+            UsageError: this is not the handler of a worker, or the arguments do not fit the method.
+            EncodeError: an argument cannot be stored. InboxFull: the receiver is too far behind.
+            CommitTooLarge: the handler has added too much to its commit.
+            ConfigError: the store cannot hold messages, or this key. After any of these nothing is sent.
+        """
+        to, name = checked_key(self._to), self._method.name
+        if (state := running_state()) is None:
+            if is_dry_run():
+                return
+            raise UsageError(OUTSIDE.format(name))
+        if is_awaited(sys._getframe()):  # of the caller: compiled code has no frame
+            raise UsageError(AWAITED.format(name))
+        own = waker_of(state.store_key.kind)
+        if not own.has_workers:
+            raise UsageError(NO_WORKER.format(name, own.kind))
+        if problem := misfit(self._method.function, len(arguments), *keywords):
+            raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
+        (own if own.kind == to.kind else waker_of(to.kind)).inboxes.admit(to.name)
+        post(state, to, name, arguments, keywords, self._delay_s)
+
+
+def checked_key(to: Key) -> Key:
+    """A key that the store refuses would fail the whole commit, with the letters of others."""
+    name = to.name
+    try:
+        is_storable = len(name.encode()) <= KEY_BYTES_MAX and "\0" not in name
+    except UnicodeEncodeError:
+        is_storable = False
+    if not is_storable:
+        raise ConfigError(f"the key of an inbox is at most {KEY_BYTES_MAX} bytes of UTF-8 without NUL: {name[:80]!r}")
+    if name.startswith(SHARD_PREFIX):  # with shards, now or later, no worker could receive the letter
+        raise ConfigError(f"keys that begin with {SHARD_PREFIX!r} are reserved for shards: {name!r:.100}")
+    return to if type(name) is str else Key(to.kind, str.__str__(name))
+
+
+def checked_delay(delay_s: object) -> float:
+    if isinstance(delay_s, bool) or not isinstance(delay_s, int | float) or not 0 <= delay_s < math.inf:
+        raise ConfigError(f"a delay is a finite number of seconds, 0 or more, not {delay_s!r}")
+    return delay_s
+
+
+def is_awaited(caller: FrameType) -> bool:
+    """Whether the caller's next instruction is an await. Python's own error for awaiting None names no remedy."""
+    if not caller.f_code.co_flags & inspect.CO_COROUTINE:
+        return False
+    code, position = caller.f_code.co_code, caller.f_lasti + 2
+    while code[position] == opmap["CACHE"]:
+        position += 2
+    return code[position] == opmap["GET_AWAITABLE"]

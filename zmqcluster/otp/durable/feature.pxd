@@ -1,0 +1,5 @@
+"""C types of feature.py."""
+
+
+cdef class Feature:
+    pass

@@ -1,0 +1,15 @@
+"""C types of posting.py."""
+cimport cython
+
+from zmqcluster.otp.durable.pending_rows cimport PendingRows
+
+cpdef new_body(method, arguments, keywords, once_key=*, life=*, to=*)
+cpdef new_letter(sender, life, list clock, to, body, now_ms, due_ms=*)
+
+
+@cython.locals(rows=PendingRows)
+cpdef post(state, to, method, arguments, keywords, delay_s=*, once_key=*)
+
+
+@cython.locals(rows=PendingRows, entries=dict)
+cpdef post_body(state, to, body, due_ms=*)

@@ -1,0 +1,30 @@
+"""C types of pending_rows.py."""
+cimport cython
+
+from zmqcluster.otp.durable.write_set cimport WriteSet
+
+
+@cython.final
+cdef class PendingRows:
+    cdef object _state, _writer
+    cdef readonly WriteSet _settled, _sent
+    cdef long long _number
+    cdef public WriteSet unsettled
+    cdef public object delivered, reads, created
+    cdef public bint is_collecting
+    cdef readonly object life
+    cdef readonly Py_ssize_t sent_bytes, settled_count
+
+    cpdef WriteSet writes(self)
+
+    @cython.locals(added_bytes=Py_ssize_t)
+    cpdef WriteSet reserve(self, Py_ssize_t size_bytes, what, name)
+
+    @cython.locals(writes=WriteSet)
+    cpdef settle(self)
+
+    @cython.locals(sent=WriteSet)
+    cpdef attach(self, change)
+
+    @cython.locals(sent=WriteSet)
+    cpdef on_saved(self)
