@@ -189,10 +189,10 @@ MEASURES += [Measure(request, SIZE, "x", ("goal",), names=names, row_s=8.0) for 
 MEASURES += [  # plain: a loop that commits the same rows; changes: 1,000 workers that send nothing
     Measure("commit.appends_sqlite", RATE, "appends/s", ("plain", "changes")),
     Measure("commit.appends_postgres", RATE, "appends/s", ("plain", "changes"), needs="initdb"),
-    Measure("commit.transfers_2_sqlite", RATE, "transfers/s", ("changes",)),
-    Measure("commit.transfers_2_postgres", RATE, "transfers/s", ("changes", "dbos"), needs="initdb"),
-    Measure("commit.transfers_1000_sqlite", RATE, "transfers/s", ("changes",)),
-    Measure("commit.transfers_1000_postgres", RATE, "transfers/s", ("changes",), needs="initdb"),
+    Measure("commit.transfers_2_sqlite", RATE, "transfers/s", ("changes", "plain")),
+    Measure("commit.transfers_2_postgres", RATE, "transfers/s", ("changes", "plain", "dbos"), needs="initdb"),
+    Measure("commit.transfers_1000_sqlite", RATE, "transfers/s", ("changes", "plain")),
+    Measure("commit.transfers_1000_postgres", RATE, "transfers/s", ("changes", "plain"), needs="initdb"),
     Measure("commit.lone_send_sqlite", TIME, "x", ("goal",)),  # over three commits and two remote calls
     Measure("commit.lone_send_postgres", TIME, "x", ("goal",), needs="initdb"),
 ]
