@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from binascii import unhexlify
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any
@@ -18,7 +19,7 @@ from zmqcluster.core import new_pair
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowRange, StoredRow
 from zmqcluster.stores.sql_rows import PART_BYTES_MAX, STATE_KINDS
 from zmqcluster.stores.sqlite.short_inboxes import read_short_inboxes
-from zmqcluster.stores.sqlite.statements import read
+from zmqcluster.stores.sqlite.statements import by_column, read
 from zmqcluster.stores.store import Key
 
 __all__ = ["count_parked", "count_rows", "inboxes", "kinds", "letters", "lives", "read_mail", "read_rows", "rows_of"]
@@ -70,10 +71,15 @@ LIST_ROWS = f"""
     ORDER BY collection, key LIMIT ? + 0)
 """
 LIST_LETTERS = f"{FOUND} ({LETTERS} WHERE {{}} ORDER BY kind, name, id LIMIT ? + 0)"
-LOAD = """
-SELECT json_group_array(json_array({columns}, CASE WHEN length({value}) <= {size_max} THEN hex({value}) END))
-FROM json_each(?) AS wanted CROSS JOIN {table} AS stored ON stored.rowid = wanted.value
-"""
+LOAD = "SELECT {} FROM json_each(?) AS wanted CROSS JOIN {} AS stored ON stored.rowid = wanted.value"
+SMALL = f"CASE WHEN length({{0}}) <= {HEX_BYTES_MAX} THEN hex({{0}}) END"
+LOAD_ROWS = LOAD.format(by_column("collection", "hex(stored.key)", SMALL.format("stored.value")), "zmqcluster_rows")
+LOAD_LETTERS = LOAD.format(
+    by_column("kind", "name", "hex(stored.id)", "sender_kind", "sender_name", "due_ms", SMALL.format("body")),
+    "zmqcluster_mail",
+)
+LARGE_VALUE = "SELECT value FROM zmqcluster_rows WHERE rowid = ?"
+LARGE_BODY = "SELECT body FROM zmqcluster_mail WHERE rowid = ?"
 NEXT_LIFE = """
 coalesce(
     (SELECT rowid FROM zmqcluster_rows WHERE kind = :kind AND name = {0} AND life > {1} ORDER BY life LIMIT 1),
@@ -199,33 +205,30 @@ def _page_of(found: Found, count_max: int) -> tuple[Found, bool]:
 
 
 def _load_rows(database: sqlite3.Connection, pages: list[tuple[Found, bool]]) -> list[Page[StoredRow]]:
-    loaded = _load(database, "zmqcluster_rows", "collection, hex(stored.key)", "value", pages)
-    rows = (StoredRow(collection, bytes.fromhex(key), value) for collection, key, value in loaded)
-    return [Page([next(rows) for _ in found], may_have_more) for found, may_have_more in pages]
+    loaded = _load(database, LOAD_ROWS, LARGE_VALUE, pages)
+    rows = (StoredRow(collection, unhexlify(key), value) for collection, key, value in loaded)
+    return [Page([*islice(rows, len(found))], may_have_more) for found, may_have_more in pages]
 
 
 def _load_letters(database: sqlite3.Connection, pages: list[tuple[Found, bool]]) -> list[Page[Letter]]:
-    columns = "kind, name, hex(stored.id), sender_kind, sender_name, due_ms"
-    loaded = _load(database, "zmqcluster_mail", columns, "body", pages)
     made = (
-        tuple.__new__(Letter, (new_pair(Key, kind, name), bytes.fromhex(own_id), new_pair(Key, of, by), due_ms, body))
-        for kind, name, own_id, of, by, due_ms, body in loaded
+        tuple.__new__(Letter, (new_pair(Key, kind, name), unhexlify(own_id), new_pair(Key, of, by), due_ms, body))
+        for kind, name, own_id, of, by, due_ms, body in _load(database, LOAD_LETTERS, LARGE_BODY, pages)
     )
     return [Page([*islice(made, len(found))], may_have_more) for found, may_have_more in pages]
 
 
 def _load(
-    database: sqlite3.Connection, table: str, columns: str, value: str, pages: list[tuple[Found, bool]]
-) -> Iterator[list[Any]]:
+    database: sqlite3.Connection, query: str, query_of_large: str, pages: list[tuple[Found, bool]]
+) -> Iterator[tuple[Any, ...]]:
     """Yield the columns and then the value of each row of the pages."""
-    statement = LOAD.format(table=table, columns=columns, value=f"stored.{value}", size_max=HEX_BYTES_MAX)
     for places in _parts_of(pages):
-        for place, row in zip(places, _answer(database, statement, (json.dumps(places),)), strict=True):
-            if row[-1] is None:
-                (row[-1],) = database.execute(f"SELECT {value} FROM {table} WHERE rowid = ?", (place,)).fetchone()
-            else:
-                row[-1] = bytes.fromhex(row[-1])
-            yield row
+        *columns, small = _answer(database, query, (json.dumps(places),))
+        values = [
+            database.execute(query_of_large, (place,)).fetchone()[0] if value is None else unhexlify(value)
+            for place, value in zip(places, small, strict=True)
+        ]
+        yield from zip(*columns, values, strict=True)
 
 
 def _parts_of(pages: list[tuple[Found, bool]]) -> Iterator[list[int]]:

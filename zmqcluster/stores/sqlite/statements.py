@@ -7,15 +7,17 @@ saving the row, so callers pass a bytearray.
 from __future__ import annotations
 
 import json
+import math
 import sqlite3
 from collections.abc import Iterator, Sequence
 from functools import cache
 from itertools import chain
 from typing import Any
 
-__all__ = ["filled_up", "prepared", "read", "write"]
+__all__ = ["by_column", "filled_up", "prepared", "read", "write"]
 
 ROWS_MAX = 1_024  # of a statement: the connection keeps a prepared one for each power of two
+NULL = math.nan  # SQLite binds it as NULL, and it needs no adapter
 
 
 def read(
@@ -31,7 +33,7 @@ def read(
     for first in range(0, len(rows), rows_max):
         part = rows[first : first + rows_max]
         count = filled_up(len(part))
-        values = [*chain.from_iterable(part), *[None] * len(rows[0]) * (count - len(part)), *last]
+        values = [*chain.from_iterable(part), *[NULL] * len(rows[0]) * (count - len(part)), *last]
         yield first, json.loads(database.execute(prepared(statement, row, count), values).fetchone()[0])
 
 
@@ -48,6 +50,11 @@ def write(database: sqlite3.Connection, statement: str, row: str, values: list[o
         written_count += database.execute(prepared(statement, row, count), part).rowcount
         first += len(part)
     return written_count
+
+
+def by_column(*columns: str) -> str:
+    """Return the result of a query as an array for each column, which takes half as long as one for each row."""
+    return "json_array({})".format(", ".join(f"json_group_array({column})" for column in columns))
 
 
 def filled_up(count: int) -> int:
