@@ -23,6 +23,8 @@ from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["CollectionAttribute", "install_collections"]
 
+_new = object.__new__
+
 ORDERED_KEYS = (str, bytes, int, tuple)  # a prefix or a bound of another type would match nothing
 INSTEAD: dict[type[Collection], str] = {
     Log: "extend(items) adds to it, and trim(keep=0) empties it",
@@ -46,7 +48,9 @@ class CollectionAttribute:
         if server._durable is None:
             self._refuse_plain(server)
         rows = server._saved.rows
-        return self.cls._of((rows and rows.reads) or rows_of(server._saved), self.name)
+        view = _new(self.cls)  # as ``Collection._of``, whose call would take as long as the rest
+        view._source, view._name = (rows and rows.reads) or rows_of(server._saved), self.name
+        return view
 
     def __set__(self, server: Any, value: object) -> None:
         if server._durable is None:

@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self, TypeVar
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import DecodeError, EncodeError, StateNotEncodable, UsageError
+from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.own_state import own_server
 from zmqcluster.otp.durable.rows.reader import Row, RowReader
-from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS, START, decode_value, encode_value
+from zmqcluster.otp.durable.rows.stored_format import DROPPED, ROWS, START, decode_value
 from zmqcluster.otp.durable.rows.table_bounds import KeyType
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Page
@@ -137,7 +138,7 @@ class Collection:
 
     def _encoded(self, value: object) -> bytes:
         try:
-            encoded = encode_value(value)
+            encoded = encode_noted(value)[0]
         except EncodeError as error:
             raise StateNotEncodable(error.path.replace("message", f"{self._place}[…]", 1), error.problem) from None
         if len(encoded) > VALUE_BYTES_MAX:

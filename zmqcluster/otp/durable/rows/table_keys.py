@@ -57,7 +57,7 @@ def _encoded(key: object) -> bytes:
         if size > INT_BYTES_MAX:
             raise UsageError(f"an int in a key of a Table has at most {INT_BYTES_MAX} bytes, and this has {size}")
         if key >= 0:
-            return INT + bytes([size]) + key.to_bytes(size)
+            return INT + size.to_bytes() + key.to_bytes(size)
         return NEGATIVE + bytes([INT_BYTES_MAX - size]) + (key + (1 << 8 * size) - 1).to_bytes(size)
     if isinstance(key, tuple):
         return TUPLE + b"".join(map(_encoded, key)) + END
