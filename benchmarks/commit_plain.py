@@ -2,7 +2,7 @@
 
 commit.appends_*      an item and a state for each
 commit.transfers_*    in our own tables, one commit of the senders' states and their letters; then one that reads and
-                      deletes these, with the receivers' states. Nothing is encoded or fenced: it is the database's share
+                      deletes these, with the receivers' states. Nothing is encoded or fenced
 """
 
 from __future__ import annotations

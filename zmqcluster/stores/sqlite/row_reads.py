@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any
 
-from zmqcluster.core import new_pair
+from zmqcluster.core import new_pair, new_tuple
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowRange, StoredRow
 from zmqcluster.stores.sql_rows import PART_BYTES_MAX, STATE_KINDS
 from zmqcluster.stores.sqlite.short_inboxes import read_short_inboxes
@@ -206,13 +206,13 @@ def _page_of(found: Found, count_max: int) -> tuple[Found, bool]:
 
 def _load_rows(database: sqlite3.Connection, pages: list[tuple[Found, bool]]) -> list[Page[StoredRow]]:
     loaded = _load(database, LOAD_ROWS, LARGE_VALUE, pages)
-    rows = (StoredRow(collection, unhexlify(key), value) for collection, key, value in loaded)
+    rows = (new_tuple(StoredRow, collection, unhexlify(key), value) for collection, key, value in loaded)
     return [Page([*islice(rows, len(found))], may_have_more) for found, may_have_more in pages]
 
 
 def _load_letters(database: sqlite3.Connection, pages: list[tuple[Found, bool]]) -> list[Page[Letter]]:
     made = (
-        tuple.__new__(Letter, (new_pair(Key, kind, name), unhexlify(own_id), new_pair(Key, of, by), due_ms, body))
+        new_tuple(Letter, new_pair(Key, kind, name), unhexlify(own_id), new_pair(Key, of, by), due_ms, body)
         for kind, name, own_id, of, by, due_ms, body in _load(database, LOAD_LETTERS, LARGE_BODY, pages)
     )
     return [Page([*islice(made, len(found))], may_have_more) for found, may_have_more in pages]

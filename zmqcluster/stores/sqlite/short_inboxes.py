@@ -8,7 +8,7 @@ from __future__ import annotations
 import sqlite3
 from binascii import unhexlify
 
-from zmqcluster.core import new_pair
+from zmqcluster.core import new_pair, new_tuple
 from zmqcluster.stores.row_store import InboxRange, Letter
 from zmqcluster.stores.sqlite.statements import by_column, read
 from zmqcluster.stores.store import Key
@@ -38,6 +38,6 @@ def read_short_inboxes(database: sqlite3.Connection, ranges: list[InboxRange]) -
             if body is None or skipped:
                 return None
             if due_ms is not None and due_ms <= until_ms and (letter_id := unhexlify(hex_id)) > after:
-                letter = tuple.__new__(Letter, (key, letter_id, new_pair(Key, kind, name), due_ms, unhexlify(body)))
+                letter = new_tuple(Letter, key, letter_id, new_pair(Key, kind, name), due_ms, unhexlify(body))
                 found[first + position].append(letter)
     return found
