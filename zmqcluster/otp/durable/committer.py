@@ -55,6 +55,8 @@ log = logging.getLogger("zmqcluster.durable")
 COMMITS_MAX = 200  # that the dashboard sums up
 DEFER_TURNS_MAX = 8  # of the event loop, see ``defers_commit``
 FEW_STARTS = 32  # their first changes are committed together; more of them overlap with their commits
+LETTERS_PER_TURN = 8  # see ``_gather_changes``: the fewest that a turn of the event loop is expected to handle
+GATHER_S_MAX = 0.025
 END_PAUSE_S = 0.002
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
 SAVED_BYTES_MAX = 16 * 1024 * 1024  # per transaction, plus one state, so that it fits the store's timeout
@@ -81,6 +83,7 @@ class Committer(ChangeQueue):
         row_store: the same store, for use unless ``stage`` is NO_ROWS.
         on_mail, followed: subscribers. They get the committed changes that have letters, and the rows of one key.
         defers_commit: the next commit waits a few turns of the event loop while this is true, which saves a second one.
+        letters_count: the letters read, and the changes with letters committed, since ``save_and_load`` last began.
     """
 
     pid: Pid  # of that process
@@ -112,6 +115,7 @@ class Committer(ChangeQueue):
         self.catalogs: dict[str, Catalog] = {}  # of the hosted kinds, as last read or written
         self.on_mail: Callable[[list[RowChange]], None] | None = None
         self.defers_commit: Callable[[], bool] | None = None
+        self.letters_count = 0
         self.followed: dict[Key, Callable[[Any, WriteSet], None]] = {}
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
@@ -209,6 +213,9 @@ class Committer(ChangeQueue):
         """Process the current queue only. Under load it never empties, so later work waits behind other messages."""
         if self.defers_commit is not None:
             await self._defer(self.defers_commit)
+        turns_count, self.letters_count = self.letters_count // LETTERS_PER_TURN, 0
+        if turns_count and not hasattr(self.store, "batch_count"):  # else the servers run during a part of the commit
+            await self._gather_changes(turns_count)
         loads, self._loads = self._loads, []  # first: changes that were made before them are saved below
         self._is_loading = bool(loads)
         self.queries.take()
@@ -230,6 +237,15 @@ class Committer(ChangeQueue):
             if not is_early():
                 return
             await asyncio.sleep(0)
+
+    async def _gather_changes(self, turns_max: int) -> None:
+        """Let the ready processes run, so that a server commits its letters and its next calls as one change."""
+        scheduler, until_s = current_scheduler(), self.now_s() + GATHER_S_MAX
+        for _ in range(turns_max):
+            turns = scheduler.turns
+            await asyncio.sleep(0)
+            if scheduler.turns == turns or self.now_s() > until_s:
+                return
 
     async def _answer_queries(self) -> None:
         try:
@@ -322,6 +338,7 @@ class Committer(ChangeQueue):
         if self.on_mail is not None and RowChange in map(type, batch.changes):
             sent = zip(batch.changes, answers, strict=True)
             if mail := [each for each, answer in sent if type(each) is RowChange and each.rows.sent and answer is True]:
+                self.letters_count += len(mail)
                 self.on_mail(mail)
         if answers.count(True) == len(batch.states):
             on_saved_all(batch.states)

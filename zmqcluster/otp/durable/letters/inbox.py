@@ -183,6 +183,7 @@ class Inbox(Feature):
         if self._paused_until_s is None or self._writer.now_s() >= self._paused_until_s:
             self._letters[:0] = page.items[::-1]
             self._is_hinted = self._is_hinted or page.may_have_more
+            self._writer.letters_count += len(page.items)
             if self.is_bulk:
                 self._writer.defers_commit = partial(bool, self._letters)
         self._resume()
