@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from tests.simulation.job_workers import BUILDERS
-from zmqcluster.otp.durable.jobs import method
+from zmqcluster.otp.durable.jobs import handle, method, steps
 from zmqcluster.otp.durable.jobs.attempt import Attempt
+from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import Steps
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord, StepRecord
 
@@ -37,40 +37,43 @@ def inline_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
 
 
 def calls_of_steps_have_no_key(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(RunningStep, "key_by_order", lambda *_: None)
+    class KeylessStep(RunningStep):
+        def key_by_order(self, *_: Any) -> None:
+            return None
+
+    patch.setattr(steps, "RunningStep", KeylessStep)
 
 
 def job_begins_before_the_commit(patch: pytest.MonkeyPatch) -> None:
-    start = ServerJobs.start
+    start = BoundJob._start
 
-    def start_and_launch(jobs: ServerJobs, *arguments: Any) -> str:
-        job_id = start(jobs, *arguments)
-        jobs._state.pending_rows().writes().callbacks.pop()()
+    def start_and_launch(job: Any, *arguments: Any) -> str:
+        job_id = start(job, *arguments)
+        job._state.pending_rows().writes().callbacks.pop()()
         return job_id
 
-    patch.setattr(ServerJobs, "start", start_and_launch)
+    patch.setattr(BoundJob, "_start", start_and_launch)
 
 
 def stale_attempt_reaches_the_live_worker(patch: pytest.MonkeyPatch) -> None:
     """The casts of a job go to its worker by name, as with a plain handle, and the worker accepts each attempt."""
 
-    def cast(attempt: Attempt, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+    def cast(attempt: Attempt, name: str, /, *arguments: Any, **keywords: Any) -> None:
         attempt.check()
-        name, *rest = arguments
-        getattr(BUILDERS[attempt.key.name], name)(*rest, **keywords)
+        getattr(BUILDERS[attempt.key.name], name)(*arguments, **keywords)
 
-    patch.setattr(Attempt, "cast", cast)
+    patch.setattr(handle, "_cast", cast)
 
 
 def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
     """A sleep is taken for finished when it is saved, like any other step."""
-    sleep = Steps.sleep
 
-    async def sleep_unless_saved(steps: Steps, name: str, delay_s: float) -> None:
-        if name not in steps.history.steps:
-            await sleep(steps, name, delay_s)
+    class SleeplessSteps(Steps):
+        async def sleep(self, name: str, delay_s: float) -> None:
+            if name not in self.history.steps:
+                await super().sleep(name, delay_s)
 
-    patch.setattr(Steps, "sleep", sleep_unless_saved)
+    patch.setattr(method, "Steps", SleeplessSteps)
 
 
 def steps_are_not_deleted(patch: pytest.MonkeyPatch) -> None:

@@ -118,14 +118,15 @@ def test_losses_with_more_seeds(soak_seeds: Sequence[int]) -> None:
     check_seeds(soak_seeds)
 
 
-def _turns_by_name(history: History) -> dict[str, Turn]:
-    return {name: (0, 0) for name, record in history.steps.items() if record.has_ended}
+class HistoryByName(History):
+    def turns(self) -> dict[str, Turn]:
+        return {name: (0, 0) for name, record in self.steps.items() if record.has_ended}
 
 
 @pytest.mark.parametrize(
     ("target", "bug", "seed", "problem"),
     [
-        ("history.History.turns", _turns_by_name, 7, "two branches"),
+        ("method.History", HistoryByName, 7, "two branches"),
         ("step_ends._record_cancelled", lambda *_: None, 0, "ran after their end"),
         ("replayed_timeouts.ReplayedTimeouts.expire_for", lambda *_: False, 187, "two branches"),
         ("sequencer.REACTION_TURNS", 1, 74, "two branches"),

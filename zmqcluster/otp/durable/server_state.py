@@ -39,7 +39,7 @@ from zmqcluster.otp.durable.indexes.server_entries import (
     rewrite_entries,
     update_entries,
 )
-from zmqcluster.otp.durable.jobs.attempt import Attempt
+from zmqcluster.otp.durable.jobs.attempt import AttemptEnded
 from zmqcluster.otp.durable.jobs.end_letters import hint_own_inbox
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store
 from zmqcluster.otp.durable.jobs.stored_format import ENDED, FAILED, JOBS
@@ -302,8 +302,8 @@ def handle_info(server: Any, message: Any) -> Any:
     state: ServerState = server._saved
     if isinstance(message, InboxTurn):
         return state.feature(Inbox).on_turn(server)
-    if isinstance(message, Attempt):
-        return state.feature(ServerJobs).on_attempt_ended(message)
+    if isinstance(message, AttemptEnded):
+        return state.feature(ServerJobs).on_attempt_ended(message.attempt)
     if isinstance(message, AgendaDue):
         return state.agenda.on_due(server, message)
     if isinstance(message, MailHint):

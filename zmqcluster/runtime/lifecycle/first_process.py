@@ -108,7 +108,8 @@ def finish_before_stop(is_finished: Callable[[], bool]) -> None:
 
 def is_stopping() -> bool:
     """Whether the program of this node is stopping: it was asked to, or its first process has exited."""
-    scheduler, first = current_scheduler(), first_pid()
+    scheduler = current_scheduler()
+    first = scheduler.node_local.get(FIRST)
     return phase_of(scheduler) == "stopping" or (first is not None and not scheduler.is_alive(first))
 
 

@@ -33,6 +33,7 @@ JOBS_DEFINITION: Definition = {
 }
 HASH_BYTES, SURPLUS_BYTES = 8, 4
 OUTDATED = ""  # in the ``entries`` of a running server: its JobEntries, until the next commit
+FEW_JOBS = 4  # to go through so many after a message is faster than to decode a state
 NO_COLUMNS = b"{}"
 NAME, STATUS, WAKE_MS, DETAILS = map(JobRecord._fields.index, ("name", "status", "wake_ms", "details"))
 
@@ -60,14 +61,18 @@ def entry_key(status: str, method: str, signal: str) -> bytes:
 
 def job_entries(internal: Mapping[str, Any]) -> dict[bytes, bytes]:
     """Return the entries in the index JOBS of a state that has these decoded ``zc.*`` entries."""
-    failed = internal.get(FAILED) or {}
-    triples, surplus = {("failed", method, "") for method in failed}, {"failed": sum(failed.values())}
+    triples: set[tuple[str, str, str]] = set()
+    surplus: dict[str, int] = {}
+    if failed := internal.get(FAILED):
+        triples, surplus = {("failed", method, "") for method in failed}, {"failed": sum(failed.values())}
     for entry in (internal.get(JOBS) or {}).values():
         status, signals = status_of(entry[STATUS], entry[WAKE_MS], entry[DETAILS] if len(entry) > DETAILS else None)
         if status != "running":
             surplus[status] = surplus.get(status, 0) + 1
             for signal in signals or ("",):
                 triples.add((status, entry[NAME], signal))
+    if not triples:
+        return {}
     for status, _, _ in triples:
         surplus[status] -= 1
     keys = [entry_key(*triple) for triple in triples]
@@ -86,8 +91,8 @@ def job_entries_in(state: bytes | None) -> dict[bytes, bytes]:
 class JobEntries:
     """The entries of a running server. Make it before the first change of a job.
 
-    They are computed once for each commit, from its state. So a handler that is rolled back leaves none, and a server
-    with many jobs does not go through them after each message.
+    They are computed from a settled state, so a handler that is rolled back leaves none. A server with many jobs
+    computes them only once for each commit.
     """
 
     __slots__ = ("_is_outdated", "_sent")
@@ -109,9 +114,13 @@ class JobEntries:
         state.indexed = {**(state.indexed or {}), JOBS: self}
 
     def on_settled(self, state: Any) -> None:
-        if state.writer.indexes.store is not None:
+        if state.writer.indexes.store is None:
+            return
+        if self._is_outdated or len(state.extra_fields.get(JOBS, ())) > FEW_JOBS:
             self._is_outdated = True
             state.entries = {**(state.entries or {}), OUTDATED: self}
+        elif (own := job_entries(state.extra_fields)) != (self._sent or {}):
+            self._sent, state.entries = own or None, {**(state.entries or {}), JOBS: own}
 
     def add_to(self, entries: dict[str, Any], state: bytes | None) -> None:
         """Add them to the ``entries`` of a commit if they have changed, or if a backfill has asked for them."""

@@ -1,7 +1,10 @@
+# cython: language_level=3, annotation_typing=False
 """Attempt: one run of a job's function, in a process of its own, and its messages to its server.
 
 The process is not linked to the server. It sets ``ending`` and exits, and the server commits that. If the server
 crashes, the attempt waits without one, and the next instance adopts it: see server_jobs.py.
+
+Compiled: see __init__.py.
 """
 
 from __future__ import annotations
@@ -22,7 +25,8 @@ from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import process_info, send, spawn
 
 __all__ = [
-    "ASK", "CALL", "CAST", "RELEASE", "SAVE", "SAVE_ALL", "Attempt", "Failure", "Grant", "JobFunction", "Pause", "held",
+    "ASK", "CALL", "CAST", "RELEASE", "SAVE", "SAVE_ALL",
+    "Attempt", "AttemptEnded", "Failure", "Grant", "JobFunction", "Pause", "held",
 ]
 
 # Typed methods that ``@job`` adds to its class. Their first arguments are the job's id and the attempt's number.
@@ -108,9 +112,22 @@ class JobFunction:
         """The body of the attempt's process."""
         raise NotImplementedError
 
+    async def run_traced(self, attempt: Attempt, tracer: tracing.Tracer) -> None:
+        """Also for a job without a trace: its process may have inherited that of the job whose place it takes."""
+        raise NotImplementedError
 
-class Attempt(UndroppableMessage):
-    """The attempt ``number`` of a job. As a message to its server it says that its process has exited.
+
+class AttemptEnded(UndroppableMessage):
+    """Tells its server that the process of an attempt has exited."""
+
+    __slots__ = ("attempt",)
+
+    def __init__(self, attempt: Attempt) -> None:
+        self.attempt = attempt
+
+
+class Attempt:
+    """The attempt ``number`` of a job.
 
     Attributes:
         origin: the encoded arguments of a first attempt, or the record of a job that resumes. Its process takes it.
@@ -154,7 +171,7 @@ class Attempt(UndroppableMessage):
 
     def spawn(self) -> None:
         tracer, job = tracing.tracer, self.function  # ``spawn`` is faster with a function than with a bound method
-        self._pid = spawn(type(job).run, job, self) if tracer is None else spawn(_run_traced, self, tracer)
+        self._pid = spawn(type(job).run, job, self) if tracer is None else spawn(job.run_traced, self, tracer)
         at_end(self._pid, Attempt, self._on_exit)
 
     def stop(self) -> None:
@@ -202,7 +219,7 @@ class Attempt(UndroppableMessage):
         for request, keywords in casts:
             current_scheduler().cast(server, request, CAST, keywords)
         if self.has_exited:
-            send(server, self)
+            send(server, AttemptEnded(self))
 
     def _on_exit(self, _: Pid | None) -> None:
         if self.ending is None and is_stopping():
@@ -210,7 +227,7 @@ class Attempt(UndroppableMessage):
         self.is_over = self.has_exited = True
         self.result_waits = None  # which refers to this object
         if self.state is not None:
-            send(self.state.pid, self)
+            send(self.state.pid, AttemptEnded(self))
         self.places.on_exit(self)
 
     # --- called by the job
@@ -294,20 +311,6 @@ class Attempt(UndroppableMessage):
         else:
             self._held_casts.clear()
             self.pause(self.interruption())  # the next attempt sends them again
-
-
-async def _run_traced(attempt: Attempt, tracer: tracing.Tracer) -> None:
-    """Also for a job without a trace: its process may have inherited that of the job whose place it takes."""
-
-    async def run() -> None:
-        try:
-            await attempt.function.run(attempt)
-        finally:
-            if isinstance(attempt.ending, Failure):
-                tracer.fail(attempt.ending.error_type, attempt.ending.text)
-
-    to = tracing.Destination("job", attempt.key, attempt.function.name, attempt.id, attempt.number)
-    await tracer.process(to, attempt.trace, run)
 
 
 def _is_about(error: Overloaded | MailboxFull, server: Pid) -> bool:

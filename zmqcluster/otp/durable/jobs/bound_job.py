@@ -30,6 +30,7 @@ from zmqcluster.otp.durable.jobs import commands
 from zmqcluster.otp.durable.jobs.commands import check_id
 from zmqcluster.otp.durable.jobs.functions import step
 from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awaited, is_result_dropped
+from zmqcluster.otp.durable.jobs.light_timeout import LightTimeout
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.lost_signals import warn_of_dropped
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
@@ -39,7 +40,7 @@ from zmqcluster.otp.durable.jobs.result_waits import waiting_for_result
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
-from zmqcluster.otp.durable.jobs.stored_format import JOBS, Outcome
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import is_duration
@@ -215,7 +216,7 @@ class BoundJob(Generic[P, R_co]):
         """
         check_id(job_id)
         if (steps := STEPS.get()) is None or STEP.get() is not None:
-            return await self._result(job_id, timeout_s)
+            return self._result_in(await self._wait(job_id, timeout_s), job_id)
         # A failed job may be retried, and succeed. So its failure is a step of the job that has acted on it.
         if steps.name_of_failure(job_id) not in steps.history.steps:
             try:
@@ -226,30 +227,35 @@ class BoundJob(Generic[P, R_co]):
         return await step(steps.name_of_failure(job_id), partial(self._result, job_id, timeout_s))
 
     async def _result(self, job_id: str, timeout_s: float | None) -> R_co:
-        if timeout_s is None:
-            reply = await self._wait(job_id)
-        elif is_duration(timeout_s):
-            try:
-                async with asyncio.timeout(timeout_s):
-                    reply = await self._wait(job_id)
-            except TimeoutError:
-                late = CallTimeout(f"the job {self._method.name} ({job_id})", timeout_s)
-                if (threads := current_scheduler().node_local.get(THREAD_POOL)) is not None:
-                    late.thread_problem = threads.problem()
-                raise late from None
-        else:
-            raise ConfigError(f"a timeout is None or a number of seconds of at least 0, not {timeout_s!r}")
-        name = self._method.name
-        if not reply or not self._is_own((outcome := Outcome(*reply[:3])).name):
-            raise NoSuchJob(name, job_id)
-        if outcome.status == "failed":
-            raise JobFailed(name, job_id, *outcome.value)
-        if outcome.status == "cancelled":
-            raise JobCancelled(name, job_id)
-        result: Any = decode(outcome.value)
-        return result  # type: ignore[no-any-return]
+        return self._result_in(await self._wait(job_id, timeout_s), job_id)
 
-    def _wait(self, job_id: str) -> Awaitable[Any]:
+    def _result_in(self, outcome: tuple[Any, ...], job_id: str) -> R_co:
+        """``outcome`` has the fields of an Outcome, or none."""
+        if not outcome or not self._is_own(outcome[0]):
+            raise NoSuchJob(self._method.name, job_id)
+        status, value = outcome[1], outcome[2]
+        if status == "failed":
+            raise JobFailed(self._method.name, job_id, *value)
+        if status == "cancelled":
+            raise JobCancelled(self._method.name, job_id)
+        return decode(value)  # type: ignore[return-value]
+
+    async def _wait_within(self, job_id: str, timeout_s: float) -> Any:
+        if not is_duration(timeout_s):
+            raise ConfigError(f"a timeout is None or a number of seconds of at least 0, not {timeout_s!r}")
+        scheduler = current_scheduler()
+        try:
+            async with LightTimeout(scheduler.loop, timeout_s) if STEPS.get() is None else asyncio.timeout(timeout_s):
+                return await self._wait(job_id, None)
+        except TimeoutError:
+            late = CallTimeout(f"the job {self._method.name} ({job_id})", timeout_s)
+            if (threads := scheduler.node_local.get(THREAD_POOL)) is not None:
+                late.thread_problem = threads.problem()
+            raise late from None
+
+    def _wait(self, job_id: str, timeout_s: float | None) -> Awaitable[Any]:
+        if timeout_s is not None:
+            return self._wait_within(job_id, timeout_s)
         if (steps := STEPS.get()) is None or self._bind is None:
             if is_stopping():
                 node_jobs().drain.on_awaited(job_id)

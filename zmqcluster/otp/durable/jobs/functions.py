@@ -13,6 +13,7 @@ from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.signals import checked_signal
 from zmqcluster.otp.durable.jobs.step_function import RetryOn, StepFunction
+from zmqcluster.otp.durable.jobs.step_runs import run_step
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
 from zmqcluster.runtime.process import is_duration
 
@@ -91,7 +92,7 @@ async def step(
     if isinstance(function, CoroutineType):
         function.close()
         raise UsageError(f"pass the function and its arguments, not its call: zc.step({name!r}, function, *arguments)")
-    steps = current_steps("zc.step()")
+    steps = STEPS.get() or current_steps("zc.step()")
     if not callable(function):
         raise UsageError(f"the step {name!r} needs a function, not {function!r:.80}: zc.step(name, function, ...)")
     if retries or type(retries) is not int or timeout_s is not None:
@@ -99,7 +100,7 @@ async def step(
     if retry_on is not Exception:
         _check_retry_on(retry_on)
     fields = function, arguments, retries, retry_on, timeout_s, None if limit is None else terms_of(limit)
-    return await steps.step(name, tuple.__new__(StepFunction, fields))
+    return await run_step(steps, name, tuple.__new__(StepFunction, fields))
 
 
 def check_tries(retries: int, timeout_s: float | None) -> None:

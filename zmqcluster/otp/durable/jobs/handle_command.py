@@ -22,6 +22,7 @@ __all__ = ["HandleCommand", "check_all_awaited", "check_awaited", "is_result_dro
 NOT_AWAITED = "{0}(...) has done nothing, because it is not awaited: write await before it"
 DROPS_OR_TESTS = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")  # how such instructions begin
 BEGIN_TURNS = 8  # of the event loop, within which a new task begins its command, also through wait_for
+PADDING = ("CACHE", "EXTENDED_ARG")
 AWAIT = ("GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND")
 
 
@@ -35,12 +36,12 @@ def check_awaited(name: str) -> None:
 
 def is_result_dropped() -> bool:
     """Whether the result of the calling function is about to be dropped, perhaps after an ``await``."""
-    return _next_instruction(sys._getframe(2), AWAIT) == "POP_TOP"
+    return _next_instruction(sys._getframe(2), PADDING + AWAIT) == "POP_TOP"
 
 
-def _next_instruction(caller: FrameType, skipped: tuple[str, ...] = ()) -> str:
+def _next_instruction(caller: FrameType, skipped: tuple[str, ...] = PADDING) -> str:
     code, position = caller.f_code.co_code, caller.f_lasti + 2
-    while opname[code[position]] in ("CACHE", "EXTENDED_ARG", *skipped):
+    while opname[code[position]] in skipped:
         position += 2
     return opname[code[position]]
 

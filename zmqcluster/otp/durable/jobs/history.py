@@ -1,4 +1,8 @@
-"""History: the saved steps of one job, as an attempt finds them and adds to them. See stored_format.py."""
+# cython: language_level=3, annotation_typing=False
+"""History: the saved steps of one job, as an attempt finds them and adds to them. See stored_format.py.
+
+Compiled: see __init__.py.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +30,6 @@ class History:
         unsaved: rows that go with the next save.
         number: the highest one so far.
     """
-
-    __slots__ = ("_attempt", "_saving", "number", "size_bytes", "steps", "tries", "tries_counts", "unsaved")
 
     def __init__(self, attempt: Attempt, rows: dict[str, bytes]) -> None:
         self._attempt = attempt

@@ -15,6 +15,7 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     NEVER_MS,
     PERMITS,
     RETRYING,
+    SIGNALS,
     FailedJob,
     JobRecord,
     Status,
@@ -52,7 +53,7 @@ def status_of(saved: Status, wake_ms: int, details: dict[str, Any] | None) -> tu
     """
     if not details:
         return saved, ()
-    signals = Signals(details).awaited()
+    signals = Signals(details).awaited() if SIGNALS in details else ()
     if RETRYING in details and saved != "waiting":
         is_left_over = saved == "sleeping" and wake_ms > _tries_of(details).retry_ms  # the step has succeeded on 0.2
         return saved if is_left_over else "retrying", signals

@@ -40,7 +40,7 @@ async def warn_if_not_taken(reply: Awaitable[bool], server: object, command: str
 def warn_of_unreceived(state: SavedState, job_id: str, entry: Entry, status: str, attempt: Attempt | None) -> None:
     """Log when the end of a job is committed. Its attempt knows what it has received since its last save."""
     steps = set((entry[DETAILS] or {}).get(UNRECEIVED, ()))
-    if attempt is not None:
+    if attempt is not None and (steps or attempt.signals):
         steps -= attempt.received.keys()
         if status == "done":  # it may have cancelled a wait while the end of that was being saved
             steps.update(attempt.signals.keys() - attempt.received.keys())

@@ -10,11 +10,12 @@ from functools import cached_property, partial
 from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Protocol, TypeVar, overload
 
 from zmqcluster import telemetry
-from zmqcluster.core import decode
+from zmqcluster.core import decode, dictionary, new_tuple, running_state, set_label
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process_exit
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.attempt import RELEASE, Attempt, Failure, JobFunction, held
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
@@ -33,7 +34,6 @@ from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, encode
 from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.runtime.process import dictionary, set_label
 
 __all__ = ["JobMethod", "job"]
 
@@ -72,6 +72,8 @@ class JobMethod(JobFunction, Generic[P, R_co]):
     def __get__(self, handle: Any, owner: type[Any]) -> Any:
         if handle is None:
             return self
+        if (state := running_state()) is not None and getattr(handle, "_saved", None) is state:
+            return BoundJob(self, state)  # it has no ``_dest``, and to look for an empty slot is slow
         if (dest := getattr(handle, "_dest", None)) is None:
             return BoundJob(self, getattr(handle, "_saved", None))
         return BoundJob(self, None, partial(getattr, handle), not isinstance(dest, Pid))
@@ -89,15 +91,22 @@ class JobMethod(JobFunction, Generic[P, R_co]):
     def _signature(self) -> inspect.Signature:
         return inspect.signature(self.function)
 
+    @cached_property
+    def _has_defaults(self) -> bool:
+        return any(each.default is not each.empty for each in self._signature.parameters.values())
+
     def terms_for(self, encoded: bytes) -> Terms:
         """A function gets all arguments that can be positional as such, with the defaults. Raises ConfigError."""
         if isinstance(self.limit, Terms):
             return self.limit
         decoded: Any = decode(encoded)
-        bound = self._signature.bind(None, *decoded[0], **decoded[1])
-        bound.apply_defaults()
+        arguments, keywords = decoded[:2]
+        if keywords or self._has_defaults:
+            bound = self._signature.bind(None, *arguments, **keywords)
+            bound.apply_defaults()
+            arguments, keywords = bound.args[1:], bound.kwargs
         try:
-            return terms_of(self.limit(*bound.args[1:], **bound.kwargs))
+            return terms_of(self.limit(*arguments, **keywords))
         except Exception as error:
             raise ConfigError(f"limit= of {self.function.__qualname__} fails for its arguments: {error!r}") from error
 
@@ -144,7 +153,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
                 if steps.unawaited:
                     await check_all_awaited(steps.unawaited)
                 encoded = encode_bounded("the result of the job {}", self.name, result)
-                ending: Outcome | Failure = tuple.__new__(Outcome, (self.name, "done", encoded))
+                ending: Outcome | Failure = new_tuple(Outcome, self.name, "done", encoded)
             except BaseException as error:
                 if (failure := self._failure_of(steps, error)) is None:
                     raise
@@ -155,6 +164,17 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         finally:
             attempt.is_over = True
             steps.order.close()
+
+    async def run_traced(self, attempt: Attempt, tracer: tracing.Tracer) -> None:
+        async def run() -> None:
+            try:
+                await self.run(attempt)
+            finally:
+                if isinstance(attempt.ending, Failure):
+                    tracer.fail(attempt.ending.error_type, attempt.ending.text)
+
+        to = tracing.Destination("job", attempt.key, self.name, attempt.id, attempt.number)
+        await tracer.process(to, attempt.trace, run)
 
     def _failure_of(self, steps: Steps, error: BaseException) -> Failure | None:
         """Return None if the error must unwind the process."""

@@ -1,4 +1,8 @@
-"""The attempts of one node: its places for running ones, those that have lost their server, and its counts."""
+# cython: language_level=3, annotation_typing=False
+"""The attempts of one node: its places for running ones, those that have lost their server, and its counts.
+
+Compiled: see __init__.py.
+"""
 
 from __future__ import annotations
 

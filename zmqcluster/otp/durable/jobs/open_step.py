@@ -1,4 +1,8 @@
-"""OpenStep: a step, sleep or wait from the job's request until the job has its end."""
+# cython: language_level=3, annotation_typing=False
+"""OpenStep: a step, sleep or wait from the job's request until the job has its end.
+
+Compiled: see __init__.py.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The step that the running task belongs to, and the idempotency keys of the calls that it makes."""
+# cython: language_level=3, annotation_typing=False
+"""The step that the running task belongs to, and the idempotency keys of the calls that it makes.
+
+Compiled: see __init__.py.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +33,6 @@ UNORDERED = (
 
 class RunningStep:
     """One try of a step. A task that it has started may outlive it, and then ``is_running`` is false."""
-
-    __slots__ = ("_counts", "_job_id", "_repeat", "_senders", "_server", "is_running", "name", "retry")
 
     def __init__(self, server: Key, job_id: str, name: str, retry: int, repeat: int = 0) -> None:
         self._repeat = repeat  # how often ``retry(from_step=...)`` has run it again after its success

@@ -1,17 +1,20 @@
+# cython: language_level=3, annotation_typing=False
 """Sequencer: gives a job the ends of its steps one at a time, in the order of their numbers, on each attempt alike.
 
     a step ends ──> it is saved, with the next number ──> its turn ──> the job reacts ──> the next turn
 
 A resumed job therefore takes the branches that it took. asyncio cannot say when tasks have finished reacting, so that
 is taken to be after REACTION_TURNS of the event loop without a new request. A step that is alone needs none of this.
+
+Compiled: see __init__.py.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable
-from functools import cached_property
+from asyncio import current_task
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, NoReturn
 
 from zmqcluster.core import current_scheduler
@@ -23,7 +26,7 @@ from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.replayed_timeouts import ReplayedTimeouts
 from zmqcluster.otp.durable.jobs.rests import Rests
 from zmqcluster.otp.durable.jobs.running_step import STEP
-from zmqcluster.otp.durable.jobs.stored_format import StepRecord
+from zmqcluster.otp.durable.jobs.stored_format import StepRecord, encode_name
 from zmqcluster.otp.durable.jobs.turns import MARGIN_S_MIN, Turns
 
 __all__ = ["AWAKE_S_MAX", "Sequencer"]
@@ -34,6 +37,8 @@ AWAKE_S_MAX = 60.0  # a longer sleep ends the attempt
 # So does a longer wait for a permit. It grows with the job, which would otherwise replay all its steps for each grant.
 LINGER_S_MIN, LINGER_S_PER_STEP = 1.0, 0.1
 CLOCK_CHECK_S = 5.0  # a short sleep notices a jump of the wall clock as soon as an alarm does
+# A step needs no revision check of its own so soon after the store's answer to a request that is no older than this.
+ANSWERED_S, ASKED_S = 0.01, 1.0
 NO_TASKS: frozenset[object] = frozenset()
 
 Waiter = asyncio.Future[None]
@@ -53,13 +58,9 @@ class Sequencer:
         inspect: finds what a task awaits inside a library. An adapter sets it.
     """
 
-    permit_asked_s = -math.inf
-    on_removed: Callable[[], None] | None = None
-    inspect: Inspect | None = None
-
     def __init__(self, attempt: Attempt, history: History, details: dict[str, Any]) -> None:
         self.loop = current_scheduler().loop  # asyncio asks the kernel for the process id to find it
-        self.process: Any = asyncio.current_task(self.loop)
+        self.process: Any = current_task(self.loop)
         self.began_s = self.answered_s = self.delivered_s = self.loop.time()
         self.open: dict[str, OpenStep] = {}
         self.names: dict[str, None] = {}  # unlike a set, it is not tracked by the garbage collector
@@ -74,15 +75,20 @@ class Sequencer:
         self.overdue = NO_TASKS
         self.timeouts: ReplayedTimeouts | None = None  # until the last saved cancellation
         self.last_asked: OpenStep | None = None
-        self._ending_by_s = math.inf
+        self.on_removed: Callable[[], None] | None = None
+        self.inspect: Inspect | None = None
+        self.permit_asked_s, self._ending_by_s = -math.inf, math.inf
+        self._made_rests: Rests | None = None
         self._turns_left = 0
         self._timer: asyncio.TimerHandle | None = None
         if history.steps and (names := [name for name, each in history.steps.items() if each.status == "cancelled"]):
             self.timeouts = ReplayedTimeouts(names)
 
-    @cached_property
+    @property
     def _rests(self) -> Rests:
-        return Rests(self.attempt.signals)
+        if self._made_rests is None:
+            self._made_rests = Rests(self.attempt.signals)
+        return self._made_rests
 
     def on_job_ended(self) -> None:
         """Its outcome does not count if a step was held, or kept from beginning: that may have caused it."""
@@ -98,16 +104,13 @@ class Sequencer:
             waiter.cancel()
         if self._timer is not None:
             self._poke_after(None)
-        if self.timeouts or self.overdue:
-            self.timeouts, self.overdue = None, frozenset()
-        if self.on_removed is not None:
-            self.on_removed = None
+        self.timeouts, self.overdue, self.on_removed = None, NO_TASKS, None
         self.process = self.last_asked = self.attempt.order = None  # its context refers to this object
 
     # --- called by steps
 
     def add(self, name: str, fingerprint: int, saved: StepRecord | None) -> OpenStep:
-        step = OpenStep(name, fingerprint, saved, asyncio.current_task(self.loop), self.loop.time())
+        step = OpenStep(name, fingerprint, saved, current_task(self.loop), self.loop.time())
         if self.open or step.task is not self.process:
             oldest = next(iter(self.open.values()), step)
             if oldest.is_alone and oldest.number:
@@ -128,6 +131,38 @@ class Sequencer:
             self.overdue -= {step.task}
             step.cancel_again()
         return step
+
+    def may_be_stale(self) -> bool:
+        """Whether the store must confirm the server before a step has an effect."""
+        if (state := self.attempt.state) is None or not state.may_be_stale():
+            return state is None
+        now_s = self.loop.time()
+        return now_s - self.answered_s > ANSWERED_S or now_s - state.confirmed_s > ASKED_S
+
+    def save_end(self, step: OpenStep, status: str, value: bytes) -> Awaitable[None]:
+        """Commit the end of a step. Then call ``needs_turn``."""
+        history, has_function = self.history, step.fingerprint >= 0
+        fields = () if step.is_alone and has_function else self.fields_of(step)
+        row = history.new_row(status, step.fingerprint, value, fields)
+        step.number, step.has_result = history.number, status == "done"
+        self.working.add(step)
+        if not step.is_alone:
+            self.turns.reserve(step)
+        return history.save_result(step.name, row) if has_function else history.save({step.name: row})
+
+    def fields_of(self, step: OpenStep) -> tuple[Any, ...]:
+        """Return the fields of its StepRecord from ``phase`` to ``seen``."""
+        last = None if step.is_alone else self.last_asked
+        if last is None:
+            return "ended", "", step.lag_ms, step.seen
+        return "ended", encode_name(last.name).decode(errors="replace"), max(step.lag_ms, last.lag_ms), step.seen
+
+    def needs_turn(self, step: OpenStep) -> bool:
+        """The end of a step is committed. Return False if it is alone, so that the job gets it at once."""
+        self.answered_s = self.loop.time()
+        if step.is_alone:
+            self.delivered_number, self.delivered_s = step.number, self.answered_s
+        return not step.is_alone
 
     def remove(self, step: OpenStep) -> None:
         del self.open[step.name]

@@ -1,8 +1,11 @@
+# cython: language_level=3, annotation_typing=False
 """The jobs of one running durable server: their records in its state, and their attempts. Its handlers run this code.
 
 The status "running" is the mark of an attempt: see agenda.py. Without an attempt on this node it was lost, and losses
 without a new step between them are retried with growing pauses. A graceful shutdown commits "interrupted" instead,
 which does not count. After a crash the attempts wait for the next instance, which adopts those that are still current.
+
+Compiled: see __init__.py.
 """
 
 from __future__ import annotations
@@ -14,8 +17,8 @@ from typing import Any
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.otp.durable import tracing
-from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.due_times import TIMEOUTS
+from zmqcluster.otp.durable.feature import Feature
 from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.indexes.job_entries import JobEntries
 from zmqcluster.otp.durable.jobs.attempt import Attempt, Failure, JobFunction, held
@@ -87,8 +90,6 @@ def check_store(state: SavedState) -> None:
 class ServerJobs(Feature):
     """The feature of a server that has or had a job."""
 
-    __slots__ = ("_attempts", "_entries", "_is_moving", "_is_new", "_node_jobs", "_state", "outcomes")
-
     def __init__(self, state: SavedState) -> None:
         self._state = state
         self._node_jobs = node_jobs()
@@ -141,7 +142,7 @@ class ServerJobs(Feature):
         rows = state.pending_rows()
         rows.reserve(JOB_BYTES + len(arguments), "a start of the job", function.name)
         count = fields[COUNT] = fields.get(COUNT, 0) + 1
-        job_id = f"{hash64(f'{rows.life} {count} {now_ms}'.encode()):016x}"  # a restored backup repeats the count
+        job_id = hash64(f"{rows.life} {count} {now_ms}".encode()).to_bytes(8).hex()  # a restore repeats the count
         table = fields.setdefault(JOBS, {})
         entry = table[job_id] = [function.name, "running", 1, now_ms, now_ms, 0, "", {}, INLINE_BYTES_MAX]
         put_row(self._state, job_id, entry, b"", arguments)
@@ -203,7 +204,8 @@ class ServerJobs(Feature):
             raise _over(job_id, number)
         entry[LOSSES] = 0
         if len(entry) > HOLDS:
-            self._release_ended(job_id, entry, {name: row})
+            if has_permits(entry):
+                self.permits(job_id).release(name.decode("utf-8", "surrogatepass"))
             self._on_progress(entry, None)
         put_row(self._state, job_id, entry, name, row)
 
@@ -290,8 +292,9 @@ class ServerJobs(Feature):
             entry[:] = JobRecord.of(entry)
         entry[STATUS], entry[WAKE_MS], entry[PROBLEM] = "running", now_ms, ""
         entry[ATTEMPT] += 1
-        inline = dict(entry[INLINE] or {})  # a later handler may add a signal, and then raise
-        self._begin_attempt(function, job_id, entry[ATTEMPT], JobRecord.of(entry)._replace(inline=inline))
+        fields = entry.copy()
+        fields[INLINE] = dict(entry[INLINE] or {})  # a later handler may add a signal, and then raise
+        self._begin_attempt(function, job_id, entry[ATTEMPT], JobRecord.of(fields))
         if has_permits(entry):
             self.permits(job_id).on_resume()
 
@@ -340,8 +343,8 @@ class ServerJobs(Feature):
 
         A held one stays due while the server is awake, and may move.
         """
-        first_ms = NEVER_MS
-        for entry in self._state.extra_fields.get(JOBS, {}).values():
+        first_ms, table = NEVER_MS, self._state.extra_fields.get(JOBS, {})
+        for entry in table.values():
             due_ms = entry[STARTED_MS if is_awake and entry[STATUS] == "waiting" else WAKE_MS]
             first_ms = min(first_ms, due_ms)
         self._state.put(TIMEOUTS, JOBS, None if first_ms == NEVER_MS else (first_ms, None))

@@ -1,4 +1,4 @@
-"""The end of a step: how it is saved, and how a later attempt gets it again.
+"""The end of a step: how a later attempt gets it again, and how a cancellation is saved.
 
 A step that the job cancels is saved as cancelled before the next one begins, and never runs again.
 """
@@ -6,8 +6,6 @@ A step that the job cancels is saved as cancelled before the next one begins, an
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
-from typing import Any
 
 from zmqcluster.core import encode
 from zmqcluster.errors import ProcessExit
@@ -18,11 +16,10 @@ from zmqcluster.otp.durable.jobs.sequencer import Sequencer
 from zmqcluster.otp.durable.jobs.stored_format import (
     ACCEPTED,
     StepRecord,
-    encode_name,
     row_name,
 )
 
-__all__ = ["needs_turn", "on_cancelled", "record_cleanups", "replay", "save_end"]
+__all__ = ["on_cancelled", "record_cleanups", "replay"]
 
 COMPARED_MAX = 100  # open steps among which a new one looks for those that are being cancelled
 OTHER_ARGUMENTS = (
@@ -62,33 +59,6 @@ async def _take_saved_turn(order: Sequencer, step: OpenStep, is_cancelled: bool)
             if is_cancelled or order.is_reacting or order.is_exiting() or isinstance(error, ProcessExit):
                 raise
             order.overdue |= {step.task}
-
-
-def save_end(order: Sequencer, step: OpenStep, status: str, value: bytes) -> Awaitable[None]:
-    """Commit the end of a step. Then call ``needs_turn``."""
-    history, has_function = order.history, step.fingerprint >= 0
-    fields = () if step.is_alone and has_function else _order_fields(order, step)
-    row = history.new_row(status, step.fingerprint, value, fields)
-    step.number = history.number
-    order.working.add(step)
-    if not step.is_alone:
-        order.turns.reserve(step)
-    return history.save_result(step.name, row) if has_function else history.save({step.name: row})
-
-
-def needs_turn(order: Sequencer, step: OpenStep) -> bool:
-    """The end of a step is committed. Return False if it is alone, so that the job gets it at once."""
-    order.answered_s = order.loop.time()
-    if step.is_alone:
-        order.delivered_number, order.delivered_s = step.number, order.answered_s
-    return not step.is_alone
-
-
-def _order_fields(order: Sequencer, step: OpenStep) -> tuple[Any, ...]:
-    last = None if step.is_alone else order.last_asked
-    if last is None:
-        return "ended", "", step.lag_ms, step.seen
-    return "ended", encode_name(last.name).decode(errors="replace"), max(step.lag_ms, last.lag_ms), step.seen
 
 
 async def on_cancelled(order: Sequencer, step: OpenStep, error: BaseException) -> None:
@@ -131,7 +101,7 @@ def record_cleanups(order: Sequencer) -> None:
 
 
 def _record_cancelled(order: Sequencer, step: OpenStep, phase: str) -> None:
-    _, after, _, seen = _order_fields(order, step)
+    _, after, _, seen = order.fields_of(step)
     fields = phase, after, int((order.loop.time() - order.began_s) * 1000), seen  # no timer is older
     expired = tuple(each.has_expired for each in timers_around(order.process, step.task))
     row = order.history.new_row("cancelled", step.fingerprint, encode(order.delivered_number), (*fields, expired))

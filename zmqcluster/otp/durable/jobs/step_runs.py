@@ -1,4 +1,7 @@
-"""Runs a step that has not ended: the tries of its function, or its sleep or wait."""
+"""Runs a step that has a function: its tries, and the commit of its end.
+
+It stays Python: awaited_tasks.py and the stack of a process cannot see the program's code through a compiled coroutine.
+"""
 
 from __future__ import annotations
 
@@ -7,68 +10,93 @@ import logging
 from functools import partial
 from typing import Any
 
-from zmqcluster.core import decode, encode
-from zmqcluster.errors import find_process_exit
+from zmqcluster.core import decode
+from zmqcluster.errors import DecodeError, find_process_exit
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
-from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits
-from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
-from zmqcluster.otp.durable.jobs.saved_errors import text_of
+from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error, text_of
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
-from zmqcluster.otp.durable.jobs.step_ends import needs_turn, on_cancelled, record_cleanups, replay, save_end
+from zmqcluster.otp.durable.jobs.step_ends import on_cancelled, record_cleanups, replay
 from zmqcluster.otp.durable.jobs.step_function import StepFunction
+from zmqcluster.otp.durable.jobs.steps import Steps, raised_by
 from zmqcluster.otp.durable.jobs.stored_format import (
-    NEVER_MS,
-    REPEATS,
     Tries,
-    encode_name,
+    encode_bounded,
 )
 from zmqcluster.otp.durable.retry_rules import backoff_ms
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 
-__all__ = ["check_failure", "run_function", "run_rest"]
+__all__ = ["run_step"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-# A step needs no revision check of its own so soon after the store's answer to a request that is no older than this.
-ANSWERED_S, ASKED_S = 0.01, 1.0
 RETRIED = "%s %r: the step %r of the job %s (%s) has failed at try %d of %d, and is retried in %d s: %s: %r"
 
 
-async def run_function(order: Sequencer, step: OpenStep, call: StepFunction, permits: AttemptPermits | None) -> Any:
-    attempt, history = order.attempt, order.history
-    tries = Tries.of(history.tries[step.name]) if step.name in history.tries else None
-    repeat = order.details[REPEATS].get(encode_name(step.name), 0) if REPEATS in order.details else 0
+async def run_step(steps: Steps, name: str, call: StepFunction) -> Any:
+    step, order, trace = steps.open_step(name, call), steps.order, None
+    try:
+        if step.saved is not None and (saved := await replay(order, step, step.saved)) is not None:
+            status, value = saved.status, saved.value
+        else:
+            try:
+                result = await _run_function(steps, step, call)
+                status, value = "done", encode_bounded("the result of the step {!r}", name, result)
+            except Exception as error:
+                await _check_failure(order, step, error)
+                status, value, trace = "failed", encode_error(error, steps.attempt.cls), error.__traceback__
+            await order.save_end(step, status, value)
+            if order.needs_turn(step):
+                await order.take_turn(step)
+        if status == "failed":
+            raise raised_by(name, decode_error(value)).with_traceback(trace)
+    except asyncio.CancelledError as error:
+        if call.terms is not None and steps.permits is not None and not step.is_replayed:
+            steps.permits.on_cancelled(step)
+        await on_cancelled(order, step, error)
+        raise
+    finally:
+        trace = None  # it refers to this frame
+        order.remove(step)
+    try:
+        return decode(value)
+    except DecodeError as error:
+        await order.hold(f"the result of its step {name!r} cannot be read: {error}")
+
+
+async def _run_function(steps: Steps, step: OpenStep, call: StepFunction) -> Any:
+    name, attempt, history, permits = step.name, steps.attempt, steps.history, steps.permits
+    tries = Tries.of(history.tries[name]) if name in history.tries else None
     step.function = call.function
     while True:
         if tries is not None:
-            await (order.rest if permits is None else permits.wait_for_retry)(step, tries.retry_ms)
+            await (steps.order.rest if permits is None else permits.wait_for_retry)(step, tries.retry_ms)
         if permits is not None:
             await permits.take(step, call.terms)
-        is_plain = step.is_alone and not (order.turns.replayed or order.ending or history.unsaved)
-        if not is_plain or not attempt.has_place or _may_be_stale(order):
-            await _prepare(order, step)
-        attempt.check()
-        if permits is not None and not permits.begin(step, call.terms):
-            continue
-        order.working.add(step)
-        running = RunningStep(attempt.key, attempt.id, step.name, tries.failed_count if tries else 0, repeat)
+        if not steps.is_ready_for(step):
+            await _prepare(steps.order, step)
+        if permits is not None:
+            attempt.check()
+            if not permits.begin(step, call.terms):
+                continue
+        running = steps.begin_try(step, tries.failed_count if tries else 0)
         token = STEP.set(running)
         try:
             has_permit = permits is not None and permits.covers(call.terms)
             if (tracer := tracing.tracer) is None:
-                return await call.try_once(step.name, has_permit)
-            return await tracer.step(step.name, running.retry + 1, partial(call.try_once, step.name, has_permit))
+                return await call.try_once(name, has_permit)
+            return await tracer.step(name, running.retry + 1, partial(call.try_once, name, has_permit))
         except Exception as error:
             if find_process_exit(error) is not None or not call.is_retried(error, running.retry + 1):
                 raise
-            await check_failure(order, step, error)
-            tries = _count_try(order, step, call, tries, error)
+            await _check_failure(steps.order, step, error)
+            tries = _count_try(steps.order, step, call, tries, error)
         finally:
             running.is_running = False
             if not attempt.has_exited:  # else the coroutine may be closed in another context
                 STEP.reset(token)
-        await history.save_tries(step.name, step.fingerprint, tries)
+        await history.save_tries(name, step.fingerprint, tries)
 
 
 async def _prepare(order: Sequencer, step: OpenStep) -> None:
@@ -82,17 +110,10 @@ async def _prepare(order: Sequencer, step: OpenStep) -> None:
         await order.history.save({})
     if not attempt.has_place:
         await attempt.take_place()
-    if _may_be_stale(order):
+    if order.may_be_stale():
         await attempt.confirm()
     if order.ending is not None:
         await order.wait_for_end(step)
-
-
-def _may_be_stale(order: Sequencer) -> bool:
-    if (state := order.attempt.state) is None or not state.may_be_stale():
-        return state is None
-    now_s = order.loop.time()
-    return now_s - order.answered_s > ANSWERED_S or now_s - state.confirmed_s > ASKED_S
 
 
 def _count_try(order: Sequencer, step: OpenStep, call: StepFunction, before: Tries | None, error: Exception) -> Tries:
@@ -107,7 +128,7 @@ def _count_try(order: Sequencer, step: OpenStep, call: StepFunction, before: Tri
     return tries
 
 
-async def check_failure(order: Sequencer, step: OpenStep, error: Exception) -> None:
+async def _check_failure(order: Sequencer, step: OpenStep, error: Exception) -> None:
     """Called before an error is saved. If the node stops, that may be its cause, so the next attempt decides."""
     if find_process_exit(error) is not None:
         raise error
@@ -115,43 +136,3 @@ async def check_failure(order: Sequencer, step: OpenStep, error: Exception) -> N
     if is_stopping():
         order.end_after_steps(order.attempt.interruption())
         await order.wait_for_end(step)
-
-
-async def run_rest(order: Sequencer, step: OpenStep, status: str, delay_s: float | None) -> None:
-    """Sleep or wait. The record of its beginning has its time, and is replaced by that of its end."""
-    try:
-        if step.saved is not None and await replay(order, step, step.saved) is not None:
-            return
-        if step.is_reopened and status == "wait":
-            return
-        if order.ending is not None:
-            await order.wait_for_end(step)
-        if step.saved is not None:
-            value = step.saved.value
-        else:
-            value = encode(NEVER_MS if delay_s is None else order.attempt.writer.clock.unix_ms_after(delay_s))
-            order.working.add(step)
-            row = order.history.new_row(status, step.fingerprint, value, ("open", "", 0, step.seen))
-            await order.history.save({step.name: row})
-        due_ms: Any = decode(value)
-        await order.rest(step, due_ms)
-        await _end_rest(order, step, status, value)
-    except asyncio.CancelledError as error:
-        await on_cancelled(order, step, error)
-        raise
-    finally:
-        order.remove(step)
-
-
-async def _end_rest(order: Sequencer, step: OpenStep, status: str, value: bytes) -> None:
-    """The end of a lone one needs no commit of its own, unless it is a timeout, which a signal may still beat."""
-    if not step.is_alone or (status == "wait" and step.name not in order.attempt.signals):
-        await save_end(order, step, status, value)
-        if needs_turn(order, step):
-            await order.take_turn(step)
-        return
-    if _may_be_stale(order):
-        await order.attempt.confirm()
-        order.answered_s = order.loop.time()
-    order.history.unsaved[step.name] = order.history.new_row(status, step.fingerprint, value, ("ended",))
-    order.on_delivered(order.history.number)

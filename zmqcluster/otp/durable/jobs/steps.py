@@ -1,17 +1,19 @@
+# cython: language_level=3, annotation_typing=False
 """Steps of one attempt, found by name. A sleep and a wait are steps without a function.
 
 A step returns a copy of what is stored, also on its first run, and in its turn (sequencer.py). So a job sees the same
 on each attempt.
+
+Compiled: see __init__.py.
 """
 
 from __future__ import annotations
 
-import asyncio
 import itertools
-import sys
 from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from sys import exception
 from typing import Any, NoReturn
 
 from zmqcluster.core import decode
@@ -22,23 +24,22 @@ from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits
-from zmqcluster.otp.durable.jobs.running_step import STEP
-from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
+from zmqcluster.otp.durable.jobs.rest_runs import run_rest
+from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
-from zmqcluster.otp.durable.jobs.step_ends import needs_turn, on_cancelled, replay, save_end
 from zmqcluster.otp.durable.jobs.step_function import StepFunction
-from zmqcluster.otp.durable.jobs.step_runs import check_failure, run_function, run_rest
 from zmqcluster.otp.durable.jobs.stored_format import (
     NAME_LENGTH_MAX,
+    REPEATS,
     SLEEP,
     WAIT,
-    encode_bounded,
+    encode_name,
     wait_name,
 )
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.old_nodes import members_of_0_2
 
-__all__ = ["STEPS", "Steps"]
+__all__ = ["STEPS", "Steps", "raised_by"]
 
 STEPS_MAX = 10_000  # of one job
 STEPS_BYTES_MAX = 64 * 1024 * 1024  # exceeded by the steps that run when it is reached
@@ -51,8 +52,6 @@ STEPS: ContextVar[Steps | None] = ContextVar("zmqcluster.steps", default=None)
 class Steps:
     """It is made in the attempt's process. ``details`` are those of the job's record."""
 
-    __slots__ = ("_waits", "attempt", "history", "order", "permits", "unawaited")
-
     def __init__(self, attempt: Attempt, history: History, details: dict[str, Any]) -> None:
         self.attempt, self.history = attempt, history
         self.order = attempt.order = Sequencer(attempt, history, details)
@@ -60,38 +59,28 @@ class Steps:
         self._waits: dict[str, int] = {}  # how many there were of each signal
         self.unawaited: dict[Any, str] = {}  # the coroutines of commands that may not have begun: handle_command.py
 
-    async def step(self, name: str, call: StepFunction) -> Any:
-        step, trace = self._open(_checked(name), fingerprint(call.arguments)), None
+    # --- a step with a function: see step_runs.py
+
+    def open_step(self, name: str, call: StepFunction) -> OpenStep:
+        step = self._open(_checked(name), fingerprint(call.arguments))
         if call.terms is not None and self.permits is None:
             self.permits = AttemptPermits(self.order)
-        try:
-            if step.saved is not None and (saved := await replay(self.order, step, step.saved)) is not None:
-                status, value = saved.status, saved.value
-            else:
-                try:
-                    result = await run_function(self.order, step, call, self.permits)
-                    status, value = "done", encode_bounded("the result of the step {!r}", name, result)
-                except Exception as error:
-                    await check_failure(self.order, step, error)
-                    status, value, trace = "failed", encode_error(error, self.attempt.cls), error.__traceback__
-                step.has_result = trace is None
-                await save_end(self.order, step, status, value)
-                if needs_turn(self.order, step):
-                    await self.order.take_turn(step)
-            if status == "failed":
-                raise _raised_by(name, decode_error(value)).with_traceback(trace)
-        except asyncio.CancelledError as error:
-            if call.terms is not None and self.permits is not None and not step.is_replayed:
-                self.permits.on_cancelled(step)
-            await on_cancelled(self.order, step, error)
-            raise
-        finally:
-            trace = None  # it refers to this frame
-            self.order.remove(step)
-        try:
-            return decode(value)
-        except DecodeError as error:
-            await self.hold(f"the result of its step {name!r} cannot be read: {error}")
+        return step
+
+    def is_ready_for(self, step: OpenStep) -> bool:
+        """Whether a step may have an effect without waiting for anything."""
+        order = self.order
+        is_plain = step.is_alone and not (order.turns.replayed or order.ending or self.history.unsaved)
+        return is_plain and self.attempt.has_place and not order.may_be_stale()
+
+    def begin_try(self, step: OpenStep, retry: int) -> RunningStep:
+        attempt, details = self.attempt, self.order.details
+        attempt.check()
+        self.order.working.add(step)
+        repeat = details[REPEATS].get(encode_name(step.name), 0) if REPEATS in details else 0
+        return RunningStep(attempt.key, attempt.id, step.name, retry, repeat)
+
+    # --- sleeps and waits
 
     async def sleep(self, name: str, delay_s: float) -> None:
         await run_rest(self.order, self._open(_checked(name), SLEEP), "sleep", delay_s)
@@ -108,7 +97,7 @@ class Steps:
         if (taken := self.attempt.signals.pop(step.name, None)) is None:
             if step.is_reopened:  # a wait that was cancelled takes no signal any more, but the next one does
                 return await self.wait(signal, timeout_s)
-            raise _raised_by(step.name, TimeoutError(f"the signal {signal!r} has not come in time"))
+            raise raised_by(step.name, TimeoutError(f"the signal {signal!r} has not come in time"))
         try:
             value = decode(taken.value)
         except DecodeError as error:
@@ -135,6 +124,8 @@ class Steps:
         finally:
             if step is not None and step.name in order.open:
                 order.working.add(step)
+
+    # --- failures
 
     def name_of_failure(self, job_id: str) -> str:
         """Return the name of the step that saves the next failure of an awaited job."""
@@ -164,8 +155,7 @@ class Steps:
         return name
 
     def _open(self, name: str, asked: int) -> OpenStep:
-        if self.attempt.is_over:
-            self.attempt.check()
+        self.attempt.check()
         history, names = self.history, self.order.names
         if (outer := STEP.get()) is not None and outer.is_running:
             raise UsageError(f"the step {name!r} is inside the step {outer.name!r}: make only one of them a step")
@@ -176,7 +166,7 @@ class Steps:
                 raise UsageError(f"a job has at most {STEPS_MAX} steps, and {name!r} did not run: start a new job")
             if history.size_bytes >= STEPS_BYTES_MAX:
                 raise UsageError(f"the steps of a job store at most {STEPS_BYTES_MAX} bytes, and {name!r} did not run")
-        if (handled := sys.exception()) is not None:
+        if (handled := exception()) is not None:
             vars(handled).setdefault(REACTION, name)
         return self.order.add(name, asked, history.steps.pop(name, None))
 
@@ -187,6 +177,7 @@ def _checked(name: str) -> str:
     return name
 
 
-def _raised_by(step: str, error: Exception) -> Exception:
+def raised_by(step: str, error: Exception) -> Exception:
+    """Mark an exception for ``failed_steps``."""
     vars(error)[ORIGIN] = step
     return error
