@@ -343,6 +343,12 @@ def test_mail_that_an_old_dump_leaves_behind_is_not_delivered(has_mail, tmp_path
     asyncio.run(main())
 
 
+def test_without_standbys_a_role_needs_no_right_to_write_to_the_log(url: str) -> None:
+    for (function,) in sql(url, "SELECT oid::regprocedure FROM pg_proc WHERE proname = 'pg_logical_emit_message'"):
+        sql(as_superuser(url), f"REVOKE EXECUTE ON FUNCTION {function} FROM PUBLIC")
+    assert ask(url, "load", [KEY])[0].state is not None
+
+
 def test_a_dump_with_mail_is_restored_whatever_its_format(url: str) -> None:
     sql(url, "UPDATE zmqcluster_store SET format = 1; DELETE FROM zmqcluster_stage")
     run_program("pg_dump", "--format=custom", "--file=monday.dump", url)

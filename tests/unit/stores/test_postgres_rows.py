@@ -16,7 +16,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from tests.support.postgres_server import WITHIN_S, new_hosted_database, pgbouncer, sql
 from tests.support.running import until
-from zmqcluster.stores.postgres import PostgresStore, row_queries
+from zmqcluster.stores.postgres import PostgresStore, row_queries, short_inboxes
 from zmqcluster.stores.postgres.batch import statements_for
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowRange, RowWrites, StoredRow
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Store
@@ -282,6 +282,37 @@ def test_an_inbox_is_read_by_id_whether_few_or_many_letters_are_due(run: Run, ex
         assert await store.save([change(A, 1, sent=[*due, *others])]) == [True]
         pages = await store.read_mail([InboxRange(A, 999, 2, b"000", [B]), InboxRange(A, 999, 999)])
         assert pages == [([due[1], due[3]], True), (due, False)]
+
+    run(test)
+
+
+def test_many_inboxes_at_once_have_the_same_pages_as_each_alone(run: Run) -> None:
+    draw = random.Random(1)
+    keys = [Key("accounts", f"{number:0{draw.choice([1, 300])}}") for number in range(4 * short_inboxes.INBOXES_MIN)]
+    bodies = [b"", bytes(50_000), *[b"body"] * 30]
+    sent = [
+        Letter(key, draw.randbytes(4), draw.choice([A, B]), draw.choice([0, 0, 5, 6, None]), draw.choice(bodies))
+        for key in keys
+        for _ in range(draw.randrange(short_inboxes.LONG_COUNT + 3))
+    ]
+    ranges = [
+        InboxRange(key, 5, draw.choice([1, 3, 99]), draw.choice([b"", b"@"]), draw.choice([[], [B]])) for key in keys
+    ]
+
+    async def test(_: Nodes, store: PostgresStore, *__: PostgresStore) -> None:
+        assert await store.save([change(A, 1, sent=sent)]) == [True]
+        assert await store.read_mail(ranges) == [(await store.read_mail([each]))[0] for each in ranges]
+
+    run(test)
+
+
+def test_of_letters_with_one_id_the_last_of_an_accepted_change_is_kept(run: Run) -> None:
+    first, last, refused = (letter(B, b"1", due_ms) for due_ms in range(3))
+
+    async def test(_: Nodes, store: PostgresStore, *__: PostgresStore) -> None:
+        assert await store.save([change(B, 1, "other")]) == [True]
+        assert await store.save([change(B, 1, sent=[refused]), change(A, 1, sent=[first, last])]) == [False, True]
+        assert await listed(store.letters()) == [last]
 
     run(test)
 

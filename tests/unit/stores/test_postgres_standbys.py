@@ -139,6 +139,29 @@ def test_a_commit_that_the_standby_lacks_is_not_acknowledged(pair: Pair, ending:
     asyncio.run(main())
 
 
+def test_a_read_waits_for_a_standby_that_is_named_after_it_has_connected() -> None:
+    async def name_standbys(server: Server, names: str) -> None:
+        sql(server.url, f"ALTER SYSTEM SET synchronous_standby_names = '{names}'")
+        sql(server.url, "SELECT pg_reload_conf()")
+        await until(lambda: sql(server.url, "SHOW synchronous_standby_names") == [(names,)], WITHIN_S)
+        sql(server.url, "CHECKPOINT")  # the checkpointer tells the other processes to wait
+
+    async def main(server: Server) -> None:
+        store, keys = PostgresStore(server.url), [Key("donors", "aisha")]
+        before = await store.load(keys)
+        await name_standbys(server, "missing")
+        loading = asyncio.create_task(store.load(keys))
+        await until(lambda: loading.done() or sql(server.url, f"SELECT pid {WAITING}") != [], WITHIN_S)
+        assert not loading.done()
+        await name_standbys(server, "")
+        assert await loading == before
+        await store.close()
+
+    with closing(Server()) as server:
+        server.start("-c fsync=off")
+        asyncio.run(main(server))
+
+
 def test_without_its_standby_a_request_is_given_up_uncancelled_and_no_more_pile_up(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:

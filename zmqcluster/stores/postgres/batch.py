@@ -66,8 +66,10 @@ PART_TYPES = (
     (BIGINT, *ROW_TYPES), (BIGINT, *ROW_TYPES), (BIGINT, TEXT, TEXT, BYTEA), (BIGINT, *LETTER_TYPES), ENTRY_TYPES
 )
 
-SAME_WRITER = f"left(saved.writer, -{SUFFIX_CHARS}) = left(excluded.writer, -{SUFFIX_CHARS})"
-# ``left`` and ``right`` count all characters twice, so the usual case is decided without them.
+# ``left`` and ``right`` decode all characters twice, so the usual case is decided without them. This takes as many
+# bytes as the column has, from before its start, and so leaves out the numbers.
+WRITER = f"substr(textsend({{0}}.writer), {1 - SUFFIX_CHARS}, length(textsend({{0}}.writer)))"
+SAME_WRITER = f"{WRITER.format('saved')} = {WRITER.format('excluded')}"
 IS_NOT_LATE = """(saved.writer <= excluded.writer COLLATE "C"
     OR left(saved.writer, -12) = left(excluded.writer, -12))"""
 # No state is written if the row of the last commit has gone back. The tables are locked before the statement runs, so

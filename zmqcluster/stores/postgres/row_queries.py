@@ -16,6 +16,7 @@ __all__ = [
     "COUNT_PARKED",
     "COUNT_ROWS",
     "INBOXES",
+    "IN_INBOX",
     "LETTERS",
     "LIVES",
     "READ_MAIL",

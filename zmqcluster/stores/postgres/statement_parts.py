@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from zmqcluster.core import new_pair
+from zmqcluster.core import new_pair, new_tuple
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT
 from zmqcluster.stores.row_store import Letter
@@ -119,4 +119,4 @@ def row_of_letter(letter: Letter) -> tuple[Any, ...]:
 def letter_of(to: Key, columns: Sequence[Any]) -> Letter:
     """Return the letter that has these values of LETTER."""
     letter_id, sender_kind, sender_name, due_ms, body = columns
-    return tuple.__new__(Letter, (to, letter_id, new_pair(Key, sender_kind, sender_name), due_ms, body))
+    return new_tuple(Letter, to, letter_id, new_pair(Key, sender_kind, sender_name), due_ms, body)

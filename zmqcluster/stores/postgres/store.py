@@ -23,7 +23,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.mail_insert import MailLocation
 from zmqcluster.stores.migrations import MIGRATIONS
-from zmqcluster.stores.postgres import leftover_mail, migration_sql, row_queries
+from zmqcluster.stores.postgres import leftover_mail, migration_sql, row_queries, short_inboxes
 from zmqcluster.stores.postgres.batch import LETTER_IS_GONE, is_committed, statements_for, writer_in
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
@@ -297,6 +297,15 @@ class PostgresStore(PostgresIndexes, SqlStore):
         return await self._delete(row_queries.REMOVE_LIFE, *key, life, count_max, restored)
 
     async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
+        if len(ranges) < short_inboxes.INBOXES_MIN:
+            return await self._read_inboxes(ranges)
+        rows = await self._read(leftover_mail.BEFORE_READ, BY_INDEX, short_inboxes.query_for(ranges))
+        pages, long = short_inboxes.pages_in(rows, ranges)
+        for position, page in zip(long, await self._read_inboxes([ranges[each] for each in long]), strict=True):
+            pages[position] = page
+        return pages
+
+    async def _read_inboxes(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
         pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values, leftover_mail.BEFORE_READ)
         return [
             new_pair(Page, [letter_of(wanted.key, row[1:]) for row in rows], is_full(rows, wanted.count_max))
