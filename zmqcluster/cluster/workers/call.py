@@ -9,7 +9,7 @@ from zmqcluster.cluster.workers.mail.on_commit import OnCommit
 from zmqcluster.cluster.workers.mail.sends import Enqueue
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
-from zmqcluster.core import BoundCall, WorkerRequest, request_of, speed_up_calls
+from zmqcluster.core import BoundCall, WorkerRequest, new_pair, request_of, speed_up_calls
 from zmqcluster.errors import ClusterError, DecodeError, NoSuchMethod, Overloaded
 from zmqcluster.native.error_copies import RefusedCopy
 from zmqcluster.otp.durable.jobs.running_step import STEP
@@ -47,7 +47,7 @@ class WorkerCall:
     def on_commit(self) -> OnCommit:
         """The same message without a reply, sent exactly once if the running handler's change is committed."""
         method = self._method
-        to = Key(method.dest.scope, method.dest.key)
+        to = new_pair(Key, method.dest.scope, method.dest.key)
         return OnCommit(to, getattr(self._starter.server, method.name), once_key=method.once_key)
 
     @property

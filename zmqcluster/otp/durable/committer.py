@@ -241,6 +241,7 @@ class Committer(ChangeQueue):
     async def _gather_changes(self, turns_max: int) -> None:
         """Let the ready processes run, so that a server commits its letters and its next calls as one change."""
         scheduler, until_s = current_scheduler(), self.now_s() + GATHER_S_MAX
+        await asyncio.sleep(0)  # a turn that runs this process asks for the next one only at its end
         for _ in range(turns_max):
             turns = scheduler.turns
             await asyncio.sleep(0)
