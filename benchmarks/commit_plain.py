@@ -91,6 +91,7 @@ def appends(store: str) -> float:
 
 async def create_accounts(address: str, names: list[str]) -> None:
     store = open_store(address)
+    assert store is not None
     try:
         await store.save([Change(Key("benchmark", name), WRITER, 0, VERSION, ACCOUNT) for name in names])
     finally:
