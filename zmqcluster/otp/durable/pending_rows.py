@@ -45,7 +45,8 @@ class PendingRows:
         self.created: list[str] | None = None  # the Logs and Tables that are new; None outside of ``code_change``
         self.is_collecting = False  # see rows/garbage.py
         self._number = 0
-        self.life: int = state.extra_fields.get(LIFE) or _new_life(state)  # it is saved with the first write
+        self.instance_name = state.last_change(Change).writer  # kept for the core; a plain server saves the memory
+        self.life: int = state.extra_fields.get(LIFE) or _new_life(state, self.instance_name)  # saved with a write
 
     def writes(self) -> WriteSet:
         """Return the write set of the running handler, which from now on counts as a change."""
@@ -113,7 +114,7 @@ class PendingRows:
         sent.run_callbacks()
 
 
-def _new_life(state: CommitTracker) -> int:
+def _new_life(state: CommitTracker, instance_name: str) -> int:
     """Return a number that no other life of the key has. It is not random, so that a simulation can be replayed."""
-    origin = f"{state.last_change(Change).writer} {state.loaded_revision} {state.writer.clock.unix_ms()}"
+    origin = f"{instance_name} {state.loaded_revision} {state.writer.clock.unix_ms()}"
     return hash64(origin.encode()) >> 1 or 1
