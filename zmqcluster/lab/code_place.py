@@ -18,6 +18,7 @@ from zmqcluster.runtime.thread_stack import calls_of
 __all__ = ["described", "place_of_thread", "with_place"]
 
 INSTALLED = (str(Path(__file__).parents[1]), *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")))
+COMPILED = "zmqcluster/"  # a traceback names our compiled files by relative paths
 
 
 def place_of_thread(thread: int) -> str:
@@ -50,7 +51,7 @@ def _place_of_error(error: BaseException | None) -> str:
 
 def _innermost(calls: Iterable[tuple[CodeType, int]]) -> str:
     for code, line in calls:
-        if code.co_filename.endswith(".py") and not code.co_filename.startswith(INSTALLED):
+        if code.co_filename.endswith(".py") and not code.co_filename.startswith((*INSTALLED, COMPILED)):
             function = "" if code.co_name == "<module>" else f", in {code.co_name}"
             return f"{Path(code.co_filename).name}, line {line}{function}"
     return ""
