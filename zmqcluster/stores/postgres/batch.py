@@ -53,7 +53,7 @@ __all__ = ["LETTER_IS_GONE", "is_committed", "limited", "statements_for", "write
 LETTER_IS_GONE = "22012"  # division by zero: plain SQL has no other way to raise an error
 WORK_S, WORK_BYTES_PER_S, ROW_BYTES = 10.0, 256 * 1024, 64  # the time for a batch: a tenth of a slow server's speed
 CANCEL_S = 1.0  # for the news that it was cancelled
-# A shorter statement_timeout of the role stays in force.
+# A shorter statement_timeout of the role stays in force. Neither side of OR is ever true, so both are evaluated.
 LIMITED = f"""{BY_INDEX.text} OR
     CASE WHEN current_setting('statement_timeout')::interval NOT BETWEEN '1 ms' AND $2::interval
         THEN set_config('statement_timeout', $2, true) END = ''
@@ -63,7 +63,11 @@ SUFFIX_CHARS = 26  # "#", the request, "#", the number; each has 12 hexadecimal 
 STATE_TYPES = (TEXT, TEXT, TEXT, BIGINT, BIGINT, BYTEA, BIGINT)
 # See _parts_of. In each part, the column ``change`` is a position in the batch, from 1.
 PART_TYPES = (
-    (BIGINT, *ROW_TYPES), (BIGINT, *ROW_TYPES), (BIGINT, TEXT, TEXT, BYTEA), (BIGINT, *LETTER_TYPES), ENTRY_TYPES
+    (BIGINT, *ROW_TYPES),  # deleted
+    (BIGINT, *ROW_TYPES),  # written
+    (BIGINT, TEXT, TEXT, BYTEA),  # consumed
+    (BIGINT, *LETTER_TYPES),  # sent
+    ENTRY_TYPES,
 )
 
 # ``left`` and ``right`` decode all characters twice, so the usual case is decided without them. This takes as many

@@ -34,7 +34,8 @@ class Statement(NamedTuple):
     extra_s: float = 0.0
     fires_triggers: bool = False
     sequels: Sequence[Statement] = ()  # small statements that run before COMMIT; their rows are not returned
-    # A cheaper query without rows while this one would do nothing. If it has one, the client repeats the transaction.
+    # A cheaper query that PostgresClient sends instead, which has no row while this statement would do nothing. If it
+    # has one, the whole transaction is repeated with this statement, so it is only for transactions that read.
     is_needed: Statement | None = None
 
 
