@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar, TypeVarTuple, overload
 
+from zmqcluster.core import new_tuple
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
 from zmqcluster.otp.durable.jobs.running_step import STEP
@@ -99,8 +100,9 @@ async def step(
         check_tries(retries, timeout_s)
     if retry_on is not Exception:
         _check_retry_on(retry_on)
-    fields = function, arguments, retries, retry_on, timeout_s, None if limit is None else terms_of(limit)
-    return await run_step(steps, name, tuple.__new__(StepFunction, fields))
+    terms = None if limit is None else terms_of(limit)
+    call = new_tuple(StepFunction, function, arguments, retries, retry_on, timeout_s, terms)
+    return await run_step(steps, name, call)
 
 
 def check_tries(retries: int, timeout_s: float | None) -> None:

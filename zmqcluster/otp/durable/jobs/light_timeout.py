@@ -1,4 +1,4 @@
-"""LightTimeout: ``asyncio.timeout`` without rescheduling, at a third of its cost.
+"""LightTimeout: ``asyncio.timeout`` without rescheduling, which is cheaper.
 
 The tasks of a job do not use it, because awaited_tasks.py must find their timeouts.
 """
@@ -6,7 +6,6 @@ The tasks of a job do not use it, because awaited_tasks.py must find their timeo
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 __all__ = ["LightTimeout"]
 
@@ -17,8 +16,9 @@ class LightTimeout:
     __slots__ = ("_cancels_count", "_has_expired", "_task", "_timer")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, timeout_s: float) -> None:
-        self._task: Any = asyncio.current_task(loop)
-        self._cancels_count = self._task.cancelling()
+        task = asyncio.current_task(loop)
+        assert task is not None
+        self._task, self._cancels_count = task, task.cancelling()
         self._has_expired = False
         self._timer = loop.call_later(timeout_s, self._expire)
 

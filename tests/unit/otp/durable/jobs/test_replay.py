@@ -318,3 +318,9 @@ async def test_the_work_of_a_job_and_its_replay_is_linear(work, shape):
         finally:
             sys.setprofile(profiler)
     assert calls[1] < 4.5 * calls[0]
+
+
+async def test_a_job_shows_where_its_step_waits(work):
+    """A compiled coroutine between the job and the step's function would hide that function."""
+    await begin(work, lambda: step("slow", 10, timeout_s=20), for_s=1)
+    assert "effect:" in str(zc.process_info(PIDS[-1]))
