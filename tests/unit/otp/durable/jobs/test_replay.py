@@ -5,6 +5,7 @@ import gc
 import sys
 import weakref
 from contextlib import asynccontextmanager, suppress
+from enum import Enum, StrEnum
 
 import pytest
 
@@ -324,3 +325,35 @@ async def test_a_job_shows_where_its_step_waits(work):
     """A compiled coroutine between the job and the step's function would hide that function."""
     await begin(work, lambda: step("slow", 10, timeout_s=20), for_s=1)
     assert "effect:" in str(zc.process_info(PIDS[-1]))
+
+
+# --- compiled code
+
+
+@pytest.mark.parametrize("base", [(StrEnum,), (str, Enum)])
+async def test_the_members_of_an_enum_name_steps_and_signals(work, base):
+    class Name(*base):
+        STEP, SLEEP, SIGNAL = "step", "sleep", "signal"
+
+    async def body():
+        await zc.step(Name.STEP, effect, "a")
+        await zc.sleep(Name.SLEEP, 100.5)
+        return await zc.wait(Name.SIGNAL, timeout_s=10**30)
+
+    job_id = await begin(work, body, 200)
+    assert await work.signal("signal", (1, 2))
+    assert (await work.result(job_id, timeout_s=float("inf")), RAN) == ((1, 2), ["a"])
+
+
+async def test_a_wait_sees_the_exception_that_its_job_handles(work):
+    async def body():
+        try:
+            raise KeyError
+        except KeyError as error:
+            with pytest.raises(TimeoutError) as late:
+                await zc.wait("never", timeout_s=1)
+            assert late.value.__context__ is error
+            reaction = STEPS.get().reaction_to(error)
+        return reaction, sys.exception() is None
+
+    assert await run(work, body) == ("never (wait 1)", True)
