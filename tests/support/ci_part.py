@@ -30,6 +30,7 @@ IN_EACH_PART = (
     "tests/conformance/test_leaks.py",
     "tests/conformance/test_processes.py",
     "tests/unit/native/",
+    "tests/unit/otp/durable/jobs/test_lost_signals.py",
     "tests/unit/otp/durable/test_releases_of_classes.py",
     "tests/unit/otp/streams/",
     "tests/unit/otp/test_task",

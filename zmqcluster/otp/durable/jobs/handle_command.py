@@ -23,7 +23,10 @@ NOT_AWAITED = "{0}(...) has done nothing, because it is not awaited: write await
 DROPS_OR_TESTS = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")  # how such instructions begin
 BEGIN_TURNS = 8  # of the event loop, within which a new task begins its command, also through wait_for
 PADDING = ("CACHE", "EXTENDED_ARG")
-AWAIT = ("GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND")
+AWAIT = (
+    *("GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND"),
+    *("PUSH_NULL", "LOAD_COMMON_CONSTANT"),  # since Python 3.15
+)
 
 
 def check_awaited(name: str) -> None:
