@@ -25,7 +25,7 @@ from setuptools.command.build_ext import build_ext
 # Compiled are each .pyx, and each .py that has a .pxd beside it: Cython's pure Python mode.
 PACKAGE = Path("zmqcluster")
 SOURCES = [*PACKAGE.rglob("*.pyx"), *(pxd.with_suffix(".py") for pxd in PACKAGE.rglob("*.pxd"))]
-# The core is half of the work, so it comes first; the codec is the next largest.
+# The core is a third of the work, so it comes first; the codec is the next largest.
 FIRST = {"_core": 0, "codec": 1}
 SOURCES = sorted(filter(Path.exists, SOURCES), key=lambda path: (FIRST.get(path.stem, 2), -path.stat().st_size, path))
 SHARED = "zmqcluster.native.cython_shared"  # Cython's own functions, which every module would otherwise contain
