@@ -1,11 +1,4 @@
-"""C types of on_commit.py."""
-cimport cython
-
-
-@cython.final
-cdef class OnCommit:
-    cdef object _to, _method, _delay_s
-
+"""C types of on_commit.py. OnCommit is no extension type, because programs may copy it or ask for its signature."""
 
 cpdef checked_key(to)
 cpdef bint is_awaited(caller) except -1

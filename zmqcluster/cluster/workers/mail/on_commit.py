@@ -41,6 +41,8 @@ ONCE = "{0}.on_commit() takes effect exactly once without an idempotency key: re
 class OnCommit:
     """A method of one worker, as a message that is committed with the running handler's change."""
 
+    __slots__ = ("_delay_s", "_method", "_to")
+
     def __init__(
         self,
         to: Key,

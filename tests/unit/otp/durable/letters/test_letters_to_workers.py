@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import copy
+import inspect
 from typing import ClassVar
 
 import pytest
@@ -85,3 +87,9 @@ async def test_endless_letters_do_not_delay_a_graceful_stop(store: SlowStore) ->
     await zc.stop(supervisor, timeout_s=1)
     assert Till.hops == list(range(len(Till.hops)))
     assert len(store.mail_table.letters()) == 1
+
+
+async def test_on_commit_can_be_copied_and_has_a_signature(store: SlowStore) -> None:
+    await zc.Supervisor.start_link([tills])
+    signature = inspect.signature(copy.copy(tills["a"].credit.on_commit))
+    assert list(signature.parameters) == ["arguments", "keywords"]
