@@ -30,7 +30,6 @@ from zmqcluster.otp.durable.jobs import commands
 from zmqcluster.otp.durable.jobs.commands import check_id
 from zmqcluster.otp.durable.jobs.functions import step
 from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awaited, is_result_dropped
-from zmqcluster.otp.durable.jobs.light_timeout import LightTimeout
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.lost_signals import warn_of_dropped
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
@@ -243,13 +242,12 @@ class BoundJob(Generic[P, R_co]):
     async def _wait_within(self, job_id: str, timeout_s: float) -> Any:
         if not is_duration(timeout_s):
             raise ConfigError(f"a timeout is None or a number of seconds of at least 0, not {timeout_s!r}")
-        scheduler = current_scheduler()
         try:
-            async with LightTimeout(scheduler.loop, timeout_s) if STEPS.get() is None else asyncio.timeout(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 return await self._wait(job_id, None)
         except TimeoutError:
             late = CallTimeout(f"the job {self._method.name} ({job_id})", timeout_s)
-            if (threads := scheduler.node_local.get(THREAD_POOL)) is not None:
+            if (threads := current_scheduler().node_local.get(THREAD_POOL)) is not None:
                 late.thread_problem = threads.problem()
             raise late from None
 

@@ -20,10 +20,7 @@ from zmqcluster.otp.durable.jobs.sequencer import Sequencer
 from zmqcluster.otp.durable.jobs.step_ends import on_cancelled, record_cleanups, replay
 from zmqcluster.otp.durable.jobs.step_function import StepFunction
 from zmqcluster.otp.durable.jobs.steps import Steps, raised_by
-from zmqcluster.otp.durable.jobs.stored_format import (
-    Tries,
-    encode_bounded,
-)
+from zmqcluster.otp.durable.jobs.stored_format import Tries, encode_bounded
 from zmqcluster.otp.durable.retry_rules import backoff_ms
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 
