@@ -150,14 +150,12 @@ def count_published() -> list[int]:
     """Return a list that grows by the size of each message about the idle names, once for each peer that gets it."""
     node: Any = zc.node()
     sizes: list[int] = []
-    publish = node.gossip._transport.publish
 
     def counted(frame: bytes) -> None:
         if b"zmqcluster.registry:idle" in frame:
             sizes.append(len(frame) * len(node.nodes()))
-        publish(frame)
 
-    node.gossip._transport.publish = counted
+    node.gossip.publishers.append(counted)
     return sizes
 
 
