@@ -175,3 +175,17 @@ def test_part_of_the_scale_benchmark_prints_its_goals_and_writes_nothing() -> No
     assert ended.returncode == 0, ended.stderr
     assert "at most 1,500" in rows_of(ended, "worker.bytes_on_its_node")[0]
     assert "of 2 goals hold" in ended.stdout and "written to" not in ended.stdout
+
+
+def test_slow_row_gets_more_rounds_on_both_sides_of_its_floor() -> None:
+    program = """
+import time
+from benchmarks.plan import RATE, Measure
+from benchmarks.run import OURS, Pace
+
+for value, taken_s in [(0.5, 10), (0.9, 10), (1.1, 10), (2, 10), (0.9, 100)]:
+    found = {OURS: {"row": [value]}, "goal": {"row": [1]}}
+    print(Pace(5, 4).wants_more(Measure("row", RATE, "x", ("goal",)), found, time.monotonic() - taken_s))
+"""
+    ended = python("-c", program)
+    assert ended.stdout.split() == ["False", "True", "True", "False", "False"], ended.stderr
