@@ -1,4 +1,4 @@
-# A tag such as v0.2.0 builds, tests and publishes. Started manually, this builds and tests without publishing.
+# A tag such as v0.3.0 builds, tests and publishes. Started manually, this builds and tests without publishing.
 name: release
 
 on:
@@ -27,7 +27,7 @@ jobs:
       - name: Check that the tag is the version
         if: github.ref_type == 'tag'
         run: ls "dist/zmqcluster-${GITHUB_REF_NAME#v}.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: sdist
           path: dist/*.tar.gz
@@ -42,7 +42,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 120
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: sdist
       - uses: actions/setup-python@v6
@@ -50,7 +50,7 @@ jobs:
           python-version: "3.13"
       - run: python -m pip install "cibuildwheel~=4.4"
       - run: python -m cibuildwheel --output-dir wheelhouse zmqcluster-*.tar.gz
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: wheels-${{ matrix.os }}
           path: wheelhouse/*.whl
@@ -64,7 +64,7 @@ jobs:
     permissions:
       id-token: write # trusted publishing: the repository stores no token
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: dist
           merge-multiple: true
