@@ -297,7 +297,8 @@ def test_each_reason_of_overload_is_exported_before_its_first_event(simulation: 
 
 
 def test_each_reason_of_overload_is_explained_in_the_docs() -> None:
-    assert [reason for reason in REASONS if f"| `{reason}` |" not in CATALOGUE] == ["sender_paused"]
+    runbook = CATALOGUE[CATALOGUE.index("### ZmqclusterOverloaded") : CATALOGUE.index("### ZmqclusterChildrenRestart")]
+    assert set(re.findall(r"(?:^\| |\(reason )`(\w+)`", runbook, re.MULTILINE)) == REASONS.keys()
 
 
 @needs_promtool
@@ -324,8 +325,3 @@ def test_one_event_of_any_reason_raises_one_alert_and_pauses_only_when_they_last
     (tmp_path / "cases.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": cases}))
     checked = subprocess.run(["promtool", "test", "rules", "cases.yml"], cwd=tmp_path, text=True, capture_output=True)
     assert checked.returncode == 0, checked.stdout + checked.stderr
-
-
-def test_the_guide_has_a_row_for_each_reason_of_overload() -> None:
-    guide = (ROOT / "docs/guides/overload.md").read_text("utf-8").partition("| reason |")[2]
-    assert set(re.findall(r"^\| `(\w+)` \|", guide, re.MULTILINE)) == REASONS.keys()
