@@ -3,12 +3,13 @@
 Python starts a young collection every few hundred objects, which takes up to a quarter of a busy node's time and frees
 nothing. A higher threshold alone multiplies the memory, because it counts objects and one cycle may hold megabytes.
 
-    idle ──> Python's threshold                             a thread reads the resident memory now and then
+    idle ──> Python's threshold                             the event loop reads the resident memory now and then
     busy ──> a high threshold                               it does so every few milliseconds
-    the memory has grown ──> Python's threshold, until the loop has collected: young objects, and all if it stays high
+    the memory has grown ──> the loop collects young objects, and all if it stays high
+    it has grown during a long handler ──> a thread restores Python's threshold, until the loop has collected
     garbage was freed, and its memory stays resident ──> Python's threshold, until the memory grows again
 
-The thread collects nothing itself, so that finalizers run on the event loop.
+The thread alone would not do: a loop with short turns releases the GIL so briefly that a thread may wait for seconds.
 Source: Go's GOGC, which also starts a collection when the heap has grown by a share.
 """
 
@@ -71,48 +72,66 @@ class Pacer:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._default = gc.get_threshold()[0]
-        self._threshold = self._default  # the last one that this object has set
+        self._threshold: int | None = self._default  # the last one set here; None once the program has set its own
         self._memory_file = os.open(MEMORY_FILE, os.O_RDONLY)
         self._trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc keeps freed memory until it is called
         self._used_bytes: float = self._resident_bytes()  # after the last full collection, or less since
-        self._is_due = False  # the loop has been asked to collect
+        self._peak_blocks_count = 0  # when the thread restored Python's threshold, which frees garbage at once
         self._hides_garbage = False  # freed memory is still resident, so new garbage would show no growth
+        self._is_busy = True
+        self._setting = threading.Lock()  # of the threshold
         self._running = threading.Lock()  # held until ``close``
         self._running.acquire()
-        self._set_threshold(YOUNG_OBJECTS_MAX)
-        self._forget_fork = on_fork(lambda: self._set_threshold(self._default))  # the child has no such thread
+        self._poll()
+        self._forget_fork = on_fork(self._stop_in_child)
         self._thread = threading.Thread(target=self._run, name="zmqcluster-collector", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
         self._running.release()
         self._thread.join()
-        self._is_due = False
+        self._timer.cancel()
         self._forget_fork()
         self._set_threshold(self._default)
         os.close(self._memory_file)
 
+    def _stop_in_child(self) -> None:
+        self._setting = threading.Lock()  # the parent's thread may have held it
+        self._set_threshold(self._default)
+
     def _resident_bytes(self) -> int:
         return int(os.pread(self._memory_file, 128, 0).split()[1]) * mmap.PAGESIZE
 
-    def _set_threshold(self, threshold: int) -> bool:
-        """Return False if the program has set one of its own, which stays."""
-        if gc.get_threshold()[0] != self._threshold:
-            return False
-        if threshold != self._threshold:
-            self._threshold = threshold
-            gc.set_threshold(threshold)
-        return True
+    def _has_grown(self) -> bool:
+        return self._resident_bytes() > GROWTH_MAX * self._used_bytes
+
+    def _set_threshold(self, threshold: int) -> None:
+        """Set it, unless the program has set one of its own, which stays."""
+        with self._setting:
+            if gc.get_threshold()[0] != self._threshold:
+                self._threshold = None
+            elif threshold != self._threshold:
+                self._threshold = threshold
+                gc.set_threshold(threshold)
+
+    # --- on the event loop
+
+    def _poll(self) -> None:
+        if self._has_grown() and gc.isenabled() and gc.get_threshold()[0] == self._threshold:
+            self._collect()
+        self._polled_s, self._peak_blocks_count = time.monotonic(), 0
+        self._set_threshold(YOUNG_OBJECTS_MAX if self._is_busy and not self._hides_garbage else self._default)
+        if self._threshold is not None:
+            self._timer = self._loop.call_later(BUSY_POLL_S if self._is_busy else PERIOD_S, self._poll)
 
     def _collect(self) -> None:
-        """Collect on the event loop. What a full collection leaves is in use."""
-        if self._is_due and gc.isenabled():
-            blocks_count, left_max = sys.getallocatedblocks(), GROWTH_LEFT_MAX * self._used_bytes
-            if self._after_collection(1) > left_max:
-                self._used_bytes = self._after_collection(2)
-            has_freed = blocks_count > GROWTH_MAX * sys.getallocatedblocks()
-            self._hides_garbage = has_freed and self._used_bytes > left_max
-        self._is_due = False
+        """What a full collection leaves is in use."""
+        blocks_count = max(sys.getallocatedblocks(), self._peak_blocks_count)
+        left_max = GROWTH_LEFT_MAX * self._used_bytes
+        if self._after_collection(1) > left_max:
+            self._used_bytes = self._after_collection(2)
+        has_freed = blocks_count > GROWTH_MAX * sys.getallocatedblocks()
+        self._hides_garbage = has_freed and self._used_bytes > left_max
 
     def _after_collection(self, generation: int) -> int:
         gc.collect(generation)
@@ -123,18 +142,15 @@ class Pacer:
     # --- in the thread
 
     def _run(self) -> None:
-        is_busy, began_s, cpu_s = True, time.monotonic(), time.process_time()
-        while not self._running.acquire(timeout=BUSY_POLL_S if is_busy else PERIOD_S):
-            resident_bytes, now_s = self._resident_bytes(), time.monotonic()
+        began_s, cpu_s = time.monotonic(), time.process_time()
+        while self._threshold and not self._running.acquire(timeout=BUSY_POLL_S if self._is_busy else PERIOD_S):
+            now_s = time.monotonic()
             if now_s - began_s >= PERIOD_S:
-                is_busy = time.process_time() - cpu_s > BUSY_SHARE_MIN * (now_s - began_s)
+                self._is_busy = time.process_time() - cpu_s > BUSY_SHARE_MIN * (now_s - began_s)
                 began_s, cpu_s = now_s, time.process_time()
-                if resident_bytes < DECAY * self._used_bytes:
+                if self._resident_bytes() < DECAY * self._used_bytes:
                     self._used_bytes *= DECAY
-            has_grown = not self._is_due and resident_bytes > GROWTH_MAX * self._used_bytes
-            may_wait = is_busy and not has_grown and not self._is_due and not self._hides_garbage
-            if not self._set_threshold(YOUNG_OBJECTS_MAX if may_wait else self._default):
-                return
-            if has_grown:
-                self._is_due = True
-                self._loop.call_soon_threadsafe(self._collect)
+            is_loop_late = now_s - self._polled_s > BUSY_POLL_S
+            if self._threshold == YOUNG_OBJECTS_MAX and (not self._is_busy or (is_loop_late and self._has_grown())):
+                self._peak_blocks_count = sys.getallocatedblocks()
+                self._set_threshold(self._default)

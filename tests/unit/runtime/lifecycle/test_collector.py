@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import threading
+from collections import Counter
 from collections.abc import Iterator
 
 import pytest
@@ -40,10 +41,10 @@ class Memory:
     def __init__(self) -> None:
         self.used, self.young, self.old = 100 * MB, 0, 0
         self.collections: list[int] = []
-        self.reads_count = 0
+        self.reads: Counter[str] = Counter()  # by thread
 
     def read(self) -> int:
-        self.reads_count += 1
+        self.reads[threading.current_thread().name] += 1
         return self.used + self.young + self.old
 
     def collect(self, generation: int) -> None:
@@ -55,12 +56,13 @@ class Memory:
         """Return the collections that follow."""
         self.collections = []
         vars(self).update({name: size * MB for name, size in sizes_mb.items()})
-        for _ in range(2):
-            until_count = self.reads_count + 2
-            while self.reads_count < until_count:
-                await asyncio.sleep(0.001)
-            await asyncio.sleep(0)
+        await self.read_by("MainThread", 2)
         return self.collections
+
+    async def read_by(self, thread: str, count: int) -> None:
+        until_count = self.reads[thread] + count
+        while self.reads[thread] < until_count:
+            await asyncio.sleep(0.001)
 
 
 @pytest.fixture
@@ -110,14 +112,18 @@ def test_growth_starts_a_young_collection_and_a_full_one_if_that_is_not_enough(m
     zc.run(main)
 
 
+def test_loop_collects_while_the_thread_waits_for_the_gil(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Pacer, "_run", lambda pacer: None)
+    assert zc.run(lambda: memory.change(young=25)) == [1]
+
+
 def test_peak_is_forgotten(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         assert await memory.change(used=400) == [1, 2]
         await memory.change(used=100)
         monkeypatch.setattr(collector, "PERIOD_S", 0)
         monkeypatch.setattr(collector, "DECAY", 0.9)
-        for _ in range(5):
-            await memory.change()
+        await memory.read_by("zmqcluster-collector", 30)
         assert await memory.change(young=50) == [1]
 
     zc.run(main)
