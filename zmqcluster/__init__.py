@@ -1,14 +1,39 @@
-"""Stateful processes on many machines: supervised, named, location transparent, partition tolerant. No broker.
+"""`zc.Workers` gives you one durable object for each key, which any machine can call.
 
-    import zmqcluster as zc
+After `import zmqcluster as zc`, most applications need only these names.
 
-Processes: ``spawn send receive link monitor exit``. Servers: ``GenServer call cast Supervisor``. Nodes: ``run Node
-connect nodes monitor_nodes``, discovery with ``Local``, ``Static``, ``DNS`` ... Across the cluster:
-``ClusterRegistry``, ``StrongRegistry``, ``ClusterSupervisor``, ``Groups``, ``PubSub`` and ``Presence``. Each topic
-has a page in docs/.
+Define workers:
 
-A module is imported when a program first uses one of its names, and the rest by ``run``, before its loop begins. Type
-checkers read the names in ``__init__.pyi``.
+- `zc.Workers(Order)` has all orders. `orders["17"]` is a handle to one, which starts at its first call.
+- `zc.GenServer` is their base class. With `durable="orders"`, annotated attributes are saved before each reply.
+- `@zc.call` marks a method that replies: `await orders["17"].pay(500)`.
+- `@zc.cast` marks one that does not.
+- `zc.own_key()` returns the worker's key.
+- `zc.Log` and `zc.Table` are a list and a dict that can grow large. Clients can `follow()` a Log.
+- `zc.Index` finds workers by their attributes.
+
+Work in the background:
+
+- `@zc.job` marks long work that resumes after a crash.
+- `zc.step` runs a function in a job, and saves its result.
+- `zc.sleep` and `zc.wait` pause a job for a time, or until a signal.
+- `zc.set_alarm` wakes a worker later.
+- `zc.Limit` bounds concurrency and rate in the whole cluster.
+
+Run and call them:
+
+- `zc.Supervisor` lists what a node runs, and restarts what crashes.
+- `zc.run(main)` runs a node; `zc.running` does so in an `async with` block.
+- `zc.client(orders)` connects a web server or a script to the nodes.
+- `zc.ClusterError` is the base class of errors such as a timeout.
+
+Make a message count exactly once:
+
+- `await order.pay.once(request_id)(500)` is safe to repeat.
+- `order.pay.on_commit(500)`, in another worker, is committed with that worker's state.
+- `await order.pay.enqueue(500)` stores the message for delivery.
+
+Each name has its own help, such as `help(zc.step)`.
 """
 
 from zmqcluster import constants, errors, telemetry
@@ -33,6 +58,8 @@ from zmqcluster.lazy_imports import IMPORTERS, import_name
 
 __version__ = constants.VERSION
 
+# A module is imported when a program first uses one of its names, and the rest by ``run``, before its loop begins. Type
+# checkers read the names in ``__init__.pyi``.
 NAMES_OF_MODULES = {
     "cluster": "keyring",
     "cluster.groups.handle": "Groups",

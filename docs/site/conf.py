@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from docstrings import replace_docstring
 from signatures import replace_signature, shorten_types
 
@@ -11,6 +13,7 @@ project = html_title = "zmqcluster"
 version = zmqcluster.__version__
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_copybutton"]
 html_theme = "furo"
+html_search_scorer = str(Path(__file__).with_name("scorer.js"))
 html_show_copyright = html_show_sphinx = False
 html_theme_options = {
     "light_css_variables": {"color-brand-primary": "#0b7a5b", "color-brand-content": "#0b7a5b"},

@@ -125,10 +125,16 @@ def test_block_that_is_not_marked_is_left_alone() -> None:
     assert list(blocks("```python\nnonsense\n```\n")) == []
 
 
-@pytest.mark.parametrize("stem", ["from-elixir", "from-other-systems", "workers", "tutorial"])
+@pytest.mark.parametrize("stem", ["from-elixir", "from-other-systems", "from-temporal", "names", "workers", "tutorial"])
 def test_page_names_only_what_the_package_has(stem: str) -> None:
     page = (ROOT / f"docs/start/{stem}.md").read_text(encoding="utf-8")
     names = set(re.findall(r"\bzc((?:\.\w+)+)", page))
     assert names
     for name in names:
         assert attrgetter(name[1:])(zmqcluster) is not None, name
+
+
+def test_docstring_of_the_package_is_the_page_of_names() -> None:
+    _title, _, text = (ROOT / "docs/start/names.md").read_text(encoding="utf-8").partition("\n\n")
+    assert zmqcluster.__doc__ == text
+    assert text.startswith("`zc.Workers`")
