@@ -63,6 +63,7 @@ class Shop:
         return url
 
     def start(self, store: str) -> None:
+        self.environment["ZMQCLUSTER_STORE"] = store
         with (self.folder / "log").open("ab") as log:
             command, pipe = [sys.executable, "-c", PROGRAM, store], subprocess.PIPE
             self._node = subprocess.Popen(
@@ -106,15 +107,16 @@ def test_each_command_of_the_page_is_tested() -> None:
 
 
 @pytest.mark.parametrize(
-    ("back_up", "restore"),
+    ("database", "back_up", "restore"),
     [
-        ("Back up SQLite", "Restore SQLite"),
-        ("Back up PostgreSQL", "Restore PostgreSQL"),
-        ("Back up with pg_dump", "Restore with pg_restore"),
+        ("sqlite", "Back up", "Restore"),
+        ("postgresql", "Back up", "Restore"),
+        ("postgresql", "Back up with pg_dump", "Restore with pg_restore"),
     ],
 )
-def test_awake_workers_continue_from_a_restored_backup(shop: Shop, back_up: str, restore: str) -> None:
-    shop.start("state.db" if "SQLite" in back_up else shop.new_database())
+def test_awake_workers_continue_from_a_restored_backup(shop: Shop, database: str, back_up: str, restore: str) -> None:
+        self.environment["ZMQCLUSTER_STORE"] = store
+    shop.start("state.db" if database == "sqlite" else shop.new_database())
     assert [shop.give("aisha 100 card-1"), shop.give("omar 5")] == [100, 5]
     shop.follow(back_up)
     assert [shop.give("aisha -999"), shop.give("omar 50"), shop.give("kim 7")] == [-899, 55, 7]
@@ -127,7 +129,7 @@ def test_awake_workers_continue_from_a_restored_backup(shop: Shop, back_up: str,
 def test_a_damaged_file_is_replaced(shop: Shop) -> None:
     shop.start("state.db")
     shop.give("aisha 100")
-    assert '"total": 100' in shop.follow("Back up SQLite")
+    assert '"total": 100' in shop.follow("Back up")
     shop.give("aisha -999")
     shop.kill()
     (shop.folder / "state.db").write_bytes(b"damaged" * 1000)
