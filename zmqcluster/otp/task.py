@@ -99,8 +99,8 @@ class Task(Generic[T_co]):
     def spawn(cls, function: Any, *arguments: Any, **keywords: Any) -> Any:
         """Start ``function(*arguments)`` in a process linked to the running one, which owns the task.
 
-        Because of the link, the owner exits when the function raises, unless it traps exits, and the task exits with
-        its owner. With ``TaskSupervisor.spawn_nolink`` only the await fails. Source: Task.async/1.
+        Because of the link, the owner exits when the function raises, unless it traps exits, and the task exits if
+        its owner fails. With ``TaskSupervisor.spawn_nolink`` only the await fails. Source: Task.async/1.
         """
         check_function(function)
         scheduler, owner, refs = current_scheduler(), current_pid(), list[Ref]()
