@@ -115,7 +115,6 @@ def test_each_command_of_the_page_is_tested() -> None:
     ],
 )
 def test_awake_workers_continue_from_a_restored_backup(shop: Shop, database: str, back_up: str, restore: str) -> None:
-        self.environment["ZMQCLUSTER_STORE"] = store
     shop.start("state.db" if database == "sqlite" else shop.new_database())
     assert [shop.give("aisha 100 card-1"), shop.give("omar 5")] == [100, 5]
     shop.follow(back_up)
