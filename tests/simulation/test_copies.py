@@ -185,3 +185,30 @@ def test_node_with_another_store_then_both_notice_it(quiet: None) -> None:
         for name in "ba":
             with pytest.raises(zc.StartFailed, match="uses another store"):
                 simulation.run_on(name, start)
+
+
+@pytest.mark.parametrize("count", [2, 3, 5])
+@pytest.mark.parametrize("cut_ms", [0, 1000])
+def test_a_starting_node_waits_for_the_states_of_the_cluster(count: int, cut_ms: int) -> None:
+    async def give_all() -> list[int]:
+        return await asyncio.gather(*[donors[key].give(1) for key in KEYS[:10]])
+
+    async def give_at_once() -> None:
+        await zc.Supervisor.start_link([donors])
+        totals.extend(await give_all())
+        await zc.forever()
+
+    totals: list[int] = []
+    with Simulation(nodes=count, store="copies") as simulation:
+        *others, late = simulation.names
+        for name in others:
+            simulation.start(name, main)
+        simulation.run_ms(500)
+        assert simulation.run_on("a", give_all) == [1] * 10  # a lone first node answers within the call's timeout
+        simulation.cut({late}, set(others))
+        simulation.start(late, give_at_once)
+        simulation.run_ms(cut_ms)
+        simulation.heal()
+        simulation.run_ms(6_000)
+        assert totals == [2] * 10
+        assert simulation.run_on("a", give_all) == [3] * 10

@@ -247,7 +247,7 @@ class Node:
 
                 manage_connections(threads, self._scheduler.context)
         if self._copies:
-            self.monitor_nodes(self._copies.start(self._scheduler, self), node_type="all")
+            self.monitor_nodes(self._copies.start(self._scheduler, self, self._may_find_nodes), node_type="all")
         if self._transport:
             try:
                 await self._open(self._transport)
@@ -516,6 +516,10 @@ class Node:
         up = self.links.up if self.links else {}
         asked = [getattr(topology, "unreached", None) for topology in self.topologies]
         return {name for ask in asked if ask is not None for name in ask(up.keys())}
+
+    def _may_find_nodes(self) -> bool:
+        """Whether a topology has not answered yet, or expects a node that is not connected."""
+        return not all(getattr(each, "has_searched", True) for each in self.topologies) or bool(self.unreached_nodes())
 
     def watch(self, callback: Callable[[NodeEvent], None]) -> Callable[[], None]:
         """Call ``callback`` with each NodeUp and NodeDown of a visible node, for code outside of processes.

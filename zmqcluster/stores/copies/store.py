@@ -39,6 +39,8 @@ log = logging.getLogger("zmqcluster.durable")
 
 NAME = "zmqcluster.copies"  # of the process, on each node
 IDENTITY = "copies in the memory of the nodes"
+JOIN_S_MAX = 3.0  # from the start of a node; less than the default timeout of a call, so that a first node answers it
+JOIN_CHECK_S = 0.02
 
 
 class Peers(Protocol):
@@ -103,6 +105,7 @@ class CopiesStore(CoreDriver):
         self._epoch_s = 0.0
         self._peers: Peers | None = None  # None before ``start``
         self._is_in_use = False
+        self._join_until_s: float | None = None  # None unless requests may have to wait for the cluster
         self._unreachable_logged = RateLimit()
 
     def __repr__(self) -> str:
@@ -184,15 +187,25 @@ class CopiesStore(CoreDriver):
     async def _ask(self, request: Callable[..., list[Effect]], *arguments: Any) -> Any:
         if self._is_hidden and not self._core.has_peers:
             raise OSError('no node with store="copies" is connected')
+        if self._join_until_s is not None:
+            await self._wait_for_cluster()
         pending = PendingRequest()
         self.perform(request(pending, *arguments, self.now_ms()))
         return await pending.future
 
+    async def _wait_for_cluster(self) -> None:
+        """A node that has not joined would start servers from their defaults, and later lose their changes."""
+        loop = self._scheduler.loop
+        while self._join_until_s is not None and loop.time() < self._join_until_s and self._may_find_nodes():
+            await asyncio.sleep(JOIN_CHECK_S)
+        self._join_until_s = None
+
     # --- the process
 
-    def start(self, scheduler: Scheduler, peers: Peers) -> Pid:
+    def start(self, scheduler: Scheduler, peers: Peers, may_find_nodes: Callable[[], bool] = lambda: False) -> Pid:
         """Start the process; return its pid, which must receive NodeUp and NodeDown from the first session on."""
         self._scheduler, self._peers = scheduler, peers
+        self._may_find_nodes, self._join_until_s = may_find_nodes, scheduler.loop.time() + JOIN_S_MAX
         timing = peers.timing
         limits = CopyLimits(timing.silence_ms - 2 * timing.beat_ms, 2 * timing.silence_ms, timing.hung_ms)
         self._core = ReplicatedCopies(scheduler.node, scheduler.incarnation, limits, is_holder=not self._is_hidden)
@@ -206,6 +219,7 @@ class CopiesStore(CoreDriver):
             while True:
                 self._handle(await receive())
         finally:
+            self._join_until_s = None
             self.perform(self._core.leave(self.now_ms()))
             while self._is_in_use or not self._core.has_left:
                 self._handle(await receive())
@@ -219,6 +233,8 @@ class CopiesStore(CoreDriver):
             case NodeUp(peer, node_type) if COPIES in (capabilities := self._capabilities(peer)):
                 is_holder, has_views = node_type == "visible", VIEWS in capabilities
                 self.perform(self._core.on_node_up(peer, now_ms, is_holder=is_holder, has_views=has_views))
+                if is_holder:
+                    self._join_until_s = None
             case NodeDown(peer, reason):
                 self.perform(self._core.on_node_down(peer, now_ms, has_left=reason == LEFT))
             case Barrier():
