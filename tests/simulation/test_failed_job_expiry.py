@@ -92,7 +92,7 @@ def kept(site: Site) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("is_awake", [False, True])
-def test_each_failure_is_kept_for_its_own_period(site: Site, is_awake: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_failure_is_kept_for_its_own_period(site: Site, is_awake: bool, monkeypatch, caplog) -> None:
     async def work(seconds: int) -> None:
         for _ in range(seconds):
             await (payouts["x"].work(1) if is_awake else asyncio.sleep(1))
@@ -108,6 +108,7 @@ def test_each_failure_is_kept_for_its_own_period(site: Site, is_awake: bool, mon
     fail(site)
     assert kept_after(KEEP_S - 2) == (1, 2)
     assert kept_after(LATE_S) == (0, 0)
+    assert sum(f"pay {first}" in line for line in caplog.messages if "can no longer be retried" in line) == 1
     assert len(Payout.starts) == (1 if is_awake else 2)
     with pytest.raises(zc.NoSuchJob):
         site.run_on("a", lambda: payouts["x"].pay.result(first))

@@ -13,6 +13,7 @@ import logging
 import math
 from contextlib import suppress
 from itertools import count
+from typing import NamedTuple
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, LinkBusy, NoProcessError, NotRegistered
@@ -29,6 +30,7 @@ from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.reply_rows import window_s_of
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.state_entries import IMPORTING
+from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import send
@@ -54,6 +56,11 @@ def _periods_s(kind: str) -> tuple[float, float]:
     return window_s_of_kind(kind), max(map(keep_s_of, awake_servers(kind).classes), default=math.inf)
 
 
+class Plan(NamedTuple):
+    change: RowChange
+    writes: WriteSet
+
+
 class Expirer:
     """The expirer of one node."""
 
@@ -73,10 +80,14 @@ class Expirer:
         pid = self._writer.pid
         step_id = f"expiry {pid!r} {pid.incarnation} {time.running_ms} {next(self._numbers)}"
         planned = await asyncio.gather(*[self._plan(key, saved, time, step_id) for key, saved in found.items()])
-        changes = [each for each in planned if each is not None]
-        return await self._commit(changes, time, step_id) if changes else []
+        plans = {each.change.key: each for each in planned if each is not None}
+        committed = await self._commit([each.change for each in plans.values()], time, step_id) if plans else []
+        for key in committed:
+            for callback in plans[key].writes.callbacks:
+                callback()
+        return committed
 
-    async def _plan(self, key: Key, saved: Saved, time: SweepTime, step_id: str) -> RowChange | None:
+    async def _plan(self, key: Key, saved: Saved, time: SweepTime, step_id: str) -> Plan | None:
         """A state that fails here does not stop the sweep of the others."""
         try:
             return await self._next_change(key, saved, time, step_id)
@@ -85,7 +96,7 @@ class Expirer:
                 log.warning(UNREADABLE, *key, error)
             return None
 
-    async def _next_change(self, key: Key, saved: Saved, time: SweepTime, step_id: str) -> RowChange | None:
+    async def _next_change(self, key: Key, saved: Saved, time: SweepTime, step_id: str) -> Plan | None:
         if all(saved.version > each.version for each in awake_servers(key.kind).classes):
             return None  # a later release of the class may have a longer window
         writer, state = self._writer, StoredState(key, saved)
@@ -93,7 +104,9 @@ class Expirer:
             return None
         reader = RowReader(writer.row_store, key, life, writer.queries.ask)
         edit = await next_edit(Subject(state.entries, reader, time, *_periods_s(key.kind)))
-        return None if edit is None else state.change(edit, step_id, life, isinstance(writer.store, IndexStore))
+        if edit is None:
+            return None
+        return Plan(state.change(edit, step_id, life, isinstance(writer.store, IndexStore)), state.writes)
 
     async def _commit(self, changes: list[RowChange], time: SweepTime, step_id: str) -> list[Key]:
         writer, peers = self._writer, node().nodes_without_clients()

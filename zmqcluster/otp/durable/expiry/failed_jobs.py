@@ -9,6 +9,7 @@ the first checkpoint is old enough, its cursor goes through the rows once. Until
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from functools import partial
 from typing import Any
@@ -21,6 +22,9 @@ from zmqcluster.otp.durable.write_set import WriteSet
 
 __all__ = ["expire_failed_jobs"]
 
+log = logging.getLogger("zmqcluster.durable")
+
+EXPIRED = "%s %r: failed jobs are deleted after keep_failed_jobs_s, and can no longer be retried: %s"
 CHECKPOINTS_COUNT = 8  # in one period
 READ_JOBS_MAX = 100  # for one edit
 END = b"\xff"  # ids are ASCII
@@ -72,6 +76,9 @@ async def _delete_next(subject: Subject, checkpoint: list[Any]) -> Edit | None:
                 writes.delete_range(JOBS, *row_range(key.decode()))
             count = subject.entries.get(FAILED, {}).get(job.record.name, 0) - 1
             subject.put(FAILED, job.record.name, count if count > 0 else None)
+        if expired:
+            jobs = ", ".join(f"{job.record.name} {key.decode()}" for key, job in expired.items())
+            writes.callbacks.append(partial(log.warning, EXPIRED, *subject.reader.key, jobs))
         _save(subject, ([[number, mark, rest]] if rest < END else []) + _checkpoints(subject)[1:])
 
     return edit

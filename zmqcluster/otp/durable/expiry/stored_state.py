@@ -25,12 +25,13 @@ class StoredState:
 
     def __init__(self, key: Key, saved: Saved) -> None:
         self._key, self._saved, self._state = key, saved, saved.state or encode({})
+        self.writes = WriteSet()
         noted = noted_entries(self._state)
         self.entries = {name: decode(noted[name]) for name in noted if name.startswith("zc.") and name != REPLIES}
 
     def change(self, edit: Edit, writer: str, life: int, has_indexes: bool) -> RowChange:
         """Return the change that makes this edit. With a new ``writer``, it is a compare-and-swap of the revision."""
-        before, writes = {name: encode(value) for name, value in self.entries.items()}, WriteSet()
+        before, writes = {name: encode(value) for name, value in self.entries.items()}, self.writes
         edit(writes)
         removed = before.keys() - self.entries.keys()
         kept = {name: Undecoded(each) for name, each in split_entries(self._state).items() if name not in removed}

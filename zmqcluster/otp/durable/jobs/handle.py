@@ -29,6 +29,7 @@ NO_STATE = (
     "the job {0} gets a handle to its worker, not its state, because it runs beside the handlers: {1} {2!r} in a "
     "@zc.call method, and await that"
 )
+NO_METHOD = "{0} has no method {1!r}. If a deploy has removed or renamed it, correct the job and retry it. Otherwise, "
 NO_MAIL = "a job's handle has no {0}.{1}(): call {0}(...) in a step, or write await workers[key].{0}.enqueue(...)"
 NO_FOLLOW = ". To follow it, write workers[zc.own_key()].{0}.follow()"
 
@@ -58,7 +59,8 @@ class JobHandle:
         if isinstance(member, staticmethod | classmethod) or not (member is self or hasattr(member, "__get__")):
             return getattr(cls, name)
         advice = NO_FOLLOW.format(name) if name in fields.collections and fields.collections[name].cls is Log else ""
-        raise AttributeError(NO_STATE.format(attempt.function.name, "use", name) + advice, name=name)
+        missing = NO_METHOD.format(cls.__qualname__, name) if member is self and not is_state else ""
+        raise AttributeError(missing + NO_STATE.format(attempt.function.name, "use", name) + advice, name=name)
 
     def __setattr__(self, name: str, value: object) -> NoReturn:
         raise UsageError(NO_STATE.format(self._attempt.function.name, "change", name))

@@ -239,6 +239,7 @@ async def unstorable(_):
         (twice, "has used the name 'a' already"),
         (assign, "a handle to its worker, not its state.*change 'notes'"),
         (read_state, "a handle to its worker, not its state.*use 'notes'"),
+        (lambda desk: desk.removed(), "has no method 'removed'. If a deploy has removed"),
         (unstorable, "EncodeError.*the result of the job work"),
         (lambda _: zc.step("a", threading.Lock), "EncodeError.*the result of the step 'a'"),
         (lambda _: zc.step("a", bytes, 2**20), "more than the limit"),
