@@ -95,6 +95,7 @@ NAMES_OF_MODULES = {
     "otp.backoff": "Backoff",
     "otp.child_spec": "Child ChildSpec",
     "otp.dynamic_supervisor": "DynamicSupervisor",
+    "otp.durable.after_commit": "after_commit",
     "otp.durable.alarms": "Alarm cancel_alarm get_alarm set_alarm",
     "otp.durable.forgetting": "forget",
     "otp.durable.functions": "own_key saved states",

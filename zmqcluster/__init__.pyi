@@ -76,6 +76,7 @@ from zmqcluster.otp.agent import Agent
 from zmqcluster.otp.application import Application
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec
+from zmqcluster.otp.durable.after_commit import after_commit
 from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.forgetting import forget
 from zmqcluster.otp.durable.functions import own_key, saved, states
@@ -270,6 +271,7 @@ __all__ = [
     "Workers",
     "abcast",
     "aevents",
+    "after_commit",
     "alias",
     "asend",
     "call",

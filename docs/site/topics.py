@@ -8,7 +8,7 @@ __all__ = ["TOPICS"]
 
 TOPICS = {
     "Workers and durable state": (
-        "Workers Log Position Table Index Limit LimitStatus LimitHolder own_key saved states forget "
+        "Workers Log Position Table Index Limit LimitStatus LimitHolder own_key after_commit saved states forget "
         "set_alarm cancel_alarm get_alarm Alarm now Undelivered"
     ),
     "Jobs": "job step sleep current_job step_key wait JobInfo",

@@ -109,6 +109,7 @@ class GenServer(Starter):
     forget_after_s: ClassVar[float | None] = None  # a durable state that has not changed for this long is deleted
     keep_failed_jobs_s: ClassVar[float | None] = KEEP_S  # for a retry; None keeps them for ever
     if TYPE_CHECKING:  # at run time they would hide those of a mixin, and forbid typed methods of these names
+        roll_back_refusals: ClassVar[bool | None] = None  # True discards what a call has changed before it refuses
         # A subclass may also use these names for attributes and methods. Each checker allows that in another form.
         if False:  # only mypy reads this
 
@@ -160,6 +161,8 @@ class GenServer(Starter):
             warn_of_near_misses(cls)
             if cls._durable is None and cls.forget_after_s is not None:
                 _log.warning("%s is not durable, so its forget_after_s forgets nothing", cls.__qualname__)
+            if cls._durable is None and getattr(cls, "roll_back_refusals", None):
+                raise ConfigError(f"{cls.__qualname__} is not durable, so roll_back_refusals has no state to return to")
             if cls._durable is not None and (type(count := cls.max_delivery_attempts) is not int or count < 1):
                 raise ConfigError(f"{cls.__qualname__}.max_delivery_attempts is an int of at least 1, not {count!r}")
             if cls._has_jobs and cls._durable is None:

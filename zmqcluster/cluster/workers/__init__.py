@@ -47,7 +47,7 @@ WOKEN_MAX = 1_000  # workers that the waker starts at the same time
 START_KEYS_MAX = 1_000  # each scan looks them all up
 CLASS_SETTINGS = (
     *("sleep_after_s", "forget_after_s", "once_window_s", "keep_failed_jobs_s", "version"),
-    *("mailbox_bound", "mailbox_policy", "hibernate_after_s"),
+    *("mailbox_bound", "mailbox_policy", "hibernate_after_s", "roll_back_refusals"),
 )
 
 

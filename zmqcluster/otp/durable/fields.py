@@ -102,6 +102,14 @@ def _forget_after_s(cls: type[Any], names: tuple[str, ...]) -> float | None:
     return period_s
 
 
+def _roll_back_refusals(cls: type[Any], names: tuple[str, ...]) -> bool | None:
+    setting: object = getattr(cls, "roll_back_refusals", None)
+    if "roll_back_refusals" in names or not (setting is None or isinstance(setting, bool)):
+        advice = "write `roll_back_refusals = True` or False, without an annotation or with ClassVar"
+        raise ConfigError(f"{cls.__qualname__}.roll_back_refusals is a setting of the class: {advice}")
+    return setting
+
+
 def _has_extensions(state: bytes) -> bool:
     """Whether the state may have more than numbers, texts, lists and dicts."""
     return 0xC7 in state or 0xC9 in state
@@ -119,7 +127,7 @@ class DurableFields:
     __slots__ = (
         *("cls", "defaults", "encode", "factories", "first_state", "has_init", "has_mutable_defaults", "has_warned"),
         *("collections", "has_jobs", "kind", "names", "names_set", "reported_names", "sleep_after_s", "version"),
-        *("forget_after_s", "indexed_names", "indexes"),
+        *("forget_after_s", "indexed_names", "indexes", "roll_back_refusals"),
     )
 
     def __init__(
@@ -141,6 +149,7 @@ class DurableFields:
         self.version: int = getattr(cls, "version", 1)
         self.sleep_after_s: float | None = getattr(cls, "sleep_after_s", None)
         self.forget_after_s = _forget_after_s(cls, (*names, *collections))
+        self.roll_back_refusals = _roll_back_refusals(cls, names)
         self.defaults, self.factories = take_defaults(cls, names)
         self.has_mutable_defaults = any(type(value) not in IMMUTABLE for value in self.defaults.values())
         self.first_state = self._encoded_defaults() if len(self.defaults) == len(names) else b""

@@ -38,7 +38,8 @@ async def saved() -> None:
     Await it before a side effect, or a read that must not be stale. A stale instance exits here.
 
     Raises:
-        UsageError: the method was called with ``once``, whose change is committed together with its reply.
+        UsageError: the method was called with ``once``, whose change is committed together with its reply. Use
+            ``after_commit`` there.
     """
     await own_state("saved()").save_now(current_scheduler().server_of(current_pid()))
 

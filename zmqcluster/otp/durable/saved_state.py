@@ -121,7 +121,7 @@ class SavedState(CommitTracker):
             raise UsageError(
                 "saved() would commit a once() call without its reply, or a part of a message of on_commit() or "
                 "enqueue(), so it could count twice: "
-                'call zc.set_alarm("receipt", 0) instead, and do the rest in handle_info'
+                "pass the rest to zc.after_commit(function, ...), or use a job or zc.set_alarm if it must be retried"
             )
         self.settle(server, None, None)
         if not self.has_forgotten_itself:

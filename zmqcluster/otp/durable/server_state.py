@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.core import (
+    Call,
     CommitTracker,
     Exit,
     Stop,
@@ -22,10 +23,11 @@ from zmqcluster.core import (
     new_pair,
     put_first,
 )
-from zmqcluster.errors import NotSaved, ServerExited, StateTooNew, UsageError
+from zmqcluster.errors import NotSaved, Refusal, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.otp.durable.after_commit import CommitCallbacks
 from zmqcluster.otp.durable.agenda import AgendaDue, Feature
 from zmqcluster.otp.durable.alarm_timers import Alarms
 from zmqcluster.otp.durable.alarm_traces import TRACES
@@ -45,6 +47,7 @@ from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store
 from zmqcluster.otp.durable.jobs.stored_format import ENDED, FAILED, JOBS
 from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
+from zmqcluster.otp.durable.refusals import Rollback, on_refusal
 from zmqcluster.otp.durable.retention.retention import Retention
 from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.saved_state import Forgotten, SavedState
@@ -53,6 +56,7 @@ from zmqcluster.otp.durable.state_format import split_entries
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_test import CURRENT
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.stores.store import Key, Saved
@@ -100,8 +104,7 @@ async def load_state(server: Any, name: Any) -> None:
         cls = type(server).__name__
         raise UsageError(f"the state of {cls} is saved under its name: write {cls}.start(name=...), not name={name!r}")
     fields, writer, load = server._durable, current_writer(), StateLoad()
-    state_class = ServerState if fields.forget_after_s is None else ExpiringState
-    state = server._saved = state_class(fields, new_pair(Key, fields.kind, key), writer)
+    state = server._saved = _state_class(fields)(fields, new_pair(Key, fields.kind, key), writer)
     start_gate(writer).load(state.store_key, load)
     await load.promise
     state.restore(server, load.saved)
@@ -114,8 +117,7 @@ def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], No
     if register is not None:
         register(pid)
     writer, key, saved, asked_s = loaded
-    state_class = ServerState if server._durable.forget_after_s is None else ExpiringState
-    state = server._saved = state_class(server._durable, key, writer)
+    state = server._saved = _state_class(server._durable)(server._durable, key, writer)
     state.confirmed_s = asked_s
     state.restore(server, saved)
 
@@ -294,6 +296,27 @@ class ExpiringState(ServerState):
         return next_wake_ms(self.extra_fields)
 
 
+class RefusalState(ServerState):
+    """The state of a class with ``roll_back_refusals``, or of one that a test may warn of; others pay nothing."""
+
+    __slots__ = ()
+
+    def settle(self, server: Any, call: Call | None, reply: Any) -> bool:
+        if type(reply) is Refusal:
+            on_refusal(self, server, call, reply)
+        return CommitTracker.settle(self, server, call, reply)
+
+
+class ExpiringRefusalState(RefusalState, ExpiringState):
+    __slots__ = ()
+
+
+def _state_class(fields: DurableFields) -> type[ServerState]:
+    if fields.roll_back_refusals or (CURRENT and fields.roll_back_refusals is None):
+        return RefusalState if fields.forget_after_s is None else ExpiringRefusalState
+    return ServerState if fields.forget_after_s is None else ExpiringState
+
+
 # --- around the user's handlers: see native/process/durable_server.pxi
 
 
@@ -318,6 +341,8 @@ def handle_info(server: Any, message: Any) -> Any:
 def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
     """Called before ``terminate``, with the message that has ended the server. Return its exit reason."""
     state: ServerState = server._saved
+    if isinstance(reason, Crashed) and isinstance(reason.exception, Rollback):
+        reason = reason.exception.answer(state)
     if state._agenda is not None:
         reason = state._agenda.on_end(server, reason)
     if not is_expected(reason):
@@ -347,3 +372,5 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
         await state.wait()
     if is_duplicate:
         state.writer.on_duplicate_ended()
+    elif (callbacks := state.find(CommitCallbacks)) is not None and is_stopping():
+        await callbacks.wait()

@@ -31,6 +31,7 @@ DURABLE_SETTINGS: dict[str, tuple[type, ...]] = {
     "forget_after_s": DURATION,
     "keep_failed_jobs_s": (*DURATION, type(None)),
     "max_delivery_attempts": (int,),
+    "roll_back_refusals": (bool,),
 }
 UNIT = re.compile(r"_(s|ms|secs?|seconds|mins?|minutes|h|hours|days)$")
 TYPO_MIN = 0.92  # difflib's ratio for one missing letter in "version"; "sweep_after" has 0.91 against "sleep_after"

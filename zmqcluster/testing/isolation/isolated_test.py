@@ -51,6 +51,7 @@ class IsolatedTest:
     ) -> None:
         _stop_backgrounds()  # an import or an earlier test has started them with the real settings
         self.loop: VirtualLoop | None = None  # set by the fixture
+        self.warnings: set[tuple[str, str, int]] = set()
         self._codes = [getattr(inspect.unwrap(each), "__code__", None) for each in functions]
         self._environment = environment
         self._application: Application | None = None
@@ -97,6 +98,9 @@ class IsolatedTest:
 
     def is_among(self, callers: Callers) -> bool:
         return any(each in self._codes for each in callers)
+
+    def warn(self, text: str, file: str, line: int) -> None:
+        self.warnings.add((text, file, line))
 
     def is_on_loop(self) -> bool:
         return self.loop is not None and asyncio._get_running_loop() is self.loop

@@ -137,6 +137,8 @@ class ServerRows(RowSource):
         if self._reads or self.values:
             self._check_reads(result)
         if self.after_handler is not None:
+            if isinstance(result, Refusal) and self._state.fields.roll_back_refusals:
+                return  # it would settle the handler's change
             after_handler, self.after_handler = self.after_handler, None
             after_handler()
 

@@ -1,0 +1,94 @@
+"""``after_commit`` runs a function at most once, and only for a change that is committed."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.layouts import both_layouts
+from zmqcluster.testing import SimulatedStore, Simulation
+
+pytestmark = both_layouts
+
+receipts: list[int] = []
+
+
+async def send_receipt(*, after_s: float) -> None:
+    saved = [state["paid"] async for _, state in zc.states("after commit.bills")]
+    await asyncio.sleep(after_s)
+    receipts.extend(saved)
+
+
+class Bill(zc.GenServer, durable="after commit.bills"):
+    sleep_after_s = 0.2
+    paid: int = 0
+
+    @zc.call
+    def pay(self, cents: int, after_s: float = 0) -> None:
+        zc.after_commit(send_receipt, after_s=after_s)
+        self.paid += cents
+
+    @zc.call
+    def fail_later(self) -> None:
+        zc.after_commit(int, "no number")
+        zc.after_commit(receipts.append, 0)
+
+
+bills = zc.Workers(Bill)
+
+
+class Shop(zc.Supervisor):
+    children = [bills]
+
+
+@pytest.fixture(autouse=True)
+def no_receipts() -> None:
+    receipts.clear()
+
+
+async def test_it_runs_once_for_a_key_and_for_a_letter(node):
+    await Shop.start_link()
+    for pay in (bills["x"].pay.once("key"), bills["x"].pay.once("key"), bills["x"].pay.enqueue):
+        await pay(5)
+        await asyncio.sleep(2)
+    assert receipts == [5, 10]
+
+
+async def test_a_crash_discards_it(node):
+    await Shop.start_link()
+    with pytest.raises(zc.ServerExited):
+        await bills["x"].pay("five")
+    await bills["x"].pay(5)
+    await asyncio.sleep(1)
+    assert receipts == [5]
+
+
+async def test_its_error_is_logged_and_stops_no_other(node, caplog):
+    await Shop.start_link()
+    await bills["x"].fail_later()
+    await asyncio.sleep(1)
+    assert receipts == [0]
+    assert "'x': after_commit(int) has failed" in caplog.text
+
+
+async def test_misuse_is_explained(node):
+    with pytest.raises(zc.ConfigError, match="takes a function, not a coroutine"):
+        zc.after_commit(send_receipt(after_s=0))
+    with pytest.raises(zc.UsageError, match="handlers of a durable server"):
+        zc.after_commit(print)
+
+
+@pytest.mark.parametrize("has_rows", [True, False])
+@pytest.mark.parametrize(("after_s", "sent"), [(3, [5]), (1000, [])])
+def test_a_graceful_stop_waits_for_it_or_logs_its_loss(has_rows, after_s, sent, caplog):
+    with Simulation(nodes=1, store=SimulatedStore(latency_s=0.05) if has_rows else "copies") as cluster:
+        cluster.start("a", Shop)
+        cluster.run_ms(500)
+        cluster.run_on("a", lambda: bills["x"].pay(5, after_s))
+        cluster.run_ms(1000)
+        cluster.stop("a")
+        cluster.run_ms(60_000)
+        assert receipts == sent
+        assert ("was interrupted" in caplog.text) == (not sent)

@@ -1,0 +1,203 @@
+"""``roll_back_refusals``: a refused call leaves nothing behind, and harms no other call."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.layouts import both_layouts
+from zmqcluster.otp.durable.rows.server_rows import rows_of
+from zmqcluster.otp.state_machine import Called
+from zmqcluster.testing import SimulatedStore, Simulation
+
+pytestmark = both_layouts
+
+
+class Purse(zc.GenServer, durable="refusals.purses"):
+    roll_back_refusals = True
+    cents: int = 0
+    entries: zc.Log[int]
+
+    @zc.call(raises=ValueError)
+    def add(self, cents: int) -> int:
+        self.cents += cents
+        self.entries.append(cents)
+        if self.cents < 0:
+            raise ValueError("overdrawn")
+        return self.cents
+
+    @zc.cast
+    def tip(self) -> None:
+        self.cents += 1
+
+    @zc.call
+    async def use_everything(self) -> None:
+        self.cents += 1
+        self.entries.append(1)
+        zc.set_alarm("tip", 1)
+        purses["x"].tip.on_commit()
+        zc.after_commit(purses["x"].tip)
+        self.overdraw.start()
+        rows_of(self._saved).after_handler = lambda: self._saved.take_state(self)  # as the sweep of expired rows
+        await asyncio.sleep(2)
+        raise zc.Refusal(ValueError("no"))
+
+    def handle_info(self, alarm: zc.Alarm) -> None:
+        self.cents += 1
+
+    @zc.job
+    async def overdraw(purse: Purse) -> int:
+        for number in range(12):
+            with pytest.raises(ValueError, match="overdrawn"):
+                await zc.step(f"take {number}", purse.add, -100)
+        await zc.step("give", purse.add, 1)
+        return zc.current_job().attempt
+
+    @zc.call
+    def queue_up(self) -> zc.NoReply:
+        self._waiting = zc.caller()
+        return zc.NoReply()
+
+    @zc.call
+    def turn_away(self) -> None:
+        self.cents += 1
+        self._waiting.fail(ValueError("closed"))
+
+    @zc.call
+    def refuse(self) -> None:
+        raise zc.Refusal(ValueError("no"))
+
+    @zc.call
+    def read(self) -> tuple[int, int]:
+        return self.cents, len(self.entries)
+
+
+class BriefPurse(Purse, durable="refusals.brief purses"):
+    forget_after_s = 60
+
+
+purses, brief_purses = zc.Workers(Purse), zc.Workers(BriefPurse)
+
+
+@pytest.fixture
+async def purse(node, shards):
+    await zc.Supervisor.start_link([purses, brief_purses])
+    await purses["x"].add(5)
+    return purses["x"]
+
+
+@pytest.mark.parametrize("key", [None, "key"])
+async def test_nothing_of_a_refused_call_remains(purse, key, caplog):
+    with pytest.raises(ValueError, match="no"):
+        await (purse.use_everything.once(key) if key else purse.use_everything)()
+    await asyncio.sleep(30)
+    assert await purse.read() == (5, 1)
+    assert not caplog.messages
+
+
+async def test_messages_between_many_refusals_count_once(purse):
+    calls = []
+    for _ in range(50):
+        calls += [purse.add(1), purse.add(-1000)]
+        purse.tip()
+    answers = await asyncio.gather(*calls, return_exceptions=True)
+    assert [type(each) for each in answers] == [int, ValueError] * 50
+    assert await purse.read() == (105, 51)
+
+
+async def test_a_refused_key_can_be_used_again(purse):
+    with pytest.raises(ValueError, match="overdrawn"):
+        await purse.add.once("key")(-6)
+    await purse.add(2)
+    assert [await purse.add.once("key")(-6) for _ in range(2)] == [1, 1]
+
+
+async def test_a_job_continues_after_its_refused_calls(purse):
+    assert await purse.overdraw.result(await purse.overdraw.start()) == 1
+    assert await purse.read() == (6, 2)
+
+
+async def test_a_refusal_without_a_change_restarts_nothing(purse):
+    waiting = asyncio.ensure_future(purse.queue_up())
+    await asyncio.sleep(0.1)
+    with pytest.raises(ValueError, match="no"):
+        await purse.refuse()
+    await purse.turn_away()  # failing another call is no refusal of this one
+    with pytest.raises(ValueError, match="closed"):
+        await waiting
+    assert await purse.read() == (6, 1)
+
+
+async def test_a_class_that_rolls_back_is_still_forgotten(purse):
+    brief = brief_purses["x"]
+    await brief.add(5)
+    with pytest.raises(ValueError, match="overdrawn"):
+        await brief.add(-6)
+    assert await brief.read() == (5, 1)
+    await asyncio.sleep(200)
+    assert await brief.read() == (0, 0)
+
+
+async def test_a_setting_that_would_do_nothing_is_refused(node):
+    with pytest.raises(zc.ConfigError, match="without an annotation"):
+
+        class Annotated(zc.GenServer, durable="refusals.annotated"):
+            roll_back_refusals: bool = True
+
+    class Plain(zc.GenServer):
+        roll_back_refusals = True
+
+    with pytest.raises(zc.ConfigError, match="is not durable"):
+        await Plain.start()
+
+
+class Bank(zc.Supervisor):
+    children = [purses]
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_refusals_from_another_node_with_a_slow_store(is_stopping):
+    async def call_all() -> None:
+        calls = [purses["x"].add(cents) for cents in (1, -1000) * 20]
+        for _ in range(20):
+            purses["x"].tip()
+        answers.extend(await asyncio.gather(*calls, return_exceptions=True))
+
+    answers: list[object] = []
+    with Simulation(nodes=2, store=SimulatedStore(latency_s=0.005)) as cluster:
+        for name in "ab":
+            cluster.start(name, Bank)
+        cluster.run_ms(2000)
+        cluster.run_on("a", purses["x"].read)
+        host = cluster.pids_by_id(Purse, lambda _: "x")["x"][0].node[0]
+        other = "b" if host == "a" else "a"
+        cluster.spawn(other, call_all)
+        cluster.run_ms(20)
+        if is_stopping:
+            cluster.stop(host)
+        cluster.run_ms(10_000)
+        assert [type(each) for each in answers] == [int, ValueError] * 20
+        assert cluster.run_on(other, purses["x"].read) == (40, 20)
+
+
+async def test_a_state_machine_rolls_back_too(node):
+    class Gate(zc.StateMachine, durable="refusals.gates"):
+        roll_back_refusals = True
+        count: int = 0
+
+        def initial(self):
+            return "open"
+
+        def handle_event(self, event, state):
+            if isinstance(event, Called):
+                self.count += 1
+                raise zc.Refusal(ValueError(self.count))
+
+    gates = zc.Workers(Gate, start=["x"])
+    await zc.Supervisor.start_link([gates])
+    for _ in range(8):
+        await asyncio.sleep(2)
+        with pytest.raises(ValueError, match=r"ValueError: 1\."):
+            await zc.call(gates.names.via("x"), "pass")
