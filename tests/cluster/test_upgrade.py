@@ -15,6 +15,7 @@ import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from signal import SIGTERM, Signals
 from tempfile import TemporaryDirectory
 from typing import Any
 from unittest.mock import patch
@@ -44,7 +45,7 @@ pytestmark = pytest.mark.cluster
 FIRST, OLD, NEW = os.environ.get("FIRST_PYTHON", ""), os.environ.get("RELEASED_PYTHON", ""), sys.executable
 needs_release = pytest.mark.skipif(not OLD, reason="needs a built 0.2.0: make test-upgrade")
 needs_first_release = pytest.mark.skipif(not FIRST, reason="needs a built 0.1.0: make test-upgrade")
-SERVE = "from tests.support.upgrade_node import main; main()"
+SERVE = "from tests.support.{} import main; main()"
 KIND, KEYS, WITHIN_S = "test upgrade accounts", "abcdef", 90.0
 MIGRATED = (Stage.UPGRADED, len(MIGRATIONS))
 
@@ -53,7 +54,7 @@ class Site:
     """Two nodes that host the accounts, and a client in this process."""
 
     def __init__(self, store: str, folder: Path) -> None:
-        self.store, self.folder = store, folder
+        self.store, self.folder, self.program = store, folder, "upgrade_node"
         (folder / "tests").symlink_to(ROOT / "tests")  # in ROOT, an earlier release would import this one
         self.names, self.web = [free_name("shop0"), free_name("shop1")], free_name("web")
         self.client = zc.Workers(upgrade_node.Account, supervisor=zc.ClusterSupervisor(KIND, hosts=False))
@@ -90,14 +91,14 @@ class Site:
                 await asyncio.sleep(0.1)
 
     def spawn(self, name: str, python: str, peers: list[str], shards: int = 0, **options: Any) -> subprocess.Popen[Any]:
-        command = [python, "-c", SERVE, self.store, COOKIE, name, *peers]
+        command = [python, "-c", SERVE.format(self.program), self.store, COOKIE, name, *peers]
         environment = {**os.environ, "ACCOUNT_SHARDS": str(shards), **options.pop("env", {})}
         self.processes[name] = subprocess.Popen(command, cwd=self.folder, env=environment, **options)
         return self.processes[name]
 
-    async def stop(self, name: str) -> None:
+    async def stop(self, name: str, signal: Signals = SIGTERM) -> None:
         if name in self.processes:
-            self.processes[name].terminate()
+            self.processes[name].send_signal(signal)
             await asyncio.to_thread(self.processes[name].wait, WITHIN_S)
             await until(lambda: name not in self.client.supervisor.members())
 
