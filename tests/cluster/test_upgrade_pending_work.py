@@ -45,21 +45,23 @@ async def check_ledger(site: Site, key: str) -> None:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("releases", [(NEW, OLD), (NEW, OLD, NEW)], ids=["rolled back", "upgraded again"])
+@pytest.mark.parametrize("is_rolling", [True, False], ids=["rolling", "all at once"])
 @pytest.mark.parametrize("signal", [SIGTERM, SIGKILL], ids=["graceful", "killed"])
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
-def test_each_call_job_and_letter_takes_effect_once(site: Site, signal: Signals, releases: tuple[str, ...]) -> None:
+def test_each_call_job_and_letter_takes_effect_once(site: Site, signal: Signals, is_rolling: bool) -> None:
+    """The rolling deploy upgrades again after its rollback. The other one leaves the pending work to 0.2.0."""
     site.program, site.client = "payments_node", zc.Workers(Payer, supervisor=zc.ClusterSupervisor(KIND, hosts=False))
     site.open_with(OLD)
-    restarts = list(itertools.product(releases, site.names))
+    rolling = [(python, [name]) for python in (NEW, OLD, NEW) for name in site.names]
+    restarts = rolling if is_rolling else [(NEW, site.names), (OLD, site.names)]
 
     async def deploy() -> None:
         await site.wait_for_replies()
-        for number, (python, name) in enumerate(restarts):
+        for number, (python, names) in enumerate(restarts):
             assert all(await pending(site))
-            await site.stop(name, signal)
-            assert site.processes[name].returncode == (0 if signal is SIGTERM else -SIGKILL)
-            await site.restart(name, python)
+            await asyncio.gather(*(site.stop(name, signal) for name in names))
+            assert {site.processes[name].returncode for name in names} == {0 if signal is SIGTERM else -SIGKILL}
+            await asyncio.gather(*(site.restart(name, python) for name in names))
             (site.folder / f"restart {number}").touch()
             await site.wait_for_replies()
             await site.wait_for_migration()
