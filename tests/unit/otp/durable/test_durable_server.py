@@ -273,6 +273,7 @@ async def test_a_server_that_is_told_to_end_is_gone_when_its_state_is_saved(stor
 
 async def test_changes_are_saved_wherever_a_callback_makes_them(store: SlowStore) -> None:
     class Everywhere(zc.GenServer, durable="test everywhere"):
+        roll_back_refusals = False
         seen: list[str] = []
 
         @zc.call
