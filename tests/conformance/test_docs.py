@@ -46,8 +46,8 @@ def blocks(text: str) -> Iterator[Block]:
         yield Block(text.count("\n", 0, found.start()) + 2, found[1], found[2])
 
 
-def run_page(page: str, text: str) -> None:
-    """Run the blocks of a page as one program; an error names the page and the line."""
+def run_page(page: str, text: str) -> ModuleType:
+    """Run the blocks of a page as one program, and return its module; an error names the page and the line."""
     module = ModuleType("__main__")
     with module_in_place(module):
         for block in blocks(text):
@@ -57,6 +57,7 @@ def run_page(page: str, text: str) -> None:
                 exec(code, vars(module))
             if block.output is not None:
                 assert printed.getvalue() == block.output, f"docs/{page}:{block.line}"
+    return module
 
 
 @contextlib.contextmanager
