@@ -252,6 +252,8 @@ class StateMachine(GenServer):
         await end_with_error(server, event.caller if isinstance(event, Called) else event or message, error)
 
     async def __call_state(self, event: Event) -> Keep | Stop:
+        if self._durable is not None and self._durable.roll_back_refusals and isinstance(event, Called):
+            self._saved.settle(self, None, None)  # its refusal must not undo the events before a postponed call
         try:
             result = await maybe_await(self.handle_event(event, self._state))
         except Refusal as refusal:

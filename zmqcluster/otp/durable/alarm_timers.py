@@ -131,6 +131,9 @@ class Alarms(DurableTimers):
         return schedule.next_after(max(self._state.writer.clock.unix_ms(), at_ms + schedule.every_ms // 2))
 
     def _put(self, name: str, wake_ms: int | None, schedule: Schedule | None) -> None:
+        if (undo_log := self._state.undo_log) is not None:
+            is_postponed, is_marked = name in (self._postponed or ()), (self._overdue or {}).get(name)
+            undo_log.append(partial(self._undo_put, name, self._size_bytes, is_postponed, is_marked))
         if self._postponed:
             self._postponed.discard(name)
         if is_ringing := name == self._ringing:
@@ -146,6 +149,13 @@ class Alarms(DurableTimers):
             self._state.put(TRACES, name, None)
         if self._state.has_begun and (may_be_first or wake_ms is not None):
             self._state.agenda.plan(None if may_be_first else wake_ms)
+
+    def _undo_put(self, name: str, size_bytes: int, is_postponed: bool, is_marked: bool | None) -> None:
+        self._size_bytes = size_bytes
+        if is_postponed and self._postponed is not None:
+            self._postponed.add(name)
+        if is_marked is not None and self._overdue is not None:
+            self._overdue[name] = is_marked
 
     # --- attempts
 

@@ -38,6 +38,7 @@ class SavedState(CommitTracker):
     rows: PendingRows | None
     _agenda: Agenda | None  # None until the server has a feature
     _end_error: ServerExited | None  # for calls after a refused change: replies may show that change
+    undo_log: list[Callable[[], object]] | None = None  # of the running handler, if a refusal rolls it back
 
     # --- its features
 

@@ -47,7 +47,7 @@ from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs, check_store
 from zmqcluster.otp.durable.jobs.stored_format import ENDED, FAILED, JOBS
 from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
-from zmqcluster.otp.durable.refusals import Rollback, on_refusal
+from zmqcluster.otp.durable.refusals import on_refusal
 from zmqcluster.otp.durable.retention.retention import Retention
 from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.saved_state import Forgotten, SavedState
@@ -299,11 +299,20 @@ class ExpiringState(ServerState):
 class RefusalState(ServerState):
     """The state of a class with ``roll_back_refusals``, or of one that a test may warn of; others pay nothing."""
 
-    __slots__ = ()
+    __slots__ = ("undo_log",)
+
+    def __init__(self, fields: DurableFields, key: Key, writer: StateWriter) -> None:
+        super().__init__(fields, key, writer)
+        self.undo_log = [] if fields.roll_back_refusals else None
+
+    def take_state(self, server: Any) -> None:
+        super().take_state(server)
+        if self.undo_log:
+            self.undo_log.clear()
 
     def settle(self, server: Any, call: Call | None, reply: Any) -> bool:
         if type(reply) is Refusal:
-            on_refusal(self, server, call, reply)
+            on_refusal(self, server, reply)
         return CommitTracker.settle(self, server, call, reply)
 
 
@@ -341,8 +350,6 @@ def handle_info(server: Any, message: Any) -> Any:
 def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
     """Called before ``terminate``, with the message that has ended the server. Return its exit reason."""
     state: ServerState = server._saved
-    if isinstance(reason, Crashed) and isinstance(reason.exception, Rollback):
-        reason = reason.exception.answer(state)
     if state._agenda is not None:
         reason = state._agenda.on_end(server, reason)
     if not is_expected(reason):

@@ -8,8 +8,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
+from zmqcluster.otp.durable.rows import garbage, log
 from zmqcluster.otp.durable.rows.server_rows import rows_of
-from zmqcluster.otp.state_machine import Called
+from zmqcluster.otp.state_machine import Called, Keep, Next, Postpone, Received, Told
 from zmqcluster.testing import SimulatedStore, Simulation
 
 pytestmark = both_layouts
@@ -104,6 +105,7 @@ async def test_messages_between_many_refusals_count_once(purse):
         purse.tip()
     answers = await asyncio.gather(*calls, return_exceptions=True)
     assert [type(each) for each in answers] == [int, ValueError] * 50
+    assert answers[::2] == sorted(answers[::2])
     assert await purse.read() == (105, 51)
 
 
@@ -119,11 +121,13 @@ async def test_a_job_continues_after_its_refused_calls(purse):
     assert await purse.read() == (6, 2)
 
 
-async def test_a_refusal_without_a_change_restarts_nothing(purse):
+async def test_a_deferred_reply_outlives_a_refusal(purse):
     waiting = asyncio.ensure_future(purse.queue_up())
     await asyncio.sleep(0.1)
     with pytest.raises(ValueError, match="no"):
         await purse.refuse()
+    with pytest.raises(ValueError, match="overdrawn"):
+        await purse.add(-6)
     await purse.turn_away()  # failing another call is no refusal of this one
     with pytest.raises(ValueError, match="closed"):
         await waiting
@@ -201,3 +205,132 @@ async def test_a_state_machine_rolls_back_too(node):
         await asyncio.sleep(2)
         with pytest.raises(ValueError, match=r"ValueError: 1\."):
             await zc.call(gates.names.via("x"), "pass")
+
+
+async def test_a_postponed_refusal_keeps_the_events_before_it(node):
+    class Door(zc.StateMachine, durable="refusals.doors"):
+        roll_back_refusals = True
+        seen: list[str] = []
+
+        def initial(self):
+            zc.set_alarm("bell", 1)
+            return "shut"
+
+        def handle_event(self, event, state):
+            if isinstance(event, Told):
+                return Next(event.request)
+            if state == "shut" or (state == "ajar" and isinstance(event, Received)):
+                return Keep(Postpone())
+            self.seen.append(type(event).__name__)
+            if isinstance(event, Called):
+                zc.cancel_alarm("bell")
+                raise zc.Refusal(ValueError("no"))
+
+    door = await Door.start_link(name="x")
+    with pytest.raises(zc.CallTimeout):
+        await zc.call(door, "pass", timeout_s=2)
+    for position, seen in [("ajar", []), ("open", ["Received"])]:
+        zc.cast(door, position)
+        await asyncio.sleep(2)
+        assert [state async for _, state in zc.states("refusals.doors")] == [{"_state": position, "seen": seen}]
+
+
+async def test_a_server_without_a_supervisor_keeps_running(node):
+    server = await Purse.start_link(name="alone")
+    with pytest.raises(ValueError, match="overdrawn"):
+        await server.add(-1)
+    assert await server.read() == (0, 0)
+
+
+class Desk(zc.GenServer, durable="refusals.desks"):
+    roll_back_refusals = True
+    sleep_after_s = 100
+    rings: int = 0
+    notes: zc.Log[int]
+
+    @zc.call(raises=ValueError)
+    async def run(self, action: str, refuses: bool = False) -> object:
+        result = ACTIONS[action](self)
+        if refuses:
+            await asyncio.sleep(1)
+            raise ValueError("no")
+        return result
+
+    @zc.call
+    async def read(self) -> tuple[int, list[int]]:
+        return self.rings, await self.notes.slice()
+
+    @zc.call
+    def queue_up(self) -> zc.NoReply:
+        self._waiting = zc.caller()
+        return zc.NoReply()
+
+    def handle_info(self, alarm: zc.Alarm) -> None:
+        self.rings += 1
+
+    @zc.job
+    async def review(desk: Desk) -> object:
+        return await zc.wait("verdict")
+
+
+ACTIONS = {
+    "set alarm": lambda _: zc.set_alarm("ring", 5),
+    "cancel alarm": lambda _: zc.cancel_alarm("ring"),
+    "start": lambda desk: desk.review.start(),
+    "cancel": lambda desk: desk.review.cancel(),
+    "reject": lambda desk: desk.review.signal("verdict", "rejected"),
+    "approve": lambda desk: desk.review.signal("verdict", "approved"),
+    "is busy": lambda desk: desk._saved.is_busy,
+    "write": lambda desk: desk.notes.extend(range(9)),
+    "trim": lambda desk: desk.notes.trim(keep=3),
+    "empty": lambda desk: (desk.notes.trim(keep=0), garbage.collect_garbage(desk._saved)),
+    "answer": lambda desk: desk._waiting.reply(desk.notes.append(1)),
+}
+desks = zc.Workers(Desk)
+
+
+@pytest.fixture
+async def desk(node, shards):
+    await zc.Supervisor.start_link([desks])
+    return desks["x"]
+
+
+async def refuse(run, action: str) -> None:
+    with pytest.raises(ValueError, match="no"):
+        await run(action, True)
+
+
+async def test_an_alarm_rings_after_a_refused_cancellation(desk):
+    await desk.run("set alarm")
+    await refuse(desk.run, "cancel alarm")
+    await asyncio.sleep(4.1)
+    assert await desk.read() == (1, [])
+
+
+@pytest.mark.parametrize("after_s", [0, 90])
+@pytest.mark.parametrize("action", ["start", "cancel", "reject"])
+async def test_a_job_ignores_a_refused_command(desk, action, after_s, caplog):
+    job = await desk.run("start")
+    await asyncio.sleep(after_s)
+    await refuse(desk.run, action)
+    assert await desk.run("approve")
+    assert await desk.review.result(job) == "approved"
+    assert not await desk.run("is busy")
+    assert not caplog.messages
+
+
+async def test_the_rows_of_a_refused_trim_are_no_garbage(desk, monkeypatch):
+    monkeypatch.setattr(log, "DELETED_ROWS_MAX", 1)
+    await desk.run("write")
+    await asyncio.gather(desk.run("trim"), refuse(desk.run, "empty"))
+    for _ in range(2):
+        assert await desk.read() == (0, [6, 7, 8])
+
+
+async def test_no_reply_shows_the_change_of_a_refused_key(desk):
+    waiting = asyncio.ensure_future(desk.queue_up())
+    await asyncio.sleep(0.1)
+    await refuse(desk.run.once("key"), "answer")
+    with pytest.raises(zc.UsageError, match="refused and rolled back"):
+        await waiting
+    assert await desk.read() == (0, [])

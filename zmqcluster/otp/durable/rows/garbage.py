@@ -70,6 +70,7 @@ def _delete(state: SavedState, collection: str, start: bytes, end: bytes) -> Non
     garbage_start, garbage_end = state.extra_fields.get(GARBAGE, {}).get(collection, (None, None))
     if server is None or state.is_in_once or start != garbage_start:
         return
+    end = min(end, garbage_end)  # a trim that had extended the garbage may be rolled back
     state.put(GARBAGE, collection, [end, garbage_end] if end < garbage_end else None)
     writes = state.pending_rows().writes()
     writes.delete_range(collection, start, end)
