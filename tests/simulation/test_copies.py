@@ -189,7 +189,7 @@ def test_node_with_another_store_then_both_notice_it(quiet: None) -> None:
 
 @pytest.mark.parametrize("count", [2, 3, 5])
 @pytest.mark.parametrize("cut_ms", [0, 1000])
-def test_a_starting_node_waits_for_the_states_of_the_cluster(count: int, cut_ms: int) -> None:
+def test_a_starting_node_waits_for_the_states_of_the_cluster(count: int, cut_ms: int, caplog) -> None:
     async def give_all() -> list[int]:
         return await asyncio.gather(*[donors[key].give(1) for key in KEYS[:10]])
 
@@ -211,4 +211,5 @@ def test_a_starting_node_waits_for_the_states_of_the_cluster(count: int, cut_ms:
         simulation.heal()
         simulation.run_ms(6_000)
         assert totals == [2] * 10
+        assert caplog.text.count("and works alone") == (len(others) == 1)
         assert simulation.run_on("a", give_all) == [3] * 10

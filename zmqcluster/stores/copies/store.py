@@ -41,6 +41,10 @@ NAME = "zmqcluster.copies"  # of the process, on each node
 IDENTITY = "copies in the memory of the nodes"
 JOIN_S_MAX = 3.0  # from the start of a node; less than the default timeout of a call, so that a first node answers it
 JOIN_CHECK_S = 0.02
+ALONE = (
+    "%r: this node has not reached the nodes of its topologies, and works alone. If they are running, their states "
+    "may later replace its changes. To wait for them, `await zc.joined(1, 30)` before the workers start"
+)
 
 
 class Peers(Protocol):
@@ -196,7 +200,10 @@ class CopiesStore(CoreDriver):
     async def _wait_for_cluster(self) -> None:
         """A node that has not joined would start servers from their defaults, and later lose their changes."""
         loop = self._scheduler.loop
-        while self._join_until_s is not None and loop.time() < self._join_until_s and self._may_find_nodes():
+        while self._join_until_s is not None and self._may_find_nodes():
+            if loop.time() >= self._join_until_s:
+                log.warning(ALONE, self)
+                break
             await asyncio.sleep(JOIN_CHECK_S)
         self._join_until_s = None
 
