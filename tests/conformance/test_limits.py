@@ -78,6 +78,11 @@ def figures() -> dict[str, list[float]]:
             of("native.process.durable_backlog.BACKLOG_LATE_S"),
         ],
         "what one handler adds": [of("constants.COMMIT_BYTES_MAX") / MIB],
+        "running callbacks": [
+            of("otp.durable.after_commit.RUNNING_MAX"),
+            of("runtime.lifecycle.first_process.FINISH_S_MAX"),
+        ],
+        'requests to `"copies"`': [of("stores.copies.store.JOIN_S_MAX")],
         "a row of": [
             of("otp.durable.rows.collection.VALUE_BYTES_MAX") / MIB,
             of("otp.durable.rows.table_keys.KEY_BYTES_MAX"),

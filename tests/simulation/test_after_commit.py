@@ -8,6 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
+from zmqcluster.otp.durable import after_commit
 from zmqcluster.testing import SimulatedStore, Simulation
 
 pytestmark = both_layouts
@@ -34,6 +35,12 @@ class Bill(zc.GenServer, durable="after commit.bills"):
     def fail_later(self) -> None:
         zc.after_commit(int, "no number")
         zc.after_commit(receipts.append, 0)
+
+    @zc.call
+    async def close(self) -> None:
+        zc.after_commit(receipts.append, 1)
+        await zc.forget("after commit.bills", zc.own_key())
+        zc.after_commit(receipts.append, 2)
 
 
 bills = zc.Workers(Bill)
@@ -67,10 +74,35 @@ async def test_a_crash_discards_it(node):
 
 async def test_its_error_is_logged_and_stops_no_other(node, caplog):
     await Shop.start_link()
-    await bills["x"].fail_later()
+    for key in "xyz":
+        await bills[key].fail_later()
     await asyncio.sleep(1)
-    assert receipts == [0]
+    assert receipts == [0] * 3
     assert "'x': after_commit(int) has failed" in caplog.text
+    assert len(caplog.messages) == 1
+
+
+@pytest.mark.parametrize("payments", [[], [5]])
+async def test_it_runs_when_a_server_forgets_itself(node, payments):
+    await Shop.start_link()
+    for cents in payments:
+        await bills["x"].pay(cents)
+        await asyncio.sleep(1)
+    await bills["x"].close()
+    await asyncio.sleep(1)
+    assert receipts == [*payments, 1, 2]
+    if payments:  # else there was nothing to forget, and the callbacks are its first change
+        assert [each async for each in zc.states("after commit.bills")] == []
+
+
+async def test_those_beyond_the_bound_are_dropped_and_logged(node, monkeypatch, caplog):
+    monkeypatch.setattr(after_commit, "RUNNING_MAX", 2)
+    await Shop.start_link()
+    for _ in range(2):
+        await asyncio.gather(*[bills["x"].pay(1, 5) for _ in range(3)])
+        await asyncio.sleep(10)
+    assert len(receipts) == 4
+    assert "1 callback of after_commit dropped" in caplog.text
 
 
 async def test_misuse_is_explained(node):
@@ -92,3 +124,21 @@ def test_a_graceful_stop_waits_for_it_or_logs_its_loss(has_rows, after_s, sent, 
         cluster.run_ms(60_000)
         assert receipts == sent
         assert ("was interrupted" in caplog.text) == (not sent)
+
+
+def test_it_does_not_delay_the_move_from_a_node_that_stops():
+    with Simulation(nodes=2, store=SimulatedStore()) as cluster:
+        for name in "ab":
+            cluster.start(name, Shop)
+        cluster.run_ms(2000)
+        cluster.run_on("a", lambda: bills["x"].pay(1, 4))
+        host = cluster.pids_by_id(Bill, lambda _: "x")["x"][0].node[0]
+
+        async def pay_soon() -> None:
+            await asyncio.sleep(0.5)
+            await bills["x"].pay(1)
+
+        cluster.spawn("b" if host == "a" else "a", pay_soon)
+        cluster.stop(host)
+        cluster.run_ms(5000)
+        assert receipts == [2, 1]

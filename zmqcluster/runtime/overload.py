@@ -79,6 +79,11 @@ REASONS = {
         "refused, the inbox of a worker is full",
         "Make the worker faster, or look in the log for a message that it cannot handle",
     ),
+    "callback_dropped": Wording(
+        "callback",
+        "of after_commit dropped, too many were running",
+        "Give the function a timeout, or use a job",
+    ),
     "job_refused": Wording(
         "job",
         "refused, too many are unfinished",

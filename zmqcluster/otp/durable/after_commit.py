@@ -7,19 +7,28 @@ import inspect
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import ParamSpec
+from typing import NamedTuple, ParamSpec
 
-from zmqcluster.core import at_end
+from zmqcluster.core import at_end, current_scheduler
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.feature import Feature
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.own_state import is_dry_run, own_state
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
+from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import spawn
+from zmqcluster.stores.store import Key
 
-__all__ = ["CommitCallbacks", "after_commit"]
+__all__ = ["after_commit", "start_after_deletion"]
 
 log = logging.getLogger("zmqcluster.durable")
+
+RUNNING_MAX = 50_000  # on a node
+RUNNING: NodeKey[set[Pid]] = NodeKey("durable.commit_callbacks")
+FAILED = "%s %r: after_commit(%s) has failed, and is not retried. Such errors are not logged again for a minute"
+INTERRUPTED = "%s %r: after_commit(%s) was interrupted, and is not retried. Others are not logged for a minute"
 
 P = ParamSpec("P")
 
@@ -33,7 +42,7 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
 
     The function may be async. It runs on the event loop in a process of its own, so pass it values, not ``self``; for
     blocking code write ``after_commit(asyncio.to_thread, send_mail, address)``. The reply does not wait for it. A node
-    that stops waits for the callbacks of its running servers, within their shutdown time.
+    that stops gives it 5 s after the servers have stopped. While a node runs 50,000, it drops and counts further ones.
 
     Raises:
         UsageError: the caller is not a handler of a durable server.
@@ -47,43 +56,52 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
     if is_dry_run():
         return
     state, name = own_state("after_commit()"), getattr(function, "__qualname__", type(function).__name__)
-    start = partial(state.feature(CommitCallbacks).start, name, partial(function, *arguments, **keywords))
-    state.pending_rows().reserve(0, "the callback", name).callbacks.append(start)
+    callback = CommitCallback(state.writer, state.store_key, name, partial(function, *arguments, **keywords))
+    if state.has_forgotten_itself:  # that was its last commit
+        callback()
+    else:
+        state.pending_rows().reserve(0, "the callback", name).callbacks.append(callback)
 
 
-class CommitCallbacks(Feature):
-    """The running callbacks of one server. They keep it awake, and outlive its crash."""
+def start_after_deletion(state: SavedState) -> None:
+    """Start the callbacks of a handler that has forgotten its server: the deletion is its commit."""
+    if state.rows is not None and state.rows.unsettled is not None:
+        for callback in state.rows.unsettled.callbacks:
+            if isinstance(callback, CommitCallback):
+                callback()
 
-    def __init__(self, state: SavedState) -> None:
-        self._key = state.store_key
-        self._running: set[Pid] = set()
-        self._ended = asyncio.Event()
 
-    @property
-    def is_busy(self) -> bool:
-        return bool(self._running)
+class CommitCallback(NamedTuple):
+    """Once it runs it belongs to the node, so its server may sleep, move or crash."""
 
-    def start(self, name: str, callback: Callable[[], object]) -> None:
-        """The state writer calls this, so it runs no code of the program."""
-        pid = spawn(self._run, name, callback)
-        if at_end(pid, CommitCallbacks, self._on_end):
-            self._running.add(pid)
+    writer: Committer
+    key: Key
+    name: str
+    function: Callable[[], object]
 
-    async def wait(self) -> None:
-        while self._running:
-            self._ended.clear()
-            await self._ended.wait()
+    def __call__(self) -> None:
+        """Start it. The state writer calls this, so it runs no code of the program."""
+        if len(running := _running()) >= RUNNING_MAX:
+            report_overload(current_scheduler(), "callback_dropped", self.key.kind)
+        elif at_end(pid := spawn(self._run), CommitCallback, running.discard):
+            running.add(pid)
 
-    async def _run(self, name: str, callback: Callable[[], object]) -> None:
+    async def _run(self) -> None:
         try:
-            if inspect.isawaitable(result := callback()):
+            if inspect.isawaitable(result := self.function()):
                 await result
-        except Exception:
-            log.exception("%s %r: after_commit(%s) has failed, and is not retried", *self._key, name)
+        except Exception as error:
+            if self.writer.may_log((self.key.kind, self.name, type(error))):
+                log.exception(FAILED, *self.key, self.name)
         except asyncio.CancelledError:
-            log.warning("%s %r: after_commit(%s) was interrupted, and is not retried", *self._key, name)
+            if self.writer.may_log((self.key.kind, self.name, INTERRUPTED)):
+                log.warning(INTERRUPTED, *self.key, self.name)
             raise
 
-    def _on_end(self, pid: Pid) -> None:
-        self._running.discard(pid)
-        self._ended.set()
+
+def _running() -> set[Pid]:
+    node_local = current_scheduler().node_local
+    if RUNNING not in node_local:
+        running = node_local[RUNNING] = set[Pid]()
+        finish_before_stop(lambda: not running)
+    return node_local[RUNNING]

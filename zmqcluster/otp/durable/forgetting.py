@@ -18,6 +18,7 @@ from zmqcluster.exits import Kill, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
+from zmqcluster.otp.durable.after_commit import start_after_deletion
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.permits.limit_use import check_unused, is_limit
@@ -84,6 +85,7 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
     if found.state is not None or (own is None and removal is not None and removal.has_removed):
         if own is not None:
             own.end_after_handler()
+            start_after_deletion(own)
         await _end_on_other_nodes(key)
         if own is None:
             await writer.end_if_stale(key)  # last, because the caller may end with the instance

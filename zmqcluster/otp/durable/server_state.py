@@ -27,7 +27,6 @@ from zmqcluster.errors import NotSaved, Refusal, ServerExited, StateTooNew, Usag
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
-from zmqcluster.otp.durable.after_commit import CommitCallbacks
 from zmqcluster.otp.durable.agenda import AgendaDue, Feature
 from zmqcluster.otp.durable.alarm_timers import Alarms
 from zmqcluster.otp.durable.alarm_traces import TRACES
@@ -379,5 +378,3 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
         await state.wait()
     if is_duplicate:
         state.writer.on_duplicate_ended()
-    elif (callbacks := state.find(CommitCallbacks)) is not None and is_stopping():
-        await callbacks.wait()

@@ -225,6 +225,7 @@ async def test_a_postponed_refusal_keeps_the_events_before_it(node):
             if isinstance(event, Called):
                 zc.cancel_alarm("bell")
                 raise zc.Refusal(ValueError("no"))
+            return None
 
     door = await Door.start_link(name="x")
     with pytest.raises(zc.CallTimeout):
