@@ -6,8 +6,9 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, ParamSpec
+from typing import ParamSpec
 
 from zmqcluster.core import at_end, current_scheduler
 from zmqcluster.errors import ConfigError
@@ -71,7 +72,8 @@ def start_after_deletion(state: SavedState) -> None:
                 callback()
 
 
-class CommitCallback(NamedTuple):
+@dataclass(slots=True)
+class CommitCallback:
     """Once it runs it belongs to the node, so its server may sleep, move or crash."""
 
     writer: Committer
@@ -91,7 +93,7 @@ class CommitCallback(NamedTuple):
             if inspect.isawaitable(result := self.function()):
                 await result
         except Exception as error:
-            if self.writer.may_log((self.key.kind, self.name, type(error))):
+            if self.writer.may_log((self.key.kind, self.name, type(error).__name__)):
                 log.exception(FAILED, *self.key, self.name)
         except asyncio.CancelledError:
             if self.writer.may_log((self.key.kind, self.name, INTERRUPTED)):
