@@ -37,6 +37,11 @@ class NodeName(str):
         """
         if not isinstance(text, str):
             raise ConfigError(f"a node name is a string such as 'orders@10.0.0.7:7101', not {text!r}")
+        return cls._parse(text)
+
+    @classmethod
+    @lru_cache(maxsize=1024, typed=True)  # discovery finds the same names in each round
+    def _parse(cls, text: str) -> NodeName:
         name, at, address = text.partition("@")
         if not at:
             raise ConfigError(f"node name {text!r} lacks '@host': write it like 'orders@10.0.0.7:7101'")

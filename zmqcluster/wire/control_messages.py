@@ -144,6 +144,15 @@ def encode_control(message: Control | Probe) -> bytes:
     Raises:
         FrameTooLarge: its texts are too long.
     """
+    return _encode_ready(message.name, message.epoch) if type(message) is Ready else _encode(message)
+
+
+@lru_cache(maxsize=1024, typed=True)  # a session repeats it for as long as it is up
+def _encode_ready(name: str, epoch: int) -> bytes:
+    return _encode(Ready(name, epoch))
+
+
+def _encode(message: Control | Probe) -> bytes:
     kind = KINDS[type(message)]
     fields = {field: getattr(message, field) for field in SCHEMA[kind][1]}
     if isinstance(message, Hello | Welcome):

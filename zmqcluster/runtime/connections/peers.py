@@ -84,6 +84,8 @@ class PeerRecords:
 
     def except_for(self, names: Container[str]) -> list[PeerRecord]:
         """Return the records of all other nodes, the oldest first."""
+        if not names:
+            return list(self._by_name.values())
         return [peer for name, peer in self._by_name.items() if name not in names]
 
     def get(self, name: str) -> PeerRecord | None:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from bisect import bisect_right
 from collections.abc import Callable, Mapping, Set
 from contextvars import Context, copy_context
 
@@ -131,7 +132,7 @@ class MemoryTransport:
         self.context: Context = network.context
         self.incoming: dict[bytes, MemoryConnection] = {}
         self._selected: Set[bytes] = {b""}  # the prefixes of the gossip frames that this node receives
-        self.prefixes: list[bytes] = []
+        self._prefixes: list[bytes] = []  # the same, sorted; none begins with another
         self._handler: Handler | None = None
         self._is_open = False
         self._dials: dict[MemoryDial, None] = {}
@@ -212,11 +213,16 @@ class MemoryTransport:
         self.network.subscriptions.get(endpoint, {}).pop(self, None)
 
     def select_gossip(self, prefixes: Set[bytes]) -> None:
-        self._selected, self.prefixes = prefixes, []
+        self._selected, self._prefixes = prefixes, []
 
-    def sort_prefixes(self) -> list[bytes]:
-        """Fill ``prefixes``. That waits until a frame needs them, because each node that joins changes them."""
-        found = self.prefixes
+    def _selects(self, frame: bytes) -> bool:
+        prefixes = self._prefixes or self._sort_prefixes()
+        index = bisect_right(prefixes, frame)
+        return index > 0 and frame.startswith(prefixes[index - 1])
+
+    def _sort_prefixes(self) -> list[bytes]:
+        """Fill ``_prefixes``. That waits until a frame needs them, because each node that joins changes them."""
+        found = self._prefixes
         for prefix in sorted(self._selected):
             if not found or not prefix.startswith(found[-1]):
                 found.append(prefix)
@@ -227,9 +233,10 @@ class MemoryTransport:
         if network.acks and (reader := network.acks.get(frame[:ACK_PREFIX_BYTES])):
             self._acknowledge(reader, frame)
         elif self._is_open and (subscriptions := network.subscriptions.get(self.gossip)):
-            name, now_s = self.name, network.loop.time()
-            for subscription in subscriptions.values():
-                subscription.send(name, frame, now_s)
+            name, now_s, kind = self.name, network.loop.time(), frame[:1]
+            for subscriber, subscription in subscriptions.items():
+                if kind in subscriber._selected or subscriber._selects(frame):  # most heartbeats need no search
+                    subscription.send(name, frame, now_s)
 
     def _acknowledge(self, reader: MemoryTransport, ack: bytes) -> None:
         """Deliver an ack to the leases of another node, also while its loop is blocked."""
@@ -240,7 +247,7 @@ class MemoryTransport:
 
     def receive_gossip(self, frame: bytes) -> None:
         """Give the frame to the handler, unless the transport was closed while the frame was in flight."""
-        if self._is_open and self._handler:
+        if self._is_open and self._handler is not None:
             self._handler.on_gossip(frame)
 
     def send_udp_probe(self, endpoint: str, datagram: bytes) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from contextvars import Context
 from typing import Protocol
 
@@ -16,9 +15,6 @@ class Subscriber(Protocol):
 
     name: str
     context: Context
-    prefixes: list[bytes]  # sorted; none begins with another. Empty after a change, until ``sort_prefixes``
-
-    def sort_prefixes(self) -> list[bytes]: ...
 
     def receive_gossip(self, frame: bytes) -> None: ...
 
@@ -40,11 +36,9 @@ class Subscription:
         return self._network.owner(self._endpoint), self._subscriber.name
 
     def send(self, publisher: str, frame: bytes, now_s: float) -> None:
-        """Send the frame if it begins with one of the subscriber's prefixes; it may be lost."""
+        """Send a frame that the subscriber has selected; it may be lost."""
         network, subscriber = self._network, self._subscriber
-        prefixes = subscriber.prefixes or subscriber.sort_prefixes()
-        index = bisect_right(prefixes, frame)
-        if now_s < self._active_from_s or not index or not frame.startswith(prefixes[index - 1]):
+        if now_s < self._active_from_s:
             return
         for delay_ms, overtakes in network.faults.gossip_copies(publisher, subscriber.name):
             due_s = now_s + delay_ms / 1000
