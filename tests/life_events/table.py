@@ -25,3 +25,6 @@ def check_cell(row: type[Row], event: Event, shards: int | None, folder: Path) -
         outcome = life.end()
         assert outcome == promised, f"{outcome}, but promised is {promised}\n{life.runs}"
         life.row.check_afterwards()
+    # The package keeps the classes that the row has defined. They refer to these two, and so to the whole cluster.
+    vars(life.row).clear()
+    vars(life).clear()
