@@ -137,24 +137,23 @@ def cycles(imports: list[Import]) -> Iterator[str]:
     edges: dict[str, set[str]] = {}
     for each in imports:
         edges.setdefault(module_of(each.path), set()).add(each.target)
+    ways = {target: _ways_from(edges, target) for target in {each.target for each in imports}}
     for each in imports:
         start = module_of(each.path)
         if each.target == start:
             continue  # a .pyx cimports its own .pxd
-        way = _way(edges, each.target, start)
-        if way:
+        if way := ways[each.target].get(start):
             yield f"{each.path}:{each.line}: an import cycle: {' -> '.join([start, *way])}"
 
 
-def _way(edges: Mapping[str, set[str]], start: str, goal: str) -> list[str]:
+def _ways_from(edges: Mapping[str, set[str]], start: str) -> dict[str, list[str]]:
+    """Return the shortest way to each module that ``start`` imports, directly or not."""
     ways, seen = [[start]], {start}
     for way in ways:
-        if way[-1] == goal:
-            return way
         for target in sorted(edges.get(way[-1], set()) - seen):
             seen.add(target)
             ways.append([*way, target])
-    return []
+    return {way[-1]: way for way in ways}
 
 
 def _targets(source: str, names: list[str], modules: set[str]) -> list[str]:
