@@ -88,11 +88,10 @@ def test_every_exported_function_and_class_says_what_it_is() -> None:
     assert silent == []
 
 
-@pytest.mark.parametrize("name", zmqcluster.__all__)
+@pytest.mark.parametrize("name", [name for name in zmqcluster.__all__ if inspect.isroutine(getattr(zmqcluster, name))])
 def test_every_exported_function_has_a_signature(name: str) -> None:
-    exported = getattr(zmqcluster, name)
-    if inspect.isroutine(exported):
-        inspect.signature(exported)
+    """A compiled function may have none, and then ``signature`` raises ValueError."""
+    assert inspect.signature(getattr(zmqcluster, name))
 
 
 @pytest.mark.parametrize("stub", STUBS)
