@@ -40,6 +40,7 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.import_plugin("tests.support.default_port")
     pluginmanager.import_plugin("tests.support.durations")
+    pluginmanager.import_plugin("tests.support.rare_collections")
     if pluginmanager.has_plugin("xdist"):
         pluginmanager.import_plugin("tests.support.parallel")
 

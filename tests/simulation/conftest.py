@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import logging
 import os
 from collections.abc import Iterator
@@ -29,16 +28,10 @@ def chunks(first: int, count: int) -> dict[str, range | list[int]]:
 
 @pytest.fixture
 def quiet() -> Iterator[None]:
-    """Switch logging off: formatting the thousands of warnings about faults takes a third of the time.
-
-    Also collect garbage less often, because nearly all objects of a run live until its end.
-    """
-    thresholds = gc.get_threshold()
-    gc.set_threshold(100_000)
+    """Switch logging off: formatting the thousands of warnings about faults takes a third of the time."""
     logging.disable(logging.CRITICAL)
     yield
     logging.disable(logging.NOTSET)
-    gc.set_threshold(*thresholds)
 
 
 @pytest.fixture
