@@ -135,7 +135,7 @@ class TopScreen(App[None]):
         paused = "  paused" if self._is_paused else ""
         lines = [*summary(snapshot.node, snapshot.events, snapshot.overload, snapshot.kinds)]
         lines.append(f"processes by {self._order}{paused}")
-        self.query_one("#summary", Static).update("\n".join(map(printable, lines)))
+        self.query_one("#summary", Static).update(Text("\n".join(map(printable, lines))))
         trees = self.query_one("#trees", Tree)
         trees.clear()
         for branch in snapshot.trees:

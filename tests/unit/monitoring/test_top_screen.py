@@ -41,7 +41,8 @@ class Snapshots:
 async def until_shown(pilot: Any, text: str) -> None:
     """Wait until the summary contains ``text``."""
     for _ in range(100):
-        if text in str(pilot.app.query_one("#summary", Static).render()):
+        summary = pilot.app.query_one("#summary", Static)
+        if any(text in summary.render_line(row).text for row in range(summary.size.height)):
             return
         await asyncio.sleep(0.01)
     raise AssertionError(f"never shown: {text}")
