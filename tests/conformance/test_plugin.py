@@ -132,6 +132,33 @@ async def test_x(node):
     assert "not done after 5 virtual seconds; it waits in test_x:" in printed
 
 
+def test_time_limit_exceeded_with_workers_then_the_teardown_succeeds(pytester: pytest.Pytester) -> None:
+    printed = ran(
+        pytester,
+        """
+class Till(zc.GenServer, durable="test tills past the time limit"):
+    total: int = 0
+
+    @zc.cast
+    def add(self):
+        self.total += 1
+
+async def test_x(node):
+    tills = zc.Workers(Till)
+    await zc.Supervisor.start_link([tills])
+    for key in "abcdefgh":
+        await tills[key].add.enqueue()
+    try:
+        await asyncio.sleep(86_400)
+    finally:
+        asyncio.get_running_loop()  # as the cleanup code of workers does
+""",
+        failed=1,
+    )
+    assert "@pytest.mark.zmqcluster(within_s=...)" in printed
+    assert "no running event loop" not in printed
+
+
 def test_leaked_process_then_the_failure_shows_the_line_that_started_it(pytester: pytest.Pytester) -> None:
     printed = ran(
         pytester,

@@ -29,6 +29,7 @@ __all__ = ["ClusterEnvironment", "Environment", "NodeEnvironment"]
 FIXTURE_S_MAX = 600.0  # virtual seconds for a fixture's setup, and for its teardown
 GRACE_S = 2.0  # virtual seconds in which linked processes may end
 FORMED_MS_MAX = 30_000.0
+MORE_TIME = ". If it needs more time, add @pytest.mark.zmqcluster(within_s=...)"
 
 Test = Callable[[], Coroutine[Any, Any, Any]]
 
@@ -67,7 +68,7 @@ class Environment:
                 outcome.set_exception(error)
 
         pid = self._spawn("the test", _test(test, outcome), fail)
-        self._wait("the test", pid, outcome, within_s)
+        self._wait("the test", pid, outcome, within_s, MORE_TIME)
 
     def start_fixture(self, name: str, function: Callable[[], Any]) -> Any:
         """Start an async fixture, and return its value. Raises as ``run``."""
@@ -98,10 +99,10 @@ class Environment:
         self.leak_check.ignore(monitor)
         return pid
 
-    def _wait(self, name: str, pid: Pid, outcome: asyncio.Future[Any], within_s: float) -> Any:
+    def _wait(self, name: str, pid: Pid, outcome: asyncio.Future[Any], within_s: float, advice: str = "") -> Any:
         if not self.loop.run_for(outcome, within_s * 1000):
             place = (self.node.scheduler.describe(pid) or {}).get("current")
-            raise AssertionError(f"{name} is not done after {within_s:g} virtual seconds; it waits in {place}")
+            raise AssertionError(f"{name} is not done after {within_s:g} virtual seconds; it waits in {place}{advice}")
         return outcome.result()
 
     def leaks(self) -> list[str]:
@@ -164,12 +165,16 @@ class NodeEnvironment(Environment):
 
     def close(self) -> None:
         with self.loop.closing_generators():
-            self.node.scheduler.close()
-            for task in asyncio.all_tasks(self.loop):
-                task.cancel()
-            self.loop.run(self.node.stop())
+            self.loop.run(self._stop())
         self.loop.run(self.loop.shutdown_asyncgens())
         self.loop.close()
+
+    async def _stop(self) -> None:
+        """End what the test has left. The cleanup code of processes needs a running loop."""
+        self.node.scheduler.close()
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+        await self.node.stop()
 
 
 class ClusterEnvironment(Environment):
