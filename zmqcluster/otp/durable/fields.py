@@ -28,6 +28,7 @@ from zmqcluster.otp.durable.indexes.definition import Hints
 from zmqcluster.otp.durable.indexes.index import Index, indexes_in, install_indexes
 from zmqcluster.otp.durable.rows.attribute import CollectionAttribute, install_collections
 from zmqcluster.otp.durable.state_format import decode_entries, encode_state
+from zmqcluster.otp.server.near_misses import DURABLE_SETTINGS, SETTINGS
 from zmqcluster.runtime.process import is_duration
 
 __all__ = ["IMMUTABLE", "DurableFields", "durable_fields"]
@@ -48,7 +49,7 @@ def durable_fields(cls: type[Any], kind: str | None, base: type[Any], local: Sco
     The classes that their annotations name are declared. ``local`` are the names around the definition of the class.
 
     Raises:
-        ConfigError: the class has no fields, or its name in the store is missing or taken.
+        ConfigError: the class has nothing to save, or its name in the store is missing or taken.
     """
     hints = _annotations(cls, base, local)
     collections = install_collections(cls, hints, is_durable=kind is not None)
@@ -73,7 +74,18 @@ def durable_fields(cls: type[Any], kind: str | None, base: type[Any], local: Sco
     for name in indexes_in(cls).keys() & hints.keys():
         if Index not in named_by(*hints.pop(name)):
             raise ConfigError(f"{cls.__qualname__}.{name} is an attribute and an Index: name the index by_{name}")
+    if not (hints or collections or cls._has_jobs or _has_only_alarms(cls, base)):
+        raise ConfigError(
+            f"{cls.__qualname__} is durable and has nothing to save: annotate its state, as in `total: int = 0`"
+        )
     return DurableFields(cls, kind, hints, has_init, collections)
+
+
+def _has_only_alarms(cls: type[Any], base: type[Any]) -> bool:
+    """Whether the class handles alarms, and has nothing like ``total = 0``, which probably lacks its annotation."""
+    own = [item for each in cls.__mro__ if each not in base.__mro__ for item in vars(each).items()]
+    variables = {name for name, value in own if name[:1].islower() and not hasattr(value, "__get__")}
+    return cls.handle_info is not base.handle_info and variables <= {*SETTINGS, *DURABLE_SETTINGS}
 
 
 def _annotations(cls: type[Any], base: type[Any], local: Scope) -> dict[str, tuple[Any, Scope]]:
@@ -155,10 +167,6 @@ class DurableFields:
         self.first_state = self._encoded_defaults() if len(self.defaults) == len(names) else b""
         self.has_warned = False
         self.reported_names: set[str] = set()  # see unknown_attributes.py
-        if not names and not collections and not self.has_jobs:
-            raise ConfigError(
-                f"{cls.__qualname__} is durable and has nothing to save: annotate its state, as in `total: int = 0`"
-            )
         if type(self.version) is not int or self.version < 1:
             raise ConfigError(
                 f"{cls.__qualname__}.version is an int of at least 1, not {self.version!r}: it is the version of the "

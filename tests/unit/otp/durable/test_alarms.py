@@ -423,3 +423,35 @@ async def test_an_alarm_that_an_older_node_has_moved_begins_with_its_first_attem
     await tree.restart_child(accounts.child_spec().id)
     await asyncio.sleep(210)
     assert [(alarm.at_ms // 1000, alarm.attempt) for alarm in script.alarms] == [(190, 1), (300, 1)]
+
+
+async def test_a_class_with_only_alarms_saves_them() -> None:
+    rings: list[str] = []
+
+    class Reminder(zc.GenServer, durable="test only alarms"):
+        DELAY_S = 100
+        sleep_after_s = 1
+
+        @zc.call
+        def set(self) -> None:
+            zc.set_alarm("due", self.DELAY_S)
+
+        def handle_info(self, message: zc.Alarm) -> None:
+            rings.append(message.name)
+
+    reminders = zc.Workers(Reminder)
+    await zc.Supervisor.start_link([reminders])
+    for count in (1, 2):  # the second time it starts from an empty state
+        await reminders["ada"].set()
+        await asyncio.sleep(300)
+        assert rings == ["due"] * count
+
+
+async def test_alarms_do_not_hide_a_missing_annotation() -> None:
+    with pytest.raises(zc.ConfigError, match="nothing to save"):
+
+        class Report(zc.GenServer, durable="test alarms without annotation"):
+            sent = 0
+
+            def handle_info(self, message: zc.Alarm) -> None:
+                self.sent += 1
