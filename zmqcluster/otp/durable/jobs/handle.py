@@ -30,6 +30,7 @@ NO_STATE = (
     "@zc.call method, and await that"
 )
 NO_METHOD = "{0} has no method {1!r}. If a deploy has removed or renamed it, correct the job and retry it. Otherwise, "
+NO_KEY = "{0} has no {1!r}: for the key of the job's worker, call zc.own_key()"
 NO_MAIL = "a job's handle has no {0}.{1}(): call {0}(...) in a step, or write await workers[key].{0}.enqueue(...)"
 NO_FOLLOW = ". To follow it, write workers[zc.own_key()].{0}.follow()"
 
@@ -58,6 +59,8 @@ class JobHandle:
             return self._of_server(cls, name)
         if isinstance(member, staticmethod | classmethod) or not (member is self or hasattr(member, "__get__")):
             return getattr(cls, name)
+        if name in ("key", "id") and member is self and not is_state:
+            raise AttributeError(NO_KEY.format(cls.__qualname__, name), name=name)
         advice = NO_FOLLOW.format(name) if name in fields.collections and fields.collections[name].cls is Log else ""
         missing = NO_METHOD.format(cls.__qualname__, name) if member is self and not is_state else ""
         raise AttributeError(missing + NO_STATE.format(attempt.function.name, "use", name) + advice, name=name)

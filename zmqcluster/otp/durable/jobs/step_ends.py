@@ -23,8 +23,8 @@ __all__ = ["on_cancelled", "record_cleanups", "replay"]
 
 COMPARED_MAX = 100  # open steps among which a new one looks for those that are being cancelled
 OTHER_ARGUMENTS = (
-    "its step {0!r} has finished with other arguments than it has now. Roll back, or accept the saved result. What may "
-    "change between attempts, such as the time, belongs in a step of its own"
+    "its step {0!r} has finished with other arguments than it has now. Roll back, or accept the saved result with "
+    "`jobs --accept`. What may change between attempts, such as the time, belongs in a step of its own"
 )
 NOT_CANCELLED = "it had cancelled its step {0!r}, and now waits for it. Roll back, or accept, so that the step runs"
 

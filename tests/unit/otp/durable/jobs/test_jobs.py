@@ -240,6 +240,7 @@ async def unstorable(_):
         (assign, "a handle to its worker, not its state.*change 'notes'"),
         (read_state, "a handle to its worker, not its state.*use 'notes'"),
         (lambda desk: desk.removed(), "has no method 'removed'. If a deploy has removed"),
+        (lambda desk: desk.key, r"has no 'key'.*zc.own_key\(\)"),
         (unstorable, "EncodeError.*the result of the job work"),
         (lambda _: zc.step("a", threading.Lock), "EncodeError.*the result of the step 'a'"),
         (lambda _: zc.step("a", bytes, 2**20), "more than the limit"),
