@@ -276,7 +276,7 @@ FLOORS: dict[tuple[str, str], float] = {
     ("local.call_100", "asyncio_queue"): 3,
     ("local.call", "beam"): 5,
     ("local.burst", "asyncio_queue"): 5,
-    ("local.burst", "bare_loop"): 0.7,  # of these three rows the interpreter is the limit, see README.md
+    ("local.burst", "bare_loop"): 0.7,  # of these three rows the interpreter is the limit
     ("local.ping_pong", "bare_loop"): 0.7,
     ("local.cast", "bare_loop"): 0.7,
     ("local.spawn", "asyncio_queue"): 5,
