@@ -43,6 +43,7 @@ def test_an_option_that_belongs_to_the_class_is_refused_at_once() -> None:
 
 
 class Counter(zc.GenServer, durable="test counters that start late"):
+    roll_back_refusals = False
     count: int = 0
 
     @zc.call

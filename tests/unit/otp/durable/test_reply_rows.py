@@ -30,6 +30,7 @@ LAST = 50  # in place of REPLIES_MAX
 
 
 class Till(zc.GenServer, durable=KEY.kind):
+    roll_back_refusals = False
     total: int = 0
 
     @zc.call

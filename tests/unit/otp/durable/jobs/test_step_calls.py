@@ -18,6 +18,7 @@ BODIES = []
 
 
 class Till(zc.GenServer, durable="step_call_tills"):
+    roll_back_refusals = False
     count: int = 0
 
     @zc.call

@@ -16,6 +16,7 @@ BODIES = []
 
 
 class Till(zc.GenServer, durable="job_tills"):
+    roll_back_refusals = False
     payments: zc.Log[int]
 
     @zc.call
