@@ -8,6 +8,8 @@ changed only in memory, it adds to the ``undo_log``.
 from __future__ import annotations
 
 import traceback
+from collections.abc import Callable
+from functools import wraps
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,13 +19,29 @@ from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.current_test import current_test
 
-__all__ = ["on_refusal"]
+__all__ = ["on_refusal", "with_savepoint"]
 
 SAVED = (
     "{0} has changed its state and then refused a call with {1}, so the change is saved. Check before you change, or "
     "set `roll_back_refusals = True` in the class; False keeps the change without this warning"
 )
 WITHDRAWN = "this call has run, but its reply was given by another call, which was then refused and rolled back"
+
+
+def with_savepoint(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a handler that first settles what a task has changed, which its refusal must not undo."""
+
+    @wraps(function)
+    def handler(server: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        server._saved.settle(server, None, None)
+        try:
+            return function(server, *arguments, **keywords)
+        except TypeError as error:
+            if error.__traceback__ is not None and error.__traceback__.tb_next is None:  # the arguments do not fit
+                raise Refusal(error.with_traceback(None)) from None
+            raise
+
+    return handler
 
 
 def on_refusal(state: SavedState, server: Any, refusal: Refusal) -> None:

@@ -37,6 +37,7 @@ from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.durable.jobs.own_methods import is_repair
 from zmqcluster.otp.durable.once import call_once
+from zmqcluster.otp.durable.refusals import with_savepoint
 from zmqcluster.otp.durable.server_state import begin_to_end, handle_info, wait_until_saved
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.maybe_await import maybe_await
@@ -53,11 +54,17 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
     calls, casts = _typed_methods(cls)
     once = {} if cls._durable is None else {"@once": partial(call_once, calls)}
     declared = [function for name, function in calls.items() if not is_repair(name)]
+    read_only = [name for name in calls if getattr(cls, name).read_only]
+    handlers: dict[str, Any] = {**calls, **SYSTEM_CALLS, **once}
+    handle_call = cls.handle_call
+    if cls._durable is not None and cls._durable.roll_back_refusals:
+        handlers |= {name: with_savepoint(handlers[name]) for name in (*calls, *once) if name not in read_only}
+        handle_call = with_savepoint(handle_call)
     return Behaviour(
         cls.__qualname__,
-        {**calls, **SYSTEM_CALLS, **once},
+        handlers,
         casts,
-        handle_call=cls.handle_call,
+        handle_call=handle_call,
         handle_cast=cls.handle_cast,
         handle_info=cls.handle_info if cls._durable is None else handle_info,
         on_action=cls._on_action,
@@ -71,7 +78,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
         bound=cls.mailbox_bound,
         policy=cls.mailbox_policy,
         on_exit=None if cls._durable is None else wait_until_saved,
-        read_only=[name for name in calls if getattr(cls, name).read_only],
+        read_only=read_only,
     )
 
 

@@ -285,6 +285,7 @@ ACTIONS = {
     "write": lambda desk: desk.notes.extend(range(9)),
     "trim": lambda desk: desk.notes.trim(keep=3),
     "empty": lambda desk: (desk.notes.trim(keep=0), garbage.collect_garbage(desk._saved)),
+    "write later": lambda desk: bool(asyncio.get_running_loop().call_later(0.01, desk.notes.append, 7)),
     "answer": lambda desk: desk._waiting.reply(desk.notes.append(1)),
 }
 desks = zc.Workers(Desk)
@@ -299,6 +300,21 @@ async def desk(node, shards):
 async def refuse(run, action: str) -> None:
     with pytest.raises(ValueError, match="no"):
         await run(action, True)
+
+
+@pytest.mark.parametrize("key", [None, "key"])
+async def test_a_refusal_keeps_an_earlier_change_of_a_task(desk, key):
+    await desk.run("write later")
+    await asyncio.sleep(0.02)
+    await refuse(desk.run.once(key) if key else desk.run, "write")
+    assert await desk.read() == (0, [7])
+
+
+async def test_wrong_arguments_are_still_refused(node):
+    server = await Purse.start_link(name="alone")
+    with pytest.raises(TypeError, match="positional argument"):
+        await server.read(1)
+    assert await server.read() == (0, 0)
 
 
 async def test_an_alarm_rings_after_a_refused_cancellation(desk):
