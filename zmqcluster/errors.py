@@ -82,6 +82,7 @@ __all__ = [
     "StateUnreachable",
     "StoreTimeout",
     "SupervisionError",
+    "TooManyCallbacks",
     "TooManyJobs",
     "UnsendableReply",
     "UsageError",
@@ -645,6 +646,13 @@ class NoSuchJob(ProcessError, LookupError):
     FIELDS = ("job", "job_id")
     job: str
     job_id: str
+
+
+class TooManyCallbacks(ProcessError):
+    """after_commit() has added no callback, because the node runs {0.bound} already: give them a timeout."""
+
+    FIELDS = ("bound",)
+    bound: int
 
 
 class TooManyJobs(ProcessError):

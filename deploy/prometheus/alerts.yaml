@@ -60,13 +60,13 @@ groups:
           summary: "back pressure from {{ $labels.peer }} pauses {{ $value }} processes on {{ $labels.instance }}"
           runbook_url: docs/reference/metrics.md#zmqclustersendersheld
       - alert: ZmqclusterOverloaded
-        expr: increase(zmqcluster_overload_total{reason=~"call_refused|call_expired|send_refused|store_backlog|inbox_full|job_refused"}[5m]) > 0
+        expr: increase(zmqcluster_overload_total{reason=~"call_refused|call_expired|send_refused|store_backlog|inbox_full|job_refused|callback_refused"}[5m]) > 0
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} sheds load: {{ $value | printf "%.0f" }} times {{ $labels.reason }} in 5 minutes'
           runbook_url: docs/reference/metrics.md#zmqclusteroverloaded
       - alert: ZmqclusterMessagesDropped
-        expr: increase(zmqcluster_overload_total{reason!~"call_refused|call_expired|send_refused|store_backlog|inbox_full|job_refused|sender_paused"}[5m]) > 0
+        expr: increase(zmqcluster_overload_total{reason!~"call_refused|call_expired|send_refused|store_backlog|inbox_full|job_refused|callback_refused|sender_paused"}[5m]) > 0
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} dropped {{ $value | printf "%.0f" }} messages in 5 minutes: {{ $labels.reason }}'

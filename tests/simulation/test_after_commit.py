@@ -95,14 +95,16 @@ async def test_it_runs_when_a_server_forgets_itself(node, payments):
         assert [each async for each in zc.states("after commit.bills")] == []
 
 
-async def test_those_beyond_the_bound_are_dropped_and_logged(node, monkeypatch, caplog):
+async def test_the_bound_fails_a_handler_and_drops_nothing_that_is_committed(node, monkeypatch, caplog):
     monkeypatch.setattr(after_commit, "RUNNING_MAX", 2)
     await Shop.start_link()
     for _ in range(2):
         await asyncio.gather(*[bills["x"].pay(1, 5) for _ in range(3)])
+        with pytest.raises(zc.ServerExited, match="TooManyCallbacks"):
+            await bills["x"].pay(100)
         await asyncio.sleep(10)
-    assert len(receipts) == 4
-    assert "1 callback of after_commit dropped" in caplog.text
+    assert receipts == [3, 3, 3, 6, 6, 6]
+    assert "1 callback of after_commit refused" in caplog.text
 
 
 async def test_misuse_is_explained(node):

@@ -79,9 +79,9 @@ REASONS = {
         "refused, the inbox of a worker is full",
         "Make the worker faster, or look in the log for a message that it cannot handle",
     ),
-    "callback_dropped": Wording(
+    "callback_refused": Wording(
         "callback",
-        "of after_commit dropped, too many were running",
+        "of after_commit refused, too many are running",
         "Give the function a timeout, or use a job",
     ),
     "job_refused": Wording(

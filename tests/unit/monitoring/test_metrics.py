@@ -313,6 +313,7 @@ def test_one_event_of_any_reason_raises_one_alert_and_pauses_only_when_they_last
         }
 
     refusals = {"call_refused", "call_expired", "send_refused", "store_backlog", "inbox_full", "job_refused"}
+    refusals.add("callback_refused")
     once = "0 0 1x30"
     drops = sorted(REASONS.keys() - refusals - {"sender_paused"})
     cases = [

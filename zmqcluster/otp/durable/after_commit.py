@@ -11,7 +11,7 @@ from functools import partial
 from typing import ParamSpec
 
 from zmqcluster.core import at_end, current_scheduler
-from zmqcluster.errors import ConfigError
+from zmqcluster.errors import ConfigError, TooManyCallbacks
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.committer import Committer
@@ -26,7 +26,8 @@ __all__ = ["after_commit", "start_after_deletion"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-RUNNING_MAX = 50_000  # on a node
+RUNNING_MAX = 50_000  # on a node; those that wait for their commit start in any case
+CALLBACK_BYTES = 2_048  # of its process; it counts towards the bound of one commit
 RUNNING: NodeKey[set[Pid]] = NodeKey("durable.commit_callbacks")
 FAILED = "%s %r: after_commit(%s) has failed, and is not retried. Such errors are not logged again for a minute"
 INTERRUPTED = "%s %r: after_commit(%s) was interrupted, and is not retried. Others are not logged for a minute"
@@ -43,11 +44,12 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
 
     The function may be async. It runs on the event loop in a process of its own, so pass it values, not ``self``; for
     blocking code write ``after_commit(asyncio.to_thread, send_mail, address)``. The reply does not wait for it. A node
-    that stops gives it 5 s after the servers have stopped. While a node runs 50,000, it drops and counts further ones.
+    that stops gives it 5 s after the servers have stopped.
 
     Raises:
         UsageError: the caller is not a handler of a durable server.
         ConfigError: ``function`` cannot be called.
+        TooManyCallbacks: the node runs 50,000 already.
     """
     if not callable(function):
         if inspect.iscoroutine(function):
@@ -60,8 +62,11 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
     callback = CommitCallback(state.writer, state.store_key, name, partial(function, *arguments, **keywords))
     if state.has_forgotten_itself:  # that was its last commit
         callback()
+    elif len(_running()) >= RUNNING_MAX:
+        report_overload(current_scheduler(), "callback_refused", state.store_key.kind)
+        raise TooManyCallbacks(RUNNING_MAX)
     else:
-        state.pending_rows().reserve(0, "the callback", name).callbacks.append(callback)
+        state.pending_rows().reserve(CALLBACK_BYTES, "the callback", name).callbacks.append(callback)
 
 
 def start_after_deletion(state: SavedState) -> None:
@@ -83,9 +88,8 @@ class CommitCallback:
 
     def __call__(self) -> None:
         """Start it. The state writer calls this, so it runs no code of the program."""
-        if len(running := _running()) >= RUNNING_MAX:
-            report_overload(current_scheduler(), "callback_dropped", self.key.kind)
-        elif at_end(pid := spawn(self._run), CommitCallback, running.discard):
+        running = _running()
+        if at_end(pid := spawn(self._run), CommitCallback, running.discard):
             running.add(pid)
 
     async def _run(self) -> None:
