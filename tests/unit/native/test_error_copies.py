@@ -87,6 +87,7 @@ RAISES = (InsufficientFunds, Frozen, Slotted, HTTPException, PermissionError)
 
 
 class Account(zc.GenServer, durable="refusing accounts"):
+    roll_back_refusals = False
     tries: int = 0
 
     @zc.call(raises=RAISES)
