@@ -57,7 +57,8 @@ class PatroniCluster:
 
     def start(self) -> None:
         url = f"http://{self.lab['d'].address}:2379"
-        self._run(self.lab["d"], etcd_cluster.PROGRAM, f"--listen-client-urls={url}", f"--advertise-client-urls={url}")
+        urls = (f"--listen-client-urls={url}", f"--advertise-client-urls={url}")
+        self._run(self.lab["d"], etcd_cluster.PROGRAM, "--enable-v2", *urls)
         (self.folder / "pgbouncer.ini").write_text(POOLER.format(primary=self._members[0].address))
         self._run(self.lab["a"], PGBOUNCER, "pgbouncer.ini")
         for host in self._members:
@@ -163,7 +164,8 @@ class PatroniCluster:
         return {
             "scope": "test",
             "name": host.name,
-            "etcd3": {"host": f"{self.lab['d'].address}:2379"},
+            # With "etcd3", Patroni 3.0 writes the leader key unconditionally, so a thawed primary may take it back.
+            "etcd": {"host": f"{self.lab['d'].address}:2379"},
             "restapi": {"listen": f"{host.address}:8008", "connect_address": f"{host.address}:8008"},
             "bootstrap": {
                 "dcs": settings,
