@@ -1,14 +1,13 @@
 """Overload of real nodes under a cap on memory: they live, keep their session, and lose nothing that they accepted.
 
 Each case has a short form, which judges no speed, and one of a minute: ``make test-overload``, which prints figures.
-With RELEASED_PYTHON, the interpreter of a built earlier release, that also runs mixed pairs.
+With RELEASED_PYTHON, the interpreter of a built 0.2.0, that also runs mixed pairs.
 """
 
 from __future__ import annotations
 
 import os
 import sys
-from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -163,13 +162,12 @@ def test_unreachable_store_and_its_return(tmp_path: Path, seconds: float, reply_
 @pytest.mark.skipif(not RELEASED_PYTHON, reason="RELEASED_PYTHON names no interpreter of an earlier release")
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("released", ["caller", "server"])
-def test_node_of_an_earlier_release_is_served_as_before(tmp_path: Path, released: str, kind: str) -> None:
-    """It knows no deadlines: every call runs, and none is refused. The loads are short, because nothing bounds them."""
+def test_load_is_shed_beside_a_node_of_the_earlier_release(tmp_path: Path, released: str, kind: str) -> None:
+    """Deadlines and refusals cross between the releases in both directions, and accepted casts arrive."""
     with running_pair(tmp_path, **{released: RELEASED_PYTHON}) as pair:
         target, bystander = pair.caller.ask("find", kind=kind, count=2)
         flood = flood_with_calls(pair, [target, bystander], "wait", per_s=500, seconds=1.0, timeout_s=1.0)
-        assert Counter(flood["outcomes"]).keys() == {"a", "t"}
-        assert pair.server.ask("seen")["runs"] == "01" * len(flood["outcomes"])
+        assert {"a", "r"} <= set(flood["outcomes"]), counted(flood["outcomes"])
         casts = pair.caller.ask("casts", target=target, per_s=1_000, seconds=1.5, is_task_each=False)
         check_casts_arrive(pair, target, casts["accepted"] | {"overtaken_count": 0})
         figures = counted(flood["outcomes"]), f"{casts['accepted']['casts_count']:,} casts, refused: {casts['errors']}"
