@@ -249,11 +249,39 @@ def test_names_that_json_writes_in_another_way_are_loaded_of_several_kinds_at_on
     assert asyncio.run(main()) == [None, *(repr(key).encode() for key in keys[1:])]
 
 
+def test_revisions_of_such_names_are_checked_of_several_kinds_at_once(tmp_path: Path) -> None:
+    names = ["a", "a\0b", 'a"\\', "\n\x01", "é😀", "7", "07", "null", ""]
+    keys = [Key(kind, name) for name in names for kind in ("donors", "orders", "a\0")]
+
+    async def main() -> list[bool]:
+        store = SqliteStore(tmp_path / "s.db")
+        await store.save([Change(key, repr(key), 0, 1, b"state") for key in keys[1:]])
+        answers = await store.check([Change(key, by, 0, 1, b"state") for key in keys for by in (repr(key), "other")])
+        await store.close()
+        return answers
+
+    assert asyncio.run(main()) == [True, True, *[True, False] * (len(keys) - 1)]
+
+
 def test_an_old_sqlite_is_refused_at_the_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 22, 0))
     monkeypatch.setattr(sqlite3, "sqlite_version", "3.22.0")
     with pytest.raises(ConfigError, match=r"needs SQLite 3\.24\.0 or later .* has 3\.22\.0"):
         SqliteStore(tmp_path / "s.db")
+
+
+def test_empty_deleted_and_large_states_are_loaded_among_small_ones(tmp_path: Path) -> None:
+    states = [b"", b",-", None, b"\0", b"x" * 3_000, b"last"]
+    keys = [Key("donors", str(number)) for number in range(len(states))]
+
+    async def main() -> list[bytes | None]:
+        store = SqliteStore(tmp_path / "s.db")
+        await store.save([Change(key, "writer", 0, 1, state) for key, state in zip(keys, states, strict=True)])
+        found = await store.load(keys)
+        await store.close()
+        return [saved.state for saved in found]
+
+    assert asyncio.run(main()) == states
 
 
 def test_a_commit_flushes_the_cache_of_the_drive_on_macos(tmp_path: Path) -> None:
