@@ -56,5 +56,9 @@ class DigestExchange:
         self._fetched = theirs
         return True
 
+    def have_all(self, peers: tuple[str, ...], ours: int) -> bool:
+        """Whether the last digest of each peer shows all our records of children that have not ended."""
+        return all(peer in self._differing and self._differing[peer][0] == ours for peer in peers)
+
     def on_node_down(self, peer: str) -> None:
         self._differing.pop(peer, None)

@@ -3,6 +3,8 @@
     a ──record──> b       a is lost before it has sent the record to c. If placement chooses c to take the child
      ╳──────────> c       over, b sends c the records that it received from a within the last ``recent_ms``.
 
+If the last digests show that all members have the same table, only ends are relayed, which are in no digest.
+
 Digests would repair it too, but later. Source: reliable broadcast, where receivers relay the messages of a sender that
 fails (Hadzilacos and Toueg); here only once it has failed.
 """

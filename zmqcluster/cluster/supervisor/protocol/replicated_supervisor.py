@@ -207,6 +207,8 @@ class ReplicatedSupervisor:
         if not self.members.leave(peer, is_awaited=now_ms < self._listens_until_ms):
             return []
         self._absent.on_left(peer, now_ms)
+        if self._exchange.have_all(self.members.peers, self.table.digest()):
+            recent = filter(self.table.tombstones.__contains__, recent)
         self.reconciler.relay(recent)
         self.reconciler.relay_ends(ends)
         return self._on_lost(now_ms)

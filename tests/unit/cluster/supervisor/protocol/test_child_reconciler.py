@@ -49,6 +49,7 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     FirstStartFailed,
     Members,
     RestartLimitReached,
+    TableDigest,
 )
 from zmqcluster.exits import NameConflict, Normal, Shutdown
 from zmqcluster.protocol.effects import Effect, Emit, Respond
@@ -309,6 +310,21 @@ def test_failover_relays_a_recent_record_to_the_next_owner() -> None:
     updates = sent(core.on_node_down(C, 3 + RECENT_MS), ChildrenUpdate)
 
     assert [(peer, [child.id for child in update.children]) for peer, update in updates] == [(B, ["x"])]
+
+
+@pytest.mark.parametrize(("later", "relayed"), [([], ["ended"]), (["y"], ["x", "ended", "y"])])
+def test_failover_relays_only_ends_while_the_digests_are_equal(later: list[str], relayed: list[str]) -> None:
+    core = among(B, C, order=(B, A, C))
+    ended = record("ended", replica(C))
+    ended = ended.as_ended(TERMINATED, replica(C), ended.created_ms)
+    core.on_message(C, ChildrenUpdate(1, [record("x", replica(C)), ended]), 1)
+    core.on_message(B, TableDigest(core.table.digest()), 2)
+    core.on_message(C, ChildrenUpdate(2, [record(each, replica(C)) for each in later]), 3)
+    core.on_message(B, Members((replica(A), replica(B))), 4)
+
+    updates = sent(core.on_node_down(C, 5), ChildrenUpdate)
+
+    assert [child.id for _, update in updates for child in update.children] == relayed
 
 
 def test_loss_when_thousands_of_updates_are_recent_then_they_are_relayed_in_steps() -> None:
