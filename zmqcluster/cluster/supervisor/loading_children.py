@@ -14,7 +14,6 @@ from zmqcluster.core import Scheduler, UndroppableMessage, current_scheduler, ne
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import StateUnreachable
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.server_state import LoadedState
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
@@ -47,7 +46,7 @@ class LoadingChildren:
     def add(self, run: int, name: str, fields: DurableFields, start: Start) -> None:
         """Load the state of a child. Raises ConfigError if the node has no store."""
         writer, key = current_writer(), new_pair(Key, fields.kind, name)
-        start_gate(writer).load(key, LoadingChild(self, run, writer, key, fields.version))
+        writer.gate.load(key, LoadingChild(self, run, writer, key, fields.version))
         self.starts[run] = start
 
     def drop(self, run: int) -> bool:
@@ -107,4 +106,4 @@ class LoadingChild:
 
     def _load_again(self, scheduler: Scheduler) -> None:
         if scheduler.is_alive(self._children.supervisor):  # else the node may have stopped
-            start_gate(self._writer).load(self._key, self)
+            self._writer.gate.load(self._key, self)

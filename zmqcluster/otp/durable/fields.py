@@ -206,22 +206,19 @@ class DurableFields:
             DecodeError: the saved value of a field does not fit the classes of this program.
         """
         saved = decode_entries(state)
-        if Undecoded in map(type, saved.values()):
-            self._check_decoded(saved, key)
-        attributes = vars(server)
-        for name in self.names:
-            if name in saved:
-                attributes[name] = saved[name]  # see ``set_defaults``
-        if saved.keys() == self.names_set:  # as nearly always
-            return {}
-        self.set_defaults(server)
-        return {name: value for name, value in saved.items() if name not in self.names}
-
-    def _check_decoded(self, saved: dict[str, Any], key: str) -> None:
         for name, value in saved.items():
             if type(value) is Undecoded and value.error is not None and (name in self.names_set or "." in name):
                 place = f"{self.cls.__qualname__}.{name} of {self.kind} {key!r}"
                 raise DecodeError(value.error.offset, f"{value.error.problem}, in {place}, whose state stays as it is")
+        attributes, is_complete = vars(server), True
+        for name in self.names:
+            if name in saved:
+                attributes[name] = saved.pop(name)  # see ``set_defaults``
+            else:
+                is_complete = False
+        if not is_complete:
+            self.set_defaults(server)
+        return dict(saved.items()) if saved else {}  # a plain copy would be larger
 
     def unchanged(self, server: Any, extra_fields: dict[str, Any], state: bytes) -> bytes:
         """Return the encoding of the state as ``load`` has left it, so that a read-only call causes no write.

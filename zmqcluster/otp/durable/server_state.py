@@ -32,7 +32,6 @@ from zmqcluster.otp.durable.alarm_timers import Alarms
 from zmqcluster.otp.durable.alarm_traces import TRACES
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, MARKS, REPEATS, RETRIES, next_wake_ms
-from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.indexes.server_entries import (
     assume_entries,
@@ -48,6 +47,7 @@ from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.refusals import on_refusal
 from zmqcluster.otp.durable.retention.retention import Retention
+from zmqcluster.otp.durable.rows.stored_format import ROWS
 from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.saved_state import Forgotten, SavedState
 from zmqcluster.otp.durable.state_entries import is_placeholder
@@ -104,7 +104,7 @@ async def load_state(server: Any, name: Any) -> None:
         raise UsageError(f"the state of {cls} is saved under its name: write {cls}.start(name=...), not name={name!r}")
     fields, writer, load = server._durable, current_writer(), StateLoad()
     state = server._saved = _state_class(fields)(fields, new_pair(Key, fields.kind, key), writer)
-    start_gate(writer).load(state.store_key, load)
+    writer.gate.load(state.store_key, load)
     await load.promise
     state.restore(server, load.saved)
     if load.saved.state is not None and load.saved.version < fields.version:
@@ -160,7 +160,7 @@ class ServerState(SavedState):
             raise StateTooNew(self.store_key.kind, self.store_key.name, version, fields.version)
         self.extra_fields = fields.load(server, state, self.store_key.name)
         self.start_from(revision, fields.unchanged(server, self.extra_fields, state))
-        if (fields.collections or self.extra_fields) and version == fields.version:
+        if (fields.collections or ROWS in self.extra_fields) and version == fields.version:
             open_collections(self, fields)
         if fields.indexes and version == fields.version and not is_placeholder(state):  # which has no entries
             assume_entries(self, server, state)
@@ -188,7 +188,6 @@ class ServerState(SavedState):
         if self.extra_fields:
             warn_of_unknown(server, self.extra_fields, self.store_key.name)
         self.writer.add(self)
-        start_gate(self.writer).starting.pop(self.store_key, None)
         self.hide(server)
         if self.extra_fields or self._agenda is not None:
             self._begin_features()

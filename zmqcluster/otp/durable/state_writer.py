@@ -18,6 +18,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.otp.durable.awake_servers import AWAKE, awake_servers
 from zmqcluster.otp.durable.committer import Committer, Wake
+from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.indexes.node_indexes import NodeIndexes
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.orphans import Orphans
@@ -69,6 +70,7 @@ class StateWriter(Committer):
     def __init__(self, store: Store) -> None:
         self.indexes = NodeIndexes(self, store)
         super().__init__(store, self.indexes, self.awake, self._tell_problem)
+        self.gate = start_gate(self)
         self._kinds = current_scheduler().node_local.setdefault(AWAKE, {})
         rows = RowSweep(store, self.clock.unix_ms, self.instance_of)
         rows.kinds = self.kinds_with_rows
@@ -115,6 +117,7 @@ class StateWriter(Committer):
         if state.fields not in self.indexes.classes:  # it was dropped as unused during the server's ``init``
             self.indexes.host(state.fields)
         (self._kinds.get(kind) or awake_servers(kind)).add(state)
+        self.gate.starting.pop(state.store_key, None)
 
     def remove(self, state: SavedState) -> None:
         if state.is_awake:
