@@ -123,6 +123,7 @@ def figures() -> dict[str, list[float]]:
         "messages that `forget": [of("otp.durable.letters.inbox_removal.HELD_BYTES_MAX") / MIB],
         "messages that a worker has read": [
             of("otp.durable.letters.inbox.PAGE_LETTERS_MAX"),
+            of("otp.durable.letters.inbox.BULK_LETTERS_MAX"),
             of("stores.row_store.PAGE_BYTES_MAX") / MIB,
         ],
         "requests and releases that a `Limit`": [

@@ -11,7 +11,7 @@ cdef class Inbox(Feature):
     cdef object _state, _writer, _paused_until_s
     cdef list _letters
     cdef dict _held, _misfits
-    cdef bint _is_yielding, _is_hinted, _is_waiting
+    cdef bint _is_yielding, _is_hinted, _is_waiting, _was_full
     cdef Py_ssize_t _turns_count, _suspects_count
     cdef Delivery _prepared
     cdef readonly Delivery running

@@ -13,7 +13,8 @@ whose deletion is in flight. Each read begins at the first id, and leaves out th
 
 A retry commits its mark first: see agenda.py. A first attempt does not, because that would cost a commit for each
 letter. Instead, a server commits DELIVERING, a mark for its whole inbox, before it handles letters that are no longer
-new, and removes it when the inbox is empty. A successor that finds it marks each letter of one page.
+new, and removes it when the inbox is empty. A successor that finds it marks each letter of one page. So only new letters
+come in large pages, with which a receiver keeps up with many senders.
 
 Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
@@ -84,6 +85,7 @@ class Inbox(Feature):
         self._state, self._writer = state, state.writer
         self.is_open = True  # until its server stops gracefully
         self.is_bulk = False  # it reads large pages, and handles many letters as one message
+        self._was_full = False  # its last page, so the next one may be large
         self._letters: list[Letter] = []  # the next is the last
         self._held: dict[Key, int] = {}  # senders whose first letter waits, and until when
         self._misfits: dict[Key, int] = {}  # by sender: how often this release could not handle that letter
@@ -171,7 +173,8 @@ class Inbox(Feature):
         if state.may_be_stale() and writer.now_s() - state.confirmed_s > CONFIRMED_S:
             state.check_now()  # its answer comes before the page
         self._is_waiting = True
-        count_max = BULK_LETTERS_MAX if self.is_bulk and not self._suspects_count else PAGE_LETTERS_MAX
+        is_large = self.is_bulk or (self._was_full and DELIVERING not in state.extra_fields)
+        count_max = BULK_LETTERS_MAX if is_large and not self._suspects_count else PAGE_LETTERS_MAX
         wanted = new_tuple(InboxRange, state.store_key, now_ms, count_max, b"", tuple(self._held))
         writer.queries.add(writer.row_store.read_mail, wanted, self)
 
@@ -183,6 +186,7 @@ class Inbox(Feature):
         if self._paused_until_s is None or self._writer.now_s() >= self._paused_until_s:
             self._letters[:0] = page.items[::-1]
             self._is_hinted = self._is_hinted or page.may_have_more
+            self._was_full = len(self._letters) >= PAGE_LETTERS_MAX
             self._writer.letters_count += len(page.items)
             if self.is_bulk:
                 self._writer.defers_commit = partial(bool, self._letters)
@@ -278,6 +282,9 @@ class Inbox(Feature):
         elif DELIVERING in state.extra_fields or abs(self._writer.clock.unix_ms() - time_of(delivery.letter)) < NEW_MS:
             return True
         state.extra_fields[DELIVERING] = True
+        if len(self._letters) >= PAGE_LETTERS_MAX and not self.is_bulk:
+            del self._letters[: len(self._letters) - PAGE_LETTERS_MAX + 1]
+            self._is_hinted = True
         self._prepared, self._is_waiting = delivery, True
         state.pending_rows().writes().callbacks.append(self._resume)
         return False

@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.unit.otp.durable.letters.post_office import KIND, Account, PostOffice
 from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.letters.inbox import DELIVERING, PAGE_LETTERS_MAX, Inbox, MailHint
+from zmqcluster.otp.durable.letters.inbox import BULK_LETTERS_MAX, DELIVERING, PAGE_LETTERS_MAX, Inbox, MailHint
 from zmqcluster.otp.durable.letters.posting import post
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.state_machine import Event, Next, State, StateMachine, Told
@@ -201,6 +201,31 @@ async def test_a_backlog_costs_one_more_commit_and_leaves_no_mark(office: PostOf
     await office.drain()
     assert office.store.commits_count <= 10
     assert office.saved("b", DELIVERING) is None
+
+
+async def test_a_burst_of_new_letters_is_read_in_large_pages(office: PostOffice, store: SlowStore) -> None:
+    reads = count_reads(store)
+    await office.send("a", "b", "credit", *range(1_000))
+    await office.drain()
+    assert office.saved("b") == Account.runs == list(range(1_000))
+    assert [wanted.count_max for (wanted,) in reads][:2] == [PAGE_LETTERS_MAX, BULK_LETTERS_MAX]
+
+
+async def test_old_letters_in_a_large_page_are_no_more_than_a_successor_marks(
+    office: PostOffice, store: SlowStore
+) -> None:
+    handled_counts, read_mail = [], store.read_mail
+
+    async def counting(ranges: list[InboxRange]) -> Any:
+        handled_counts.append(len(Account.runs))
+        return await read_mail(ranges)
+
+    store.read_mail = counting
+    Account.behaviour[299] = lambda _: asyncio.sleep(2)
+    await office.send("a", "b", "credit", *range(1_000))
+    await office.drain()
+    assert office.saved("b") == Account.runs == list(range(1_000))
+    assert handled_counts[:4] == [0, PAGE_LETTERS_MAX, 300 + PAGE_LETTERS_MAX, 300 + 2 * PAGE_LETTERS_MAX]
 
 
 async def test_a_server_does_not_fall_asleep_while_it_reads(office: PostOffice) -> None:

@@ -134,6 +134,7 @@ def test_a_busy_worker_handles_the_first_letters_and_the_others_return(
 ) -> None:
     """Without pauses it is as for the command."""
     monkeypatch.setattr(inbox_removal, "PAUSES_MAX", pauses)
+    monkeypatch.setattr("zmqcluster.otp.durable.letters.inbox.BULK_LETTERS_MAX", 300)  # so that it is busy for longer
     amounts = list(range(1, 3_001))
     bank.run_on("a", lambda: ada.pay("eve", amounts))
     bank.run_ms(30)
