@@ -203,17 +203,19 @@ def _parts_of(changes: Sequence[Change]) -> tuple[list[Row], ...]:
             entries += entry_rows(*change.key, change.entries, position)
         if not isinstance(change, RowChange):
             continue
-        (kind, name), rows = change.key, change.rows
-        for collection, start, end in rows.deleted:
-            deleted.append((position, kind, name, rows.life, collection, start, end))
-        for collection, key, value in rows.written:
+        kind, name = change.key
+        _, life, ranges, rows, letter_ids, letters = change.rows
+        for collection, start, end in ranges:
+            deleted.append((position, kind, name, life, collection, start, end))
+        for collection, key, value in rows:
             if value is None:
-                deleted.append((position, kind, name, rows.life, collection, key, key + b"\0"))
+                deleted.append((position, kind, name, life, collection, key, key + b"\0"))
             else:
-                written.append((position, kind, name, rows.life, collection, key, value))
-        for letter_id in dict.fromkeys(rows.consumed) if len(rows.consumed) > 1 else rows.consumed:
+                written.append((position, kind, name, life, collection, key, value))
+        for letter_id in dict.fromkeys(letter_ids) if len(letter_ids) > 1 else letter_ids:
             consumed.append((position, kind, name, letter_id))
-        letters = {letter[:2]: letter for letter in rows.sent}.values() if len(rows.sent) > 1 else rows.sent
+        if len(letters) > 1:
+            letters = [*{letter[:2]: letter for letter in letters}.values()]
         for to, letter_id, sender, due_ms, body in letters:
             sent.append((position, to[0], to[1], letter_id, sender[0], sender[1], due_ms, body))
     return deleted, written, consumed, sent, entries

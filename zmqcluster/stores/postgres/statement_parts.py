@@ -37,6 +37,7 @@ __all__ = [
 ]
 
 NAME_CHARS_MAX = 256  # in an index; part of the format
+IS_LONG = f"octet_length({{0}}) > {NAME_CHARS_MAX} AND length({{0}}) > {NAME_CHARS_MAX}"  # the first decodes nothing
 FULL_NAME = "coalesce(long_name, name)"
 LETTER = "id, sender_kind, sender_name, due_ms, body"
 LETTER_TYPES = (TEXT, TEXT, BYTEA, TEXT, TEXT, BIGINT, BYTEA)
@@ -85,10 +86,10 @@ def is_catalog(kind: str) -> str:
 def indexed(name: str) -> str:
     """Return the expression for the column ``name``, from an expression for the full name."""
     shortened = f"left({name}, {NAME_CHARS_MAX}) || encode(sha256(convert_to({name}, 'UTF8')), 'hex')"
-    return f"CASE WHEN length({name}) > {NAME_CHARS_MAX} THEN {shortened} ELSE {name} END"
+    return f"CASE WHEN {IS_LONG.format(name)} THEN {shortened} ELSE {name} END"
 
 
-_NAMES = f"kind, {indexed('name')}, CASE WHEN length(name) > {NAME_CHARS_MAX} THEN name END"
+_NAMES = f"kind, {indexed('name')}, CASE WHEN {IS_LONG.format('name')} THEN name END"
 
 
 def insert_rows(source: str) -> str:

@@ -19,6 +19,7 @@ ARRAY_HEAD = struct.Struct("!iiIii").pack  # dimensions, may have NULL, type of 
 LENGTH = struct.Struct("!i").pack
 BIGINT_ITEM = struct.Struct("!iq").pack  # with its length
 NULL = LENGTH(-1)
+SHORT_LENGTHS = [*map(LENGTH, range(1_024))]
 
 
 class Array(NamedTuple):
@@ -68,8 +69,13 @@ def _encode_item(item_type: int, item: Any) -> bytes:
 def _encode_items(item_type: int, items: Sequence[Any]) -> bytes:
     if item_type == BIGINT:
         return b"".join([NULL if item is None else BIGINT_ITEM(8, item) for item in items])
-    fields = map(str.encode, items) if item_type == TEXT else items
-    return b"".join([NULL if field is None else LENGTH(len(field)) + field for field in fields])
+    fields = [*map(str.encode, items)] if item_type == TEXT else items
+    parts = [b""] * (2 * len(fields))
+    try:
+        parts[::2], parts[1::2] = [SHORT_LENGTHS[len(field)] for field in fields], fields
+    except (IndexError, TypeError):  # a long one, or NULL
+        parts = [NULL if field is None else LENGTH(len(field)) + field for field in fields]
+    return b"".join(parts)
 
 
 def columns_of(rows: Sequence[Row], types: Sequence[int]) -> list[Array]:
