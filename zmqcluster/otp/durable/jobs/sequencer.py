@@ -66,7 +66,7 @@ class Sequencer:
         self.names: dict[str, None] = {}  # unlike a set, it is not tracked by the garbage collector
         self.working: set[OpenStep] = set()
         self.attempt, self.history, self.details = attempt, history, details
-        self.turns = Turns(history, self.open, self.names)
+        self._made_turns = Turns(history, self.open, self.names) if history.steps else None
         self._ended: dict[str, Waiter] = {}  # the steps that wait for their turn
         self._unbegun: list[Waiter] = []
         self.ending: Pause | None = None
@@ -83,6 +83,12 @@ class Sequencer:
         self._timer: asyncio.TimerHandle | None = None
         if history.steps and (names := [name for name, each in history.steps.items() if each.status == "cancelled"]):
             self.timeouts = ReplayedTimeouts(names)
+
+    @property
+    def turns(self) -> Turns:
+        if self._made_turns is None:
+            self._made_turns = Turns(self.history, self.open, self.names)
+        return self._made_turns
 
     @property
     def _rests(self) -> Rests:
@@ -132,6 +138,9 @@ class Sequencer:
             step.cancel_again()
         return step
 
+    def is_replaying(self) -> bool:
+        return self._made_turns is not None and bool(self._made_turns.replayed)
+
     def may_be_stale(self) -> bool:
         """Whether the store must confirm the server before a step has an effect."""
         if (state := self.attempt.state) is None or not state.may_be_stale():
@@ -167,8 +176,8 @@ class Sequencer:
     def remove(self, step: OpenStep) -> None:
         del self.open[step.name]
         self.working.discard(step)
-        if self.turns.pending:
-            self.turns.drop(step.name)
+        if self._made_turns is not None:
+            self._made_turns.drop(step.name)
         if self.open or self.ending is not None:
             self.poke()
             if self.on_removed is not None:

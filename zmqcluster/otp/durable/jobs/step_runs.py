@@ -99,7 +99,7 @@ async def _run_function(steps: Steps, step: OpenStep, call: StepFunction) -> Any
 async def _prepare(order: Sequencer, step: OpenStep) -> None:
     """Wait until a step may have an effect."""
     attempt = order.attempt
-    if len(order.open) > 1 or order.turns.replayed:
+    if len(order.open) > 1 or order.is_replaying():
         await order.may_begin()
         record_cleanups(order)
     order.working.add(step)

@@ -70,7 +70,7 @@ class Steps:
     def is_ready_for(self, step: OpenStep) -> bool:
         """Whether a step may have an effect without waiting for anything."""
         order = self.order
-        is_plain = step.is_alone and not (order.turns.replayed or order.ending or self.history.unsaved)
+        is_plain = step.is_alone and not (order.is_replaying() or order.ending or self.history.unsaved)
         return is_plain and self.attempt.has_place and not order.may_be_stale()
 
     def begin_try(self, step: OpenStep, retry: int) -> RunningStep:
