@@ -86,6 +86,13 @@ class OnCommit:
 def checked_key(to: Key) -> Key:
     """A key that the store refuses would fail the whole commit, with the letters of others."""
     name = to.name
+    if type(name) is not str:
+        return checked_key(Key(to.kind, str.__str__(name)))
+    _check_name(name)
+    return to
+
+
+def _check_name(name: str) -> None:
     try:
         is_storable = len(name.encode()) <= KEY_BYTES_MAX and "\0" not in name
     except UnicodeEncodeError:
@@ -94,7 +101,6 @@ def checked_key(to: Key) -> Key:
         raise ConfigError(f"the key of an inbox is at most {KEY_BYTES_MAX} bytes of UTF-8 without NUL: {name[:80]!r}")
     if name.startswith(SHARD_PREFIX):  # with shards, now or later, no worker could receive the letter
         raise ConfigError(f"keys that begin with {SHARD_PREFIX!r} are reserved for shards: {name!r:.100}")
-    return to if type(name) is str else Key(to.kind, str.__str__(name))
 
 
 def checked_delay(delay_s: object) -> float:

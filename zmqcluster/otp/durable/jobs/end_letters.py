@@ -33,7 +33,7 @@ def tell_end(state: SavedState, job: JobInfo, entry: Entry) -> None:
     if state.fields.cls._handles_job_ends():
         rows, now_ms = state.pending_rows(), state.writer.clock.unix_ms()
         clock, body = state.extra_fields.setdefault(CLOCK, [0, 0]), new_body(TELL_END, (job,), {})
-        body = body._replace(trace=trace_of(entry))
+        body = body.replace(trace=trace_of(entry))
         rows.writes().send(new_letter(Key(JOBS, job.id), rows.life, clock, state.store_key, body, now_ms))
         rows.writes().callbacks.append(lambda: hint_own_inbox(state))
 

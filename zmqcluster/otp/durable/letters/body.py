@@ -13,41 +13,54 @@ Compiled as a part of the path of a letter: see docs/internals/decisions/compile
 from __future__ import annotations
 
 import struct
-from typing import Any, NamedTuple
+from typing import Any
 
 from zmqcluster.constants import STATE_BYTES_MAX
-from zmqcluster.core import decode, encode, new_tuple
+from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["FORMAT", "Body", "body_of", "encode_arguments", "letter_id", "plain_body", "time_of", "with_body"]
+__all__ = ["FORMAT", "Body", "body_of", "encode_arguments", "letter_id", "time_of", "with_body"]
 
 FORMAT = 1
 ID = struct.Struct(">QQQ")
 
 
-class Body(NamedTuple):
+class Body:
     """The contents of a letter. That of an ``Undelivered`` has the method and the arguments of the returned letter."""
 
-    method: str
-    arguments: bytes
-    life: int = 0  # of the worker that gets an Undelivered for it; 0: any. See ``error``
-    once_key: str = ""
-    has_once_key: bool = False  # the empty string is a key too
-    attempts: int = 0  # that are known to have begun
-    is_running: bool = False  # the last attempt has committed its beginning, and no result
-    retry_ms: int = 0  # Unix time before which there is no further attempt
-    problem: str = ""  # why it waits or is parked
-    error: bytes = b""  # only of an Undelivered: the encoded result of ``failure_code``
-    format: int = FORMAT
-    trace: str = ""  # see tracing.py
-    unknown: tuple[tuple[str, Any], ...] = ()
+    def __init__(self, method: str, arguments: bytes, life: int = 0) -> None:
+        self.method, self.arguments = method, arguments
+        self.life = life  # of the worker that gets an Undelivered for it; 0: any. See ``error``
+        self.once_key = ""
+        self.has_once_key = False  # the empty string is a key too
+        self.attempts = 0  # that are known to have begun
+        self.is_running = False  # the last attempt has committed its beginning, and no result
+        self.retry_ms = 0  # Unix time before which there is no further attempt
+        self.problem = ""  # why it waits or is parked
+        self.error = b""  # only of an Undelivered: the encoded result of ``failure_code``
+        self.format = FORMAT
+        self.trace = ""  # see tracing.py
+        self.unknown: tuple[tuple[str, Any], ...] = ()
+        self._is_plain = True
+
+    def replace(self, **fields: Any) -> Body:
+        """Return a copy with these fields. Nothing else may set one."""
+        copy = Body(self.method, self.arguments, self.life)
+        copy._is_plain = False
+        for name in () if self._is_plain else (*OPTIONAL, "unknown"):
+            setattr(copy, name, getattr(self, name))
+        for name, value in fields.items():
+            setattr(copy, name, value)
+        return copy
 
     def encoded(self) -> bytes:
         entries = {"method": self.method, "arguments": self.arguments, "life": self.life}
-        if self[3:] != DEFAULTS:
-            entries.update([entry for entry in zip(TYPES, self, strict=False) if entry[1] != getattr(PLAIN, entry[0])])
+        if not self._is_plain:
+            for name in OPTIONAL:
+                if getattr(self, name) != getattr(PLAIN, name):
+                    entries[name] = getattr(self, name)
             entries.update(self.unknown)
         return encode(entries)
 
@@ -60,13 +73,8 @@ class Body(NamedTuple):
 
 
 PLAIN = Body("", b"")
-DEFAULTS = PLAIN[3:]  # of the fields that a plain letter leaves out
-TYPES = {name: type(getattr(PLAIN, name)) for name in Body._fields[:-1]}
-
-
-def plain_body(method: str, arguments: bytes, life: int) -> Body:
-    """Return the body that most letters have, in half the time that its class takes."""
-    return new_tuple(Body, method, arguments, life, *DEFAULTS)
+OPTIONAL = ("once_key", "has_once_key", "attempts", "is_running", "retry_ms", "problem", "error", "format", "trace")
+TYPES = {name: type(getattr(PLAIN, name)) for name in ("method", "arguments", "life", *OPTIONAL)}
 
 
 def body_of(letter: Letter) -> Body:
@@ -76,16 +84,15 @@ def body_of(letter: Letter) -> Body:
         raise DecodeError(0, "a letter has no method or no arguments")
     method, arguments, life = entries["method"], entries["arguments"], entries.get("life")
     if len(entries) == 3 and type(method) is str and type(arguments) is bytes and type(life) is int:
-        return plain_body(method, arguments, life)
+        return Body(method, arguments, life)
     unknown: list[tuple[str, Any]] = []
     for name, value in entries.items():
         if TYPES.get(name) is not type(value):
             if name in TYPES:
                 raise DecodeError(0, "an entry of a letter has the wrong type")
             unknown.append((name, value))
-    if not unknown:
-        return Body(**entries)
-    return Body(**{name: entries[name] for name in TYPES if name in entries}, unknown=tuple(unknown))
+    known = {name: value for name, value in entries.items() if name in TYPES}
+    return PLAIN.replace(**known, unknown=tuple(unknown))
 
 
 def with_body(letter: Letter, body: Body, due_ms: int | None = 0) -> Letter:

@@ -1,13 +1,15 @@
 """C types of delivery.py."""
 cimport cython
 
+from zmqcluster.otp.durable.letters.body cimport Body
 from zmqcluster.otp.durable.pending_rows cimport PendingRows
 from zmqcluster.otp.durable.write_set cimport WriteSet
 
 
 @cython.final
 cdef class Delivery:
-    cdef object _state, letter, body, refusal
+    cdef object _state, letter, refusal
+    cdef Body body
     cdef bint is_counted
 
     @cython.locals(arguments=tuple, keywords=dict)

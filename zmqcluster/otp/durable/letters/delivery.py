@@ -157,7 +157,7 @@ class Delivery:
     def fail(self, error: Exception, trace: str, attempts_max: int) -> None:
         """Schedule the retry of a letter whose handler has raised, or give up."""
         attempts, problem = self.body.attempts + (not self.is_counted), _text_of(error)
-        self.body = self.body._replace(attempts=attempts)
+        self.body = self.body.replace(attempts=attempts)
         if self._state.writer.may_log((self.letter.to.kind, self.body.method, type(error).__name__)):
             log.error(FAILED, *self._about(), attempts, 1 if self.body.error else attempts_max, problem, trace)
         if attempts >= attempts_max or self.body.error:
@@ -174,11 +174,11 @@ class Delivery:
         else:
             self.consume()
             failure = encode(failure_code(error, True, is_declared))
-            returned = Body(body.method, body.arguments, body.life, error=failure, trace=body.trace)
+            returned = Body(body.method, body.arguments, body.life).replace(error=failure, trace=body.trace)
             post_body(self._state, sender, returned)
 
     def _replace(self, due_ms: int | None = 0, **fields: Any) -> None:
-        self.body = self.body._replace(**fields)
+        self.body = self.body.replace(**fields)
         self._writes().replace(self.letter.id, with_body(self.letter, self.body, due_ms))
 
     def _writes(self) -> WriteSet:

@@ -56,4 +56,4 @@ def retried(letter: Letter) -> Letter:
     except DecodeError:
         return letter._replace(due_ms=0)
     life = 0 if body.error else body.life
-    return with_body(letter, body._replace(life=life, attempts=0, is_running=False, retry_ms=0, problem=""))
+    return with_body(letter, body.replace(life=life, attempts=0, is_running=False, retry_ms=0, problem=""))

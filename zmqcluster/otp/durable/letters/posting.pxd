@@ -1,10 +1,11 @@
 """C types of posting.py."""
 cimport cython
 
+from zmqcluster.otp.durable.letters.body cimport Body
 from zmqcluster.otp.durable.pending_rows cimport PendingRows
 
-cpdef new_body(method, arguments, keywords, once_key=*, life=*, to=*)
-cpdef new_letter(sender, life, list clock, to, body, now_ms, due_ms=*)
+cpdef Body new_body(method, arguments, keywords, once_key=*, life=*, to=*)
+cpdef new_letter(sender, life, list clock, to, Body body, now_ms, due_ms=*)
 
 
 @cython.locals(rows=PendingRows)

@@ -14,7 +14,7 @@ from typing import Any
 from zmqcluster.core import new_tuple
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable import tracing
-from zmqcluster.otp.durable.letters.body import Body, encode_arguments, letter_id, plain_body
+from zmqcluster.otp.durable.letters.body import Body, encode_arguments, letter_id
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key
@@ -33,10 +33,10 @@ def new_body(
     to: Key | None = None,
 ) -> Body:
     """Return the body of a new letter. With ``to``, it continues the trace of the running code. Raises EncodeError."""
-    body = plain_body(method, encode_arguments(method, arguments, keywords), life)
+    body = Body(method, encode_arguments(method, arguments, keywords), life)
     if (tracer := tracing.tracer) is not None and to is not None:
-        body = body._replace(trace=tracer.send(tracing.Destination("letter", to, method)))
-    return body if once_key is None else body._replace(once_key=once_key, has_once_key=True)
+        body = body.replace(trace=tracer.send(tracing.Destination("letter", to, method)))
+    return body if once_key is None else body.replace(once_key=once_key, has_once_key=True)
 
 
 def new_letter(sender: Key, life: int, clock: list[int], to: Key, body: Body, now_ms: int, due_ms: int = 0) -> Letter:

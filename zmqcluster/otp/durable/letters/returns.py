@@ -18,5 +18,6 @@ def is_returnable(letter: Letter, body: Body) -> bool:
 def returned(letter: Letter, body: Body, kind: str, text: str) -> Letter:
     """Return the Undelivered for a letter. It keeps the id, which is unique among all letters of the sender."""
     error = encode(failure_code(CallRefused(letter.to.name, kind, text), True))
-    undelivered = Body(body.method, body.arguments, body.life, error=error, format=body.format, trace=body.trace)
+    plain = Body(body.method, body.arguments, body.life)
+    undelivered = plain.replace(error=error, format=body.format, trace=body.trace)
     return Letter(letter.sender, letter.id, letter.to, 0, undelivered.encoded())

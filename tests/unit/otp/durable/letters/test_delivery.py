@@ -220,9 +220,9 @@ async def test_a_letter_calls_only_typed_methods(office: PostOffice, method: str
 
 
 async def test_an_unknown_class_or_format_waits_and_keeps_unknown_entries(office: PostOffice, store: SlowStore) -> None:
-    body = new_body("credit", (Coin(5),), {})._replace(unknown=(("priority", 1),))
-    put(store, body._replace(arguments=body.arguments.replace(b"mail.coin", b"mail.note")))
-    put(store, body._replace(format=2), Key(KIND, "c"), 1)
+    body = new_body("credit", (Coin(5),), {}).replace(unknown=(("priority", 1),))
+    put(store, body.replace(arguments=body.arguments.replace(b"mail.coin", b"mail.note")))
+    put(store, body.replace(format=2), Key(KIND, "c"), 1)
     await asyncio.sleep(60)
     assert [(each.status, each.call) for each in office.letters()] == [
         ("waiting", "credit(...)"),
@@ -287,13 +287,13 @@ async def test_a_letter_that_is_dropped_while_its_handler_runs_has_no_effect(
 
 
 async def test_a_retry_time_from_a_clock_that_was_far_ahead_is_due(office: PostOffice, store: SlowStore) -> None:
-    put(store, new_body("credit", (1,), {})._replace(attempts=1, retry_ms=86_400_000))
+    put(store, new_body("credit", (1,), {}).replace(attempts=1, retry_ms=86_400_000))
     await office.drain(10)
     assert office.saved("b") == [1]
 
 
 def test_a_damaged_letter_can_be_described_and_retried() -> None:
-    body = new_body("credit", (Coin(5),), {"n": 1}, "key", 7)._replace(attempts=2, problem="failed")
+    body = new_body("credit", (Coin(5),), {"n": 1}, "key", 7).replace(attempts=2, problem="failed")
     letter = new_letter(Key("k", "a"), 7, [0, 0], B, body, 1000)
     for position in range(len(letter.body)):
         for damage in (b"", b"\x00", b"\x90", b"\xa1", b"\xc0", b"\xff"):
