@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, ClassVar, Literal, NamedTuple
 
 from zmqcluster.core import Call, Exit, NoReply, Stop, current_scheduler, hide_from_collector
@@ -117,15 +117,16 @@ class DynamicSupervisor(SystemServer):
     async def start_children(self, children: Iterable[Child]) -> list[Pid | SupervisionError | None]:
         """Start many children in one request. The result lists an error for each child that did not start."""
         specs: list[ChildSpec] = []
-        for child in children:
-            specs.append(child_spec(child))
-            if len(specs) % AT_ONCE_MAX == 0:
+        rest = iter(children)
+        while some := [each if type(each) is ChildSpec else child_spec(each) for each in islice(rest, AT_ONCE_MAX)]:
+            specs += some
+            if len(some) == AT_ONCE_MAX:
                 await asyncio.sleep(0)
         if not specs:
             await let_others_run(current_scheduler())
         results: list[StartResult] = (await self._request_start(tuple(specs), is_batch=True)).results if specs else []
         for spec, result in zip(specs, results, strict=True):
-            if isinstance(result, AlreadyStarted):
+            if type(result) is AlreadyStarted:
                 result.name = spec.name
         return results
 

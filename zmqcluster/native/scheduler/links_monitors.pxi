@@ -10,13 +10,13 @@ cdef inline dict dict_of_ids():
     return ids
 
 
-cdef int link_local(Process one, Process other) except -1:
+cdef int link_local(Process one, Pid one_pid, Process other, Pid other_pid) except -1:
     if one.ensure_extras().links is None:
         one.extras.links = dict_of_ids()
     if other.ensure_extras().links is None:
         other.extras.links = dict_of_ids()
-    one.extras.links[other.pid()] = None
-    other.extras.links[one.pid()] = None
+    one.extras.links[other_pid] = None
+    other.extras.links[one_pid] = None
     return 0
 
 
@@ -42,7 +42,7 @@ cdef int link_pid(Process process, Pid pid) except -1:
     if other is None:
         deliver_exit(process, pid, NoProcess(), False)
     else:
-        link_local(process, other)
+        link_local(process, process.pid(), other, other.pid())
     return 0
 
 

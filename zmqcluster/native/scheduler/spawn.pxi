@@ -50,7 +50,7 @@ cdef object finish_start(Process process, bint link, bint monitor, str name, obj
     if name is not None:
         add_name(process, name)
     if link:
-        link_local(running, process)
+        link_local(running, running.pid(), process, pid)
     if monitor:
         ref = monitor_local(running, process, pid)
     enqueue(process)
@@ -105,7 +105,7 @@ cdef tuple start_child(Scheduler scheduler, Behaviour behaviour, object server, 
     process.parent = parent.pid()
     if scheduler.start_observer is not None:
         scheduler.start_observer(pid)
-    link_local(parent, process)
+    link_local(parent, process.parent, process, pid)
     result, error = call_init(parent, process, pid, register, arguments, keywords)
     if result is None and error is None and arguments is not None:
         process.phase = SERVING

@@ -125,7 +125,7 @@ def start_child_nowait(
     """
     server = object.__new__(cls)
     if cls.hibernate_after_s is None:
-        if register is None and (direct := getattr(name, "direct_registration", None)) is not None:
+        if name is not None and register is None and (direct := getattr(name, "direct_registration", None)):
             register = direct()  # of a name in a cluster registry
         if name is None or register is not None:
             keywords = dict(kwargs) if kwargs else None
@@ -133,8 +133,9 @@ def start_child_nowait(
             if loaded is not None:
                 register = partial(restore_state, server, loaded, register)
             is_loaded = cls._durable is None or loaded is not None
+            behaviour = cls._behaviour or cls._behaviour_table()
             return core.current_scheduler().start_child(
-                cls._behaviour_table(), server, register, args if is_loaded else None, keywords, finish
+                behaviour, server, register, args if is_loaded else None, keywords, finish
             )
     return _start_in_own_turn(server, args, dict(kwargs or {}), name, timeout_s, child_id)
 
