@@ -149,16 +149,18 @@ cdef Process find_receiver_of(Scheduler scheduler, object dest):
     return None if entry is None else entry[0]
 
 
-cdef int deliver_unpaused(Scheduler scheduler, object dest, object message) except -1:
+cdef inline int deliver_unpaused(Scheduler scheduler, object dest, object message) except -1:
     """The samples of a broadcast seldom meet the one receiver that is behind, so that is measured on its own."""
     cdef Process process = None
-    send_accepted(scheduler, dest, message)
-    if type(dest) is Pid:
-        if scheduler.is_local(<Pid>dest):
-            process = scheduler.find_any_pid(<Pid>dest)
-    elif type(dest) is Ref:
-        process = find_receiver_of(scheduler, dest)
-    if process is not None and process.mailbox.used & 15 == 15:
+    cdef PyObject* neighbour = find_neighbour(<PyObject*>scheduler, <PyObject*>dest)
+    if neighbour != NULL:
+        process = <Process>neighbour
+        deliver(process, message)
+    else:
+        send_accepted(scheduler, dest, message)
+        if type(dest) is Ref or (type(dest) is Pid and scheduler.is_local(<Pid>dest)):
+            process = find_receiver_of(scheduler, dest)
+    if process is not None and process.mailbox.used & 15 == 15 and not process.exited:
         add_arrivals(process, last_message_bytes(process), 0)
     return 0
 
