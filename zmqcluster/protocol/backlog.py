@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from itertools import repeat
 from typing import Any, TypeVar
 
 from zmqcluster.protocol.effects import Effect
@@ -57,7 +58,7 @@ class Backlog:
             items, step, items_max = self._work[0]
             if used and used + len(items) / items_max > 1:
                 break
-            some = [items.popleft() for _ in range(min(items_max, len(items)))]
+            some = list(map(deque.popleft, repeat(items, min(items_max, len(items)))))
             used += len(some) / items_max
             if not items:
                 self._work.popleft()

@@ -238,6 +238,9 @@ class UniqueNames(ReplicatedMap):
         if not are_plain(changes):
             super()._check(changes)
 
+    def _merge_current(self, copy: StreamCopy, entries: list[Change]) -> list[Effect]:
+        return self.merge(copy, entries, of_node=True)  # it reads only their keys
+
     def merge(self, copy: StreamCopy, changes: list[Change], *, of_node: bool = False) -> list[Effect]:
         """Update the view, and remove the names of this node's processes that lose to an entry of ``copy``."""
         conflicts: list[Effect] = []
