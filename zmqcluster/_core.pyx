@@ -140,7 +140,7 @@ from typing import Any
 
 from zmqcluster import constants, errors
 from zmqcluster.native.brief_text import brief_call
-from zmqcluster.native.codec import decode, encode
+from zmqcluster.native.codec import decode, encode, encode_noted
 from zmqcluster.native.shapes.shape import is_partial
 from zmqcluster.native.plain_function import run_plain
 from zmqcluster.native.wire_names import wire_name

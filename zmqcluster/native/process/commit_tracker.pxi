@@ -54,6 +54,7 @@ cdef class CommitTracker(UseEntry):
     cdef readonly Flag is_refused       # the store has refused a change: nothing is saved any more
     cdef readonly Flag has_served       # it has taken a call or a cast
     cdef public Flag ends_by_itself     # by an exception or a Stop, other than in an alarm
+    cdef Flag has_notes                 # a state had some, which otp/durable/state_format.py must move
     cdef Flag is_hurried                # see draining.pxi, also for the next two
     cdef int drain_count                # messages left to handle
     cdef readonly object drain_reason   # None unless it drains
@@ -259,17 +260,17 @@ cdef class CommitTracker(UseEntry):
         try:
             for name in <tuple>self.fields.names:
                 state[name] = attributes[name]
+            if not self.has_notes:
+                encoded, self.has_notes = encode_noted(state)
+                if not self.has_notes:
+                    return encoded
             return self.fields.encode(state)
         except (KeyError, EncodeError) as error:
             raise self.fields.problem(attributes, error) from None
 
     cpdef last_change(self, type change_type):
         """Return the present state as a ``change_type``, which is a named tuple."""
-        cdef Pid pid = self.pid                     # nodes without a name have the same pids, and may share a file
-        if self.rows is None:
-            instance_name = f"<{pid.node} {<uint32_t>pid.id}.{pid.id >> 32}> {pid.incarnation}"
-        else:
-            instance_name = self.rows.instance_name
+        instance_name = self.writer.name_of(self.pid) if self.rows is None else self.rows.instance_name
         cdef tuple values = (self.store_key, instance_name, self.loaded_revision, self.fields.version,
                              self.encoded, self.wake_ms)
         require_named_tuple(change_type)
@@ -313,9 +314,10 @@ cdef class CommitTracker(UseEntry):
                 self.count_held(-size_bytes)
                 send_committed(self.writer, call, reply, size_bytes)
                 count += 1
-            del held[:count]
-            if not held and self.held is held:
+            if count == len(held) and self.held is held:
                 self.held = None                # an empty list for each server would take time to collect
+            else:
+                del held[:count]
         if self.waiter is not None:
             self.end_wait()
         return 0
