@@ -58,13 +58,13 @@ class SeededFaults:
     def gossip_copies(self, source: str, target: str) -> Sequence[tuple[float, bool]]:
         if self.routes_cut and (source, target) in self.routes_cut:
             return ()
-        conditions, random = self.conditions, self._chance.random
+        conditions, chance = self.conditions, self._chance
         if not conditions.gossip_twice and not conditions.gossip_overtakes:
             # Draws as ``gossip_ms``, without the calls: heartbeats are most of what an idle cluster does.
-            if random() < conditions.gossip_loss:
+            if chance.random() < conditions.gossip_loss:
                 return ()
             low, high = conditions.gossip_ms
-            return ((low + (high - low) * random(), False),)
+            return ((low + (high - low) * chance.random(), False),)
         copies = []
         for _ in range(2 if self._happens(conditions.gossip_twice) else 1):
             if (delay_ms := self.gossip_ms(source, target)) is not None:

@@ -26,6 +26,7 @@ class Subscription:
         self._network = network
         self._endpoint = endpoint
         self._subscriber = subscriber
+        self._receive, self._call_at = subscriber.receive_gossip, network.loop.call_at
         self._is_cut = False
         self._last_due_s = 0.0
         self.pause_ms(network.faults.latency_ms(*self.route))
@@ -46,7 +47,7 @@ class Subscription:
                 if due_s < self._last_due_s:
                     due_s = self._last_due_s
                 self._last_due_s = due_s
-            network.loop.call_at(due_s, subscriber.receive_gossip, frame, context=subscriber.context)
+            self._call_at(due_s, self._receive, frame, context=subscriber.context)
 
     def pause_ms(self, ms: float) -> None:
         """Lose the frames that are published within ``ms``, the time that it takes to connect."""
