@@ -13,8 +13,8 @@ whose deletion is in flight. Each read begins at the first id, and leaves out th
 
 A retry commits its mark first: see agenda.py. A first attempt does not, because that would cost a commit for each
 letter. Instead, a server commits DELIVERING, a mark for its whole inbox, before it handles letters that are no longer
-new, and removes it when the inbox is empty. A successor that finds it marks each letter of one page. So only new letters
-come in large pages, with which a receiver keeps up with many senders.
+new, and removes it when the inbox is empty. A successor that finds it marks each letter of one page. So only new
+letters come in large pages, with which a receiver keeps up with many senders.
 
 Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
