@@ -5,7 +5,7 @@ nothing. A higher threshold alone multiplies the memory, because it counts objec
 
     idle ──> Python's threshold                             the event loop reads the resident memory now and then
     busy ──> a high threshold                               it does so every few milliseconds
-    the memory has grown ──> the loop collects young objects, and all if it stays high
+    the memory has grown, or the node falls idle ──> the loop collects young objects, and all if the memory stays high
     it has grown during a long handler ──> a thread restores Python's threshold, until the loop has collected
     garbage was freed, and its memory stays resident ──> Python's threshold, until the memory grows again
 
@@ -78,7 +78,7 @@ class Pacer:
         self._used_bytes: float = self._resident_bytes()  # after the last full collection, or less since
         self._peak_blocks_count = 0  # when the thread restored Python's threshold, which frees garbage at once
         self._hides_garbage = False  # freed memory is still resident, so new garbage would show no growth
-        self._is_busy = True
+        self._is_busy = self._was_busy = True  # by the thread, and at the last poll
         self._setting = threading.Lock()  # of the threshold
         self._running = threading.Lock()  # held until ``close``
         self._running.acquire()
@@ -117,12 +117,23 @@ class Pacer:
     # --- on the event loop
 
     def _poll(self) -> None:
-        if self._has_grown() and gc.isenabled() and gc.get_threshold()[0] == self._threshold:
+        was_busy, self._was_busy = self._was_busy, self._is_busy
+        may_collect = gc.isenabled() and gc.get_threshold()[0] == self._threshold
+        if self._has_grown() and may_collect:
             self._collect()
+        elif was_busy and not self._was_busy and may_collect and not self._hides_garbage:
+            self._catch_up()
         self._polled_s, self._peak_blocks_count = time.monotonic(), 0
-        self._set_threshold(YOUNG_OBJECTS_MAX if self._is_busy and not self._hides_garbage else self._default)
+        self._set_threshold(YOUNG_OBJECTS_MAX if self._was_busy and not self._hides_garbage else self._default)
         if self._threshold is not None:
-            self._timer = self._loop.call_later(BUSY_POLL_S if self._is_busy else PERIOD_S, self._poll)
+            self._timer = self._loop.call_later(BUSY_POLL_S if self._was_busy else PERIOD_S, self._poll)
+
+    def _catch_up(self) -> None:
+        """Run the collections that would otherwise interrupt the next burst of work, such as a failover."""
+        if self._resident_bytes() > GROWTH_LEFT_MAX * self._used_bytes:
+            self._collect()
+        else:
+            gc.collect(1)
 
     def _collect(self) -> None:
         """What a full collection leaves is in use."""
@@ -141,9 +152,12 @@ class Pacer:
 
     # --- in the thread
 
+    def _pause_s(self) -> float:
+        return BUSY_POLL_S if self._is_busy or self._threshold == YOUNG_OBJECTS_MAX else PERIOD_S
+
     def _run(self) -> None:
         began_s, cpu_s = time.monotonic(), time.process_time()
-        while self._threshold and not self._running.acquire(timeout=BUSY_POLL_S if self._is_busy else PERIOD_S):
+        while self._threshold and not self._running.acquire(timeout=self._pause_s()):
             now_s = time.monotonic()
             if now_s - began_s >= PERIOD_S:
                 self._is_busy = time.process_time() - cpu_s > BUSY_SHARE_MIN * (now_s - began_s)
@@ -151,6 +165,7 @@ class Pacer:
                 if self._resident_bytes() < DECAY * self._used_bytes:
                     self._used_bytes *= DECAY
             is_loop_late = now_s - self._polled_s > BUSY_POLL_S
-            if self._threshold == YOUNG_OBJECTS_MAX and (not self._is_busy or (is_loop_late and self._has_grown())):
+            is_loop_blocked = not self._is_busy and now_s - self._polled_s > PERIOD_S
+            if self._threshold == YOUNG_OBJECTS_MAX and is_loop_late and (is_loop_blocked or self._has_grown()):
                 self._peak_blocks_count = sys.getallocatedblocks()
                 self._set_threshold(self._default)

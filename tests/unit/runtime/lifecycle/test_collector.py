@@ -112,6 +112,19 @@ def test_growth_starts_a_young_collection_and_a_full_one_if_that_is_not_enough(m
     zc.run(main)
 
 
+@pytest.mark.parametrize(("used_mb", "collections"), [(105, [1]), (115, [1, 2])])
+def test_node_that_falls_idle_collects_once(memory: Memory, monkeypatch, used_mb: int, collections: list[int]) -> None:
+    async def main() -> None:
+        assert await memory.change(used=used_mb) == []
+        monkeypatch.setattr(collector, "BUSY_SHARE_MIN", 1000)
+        await until_threshold(700)
+        await memory.read_by("MainThread", 3)
+        assert memory.collections == collections
+
+    monkeypatch.setattr(collector, "PERIOD_S", 0.01)
+    zc.run(main)
+
+
 def test_loop_collects_while_the_thread_waits_for_the_gil(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Pacer, "_run", lambda pacer: None)
     assert zc.run(lambda: memory.change(young=25)) == [1]
