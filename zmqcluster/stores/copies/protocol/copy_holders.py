@@ -12,7 +12,7 @@ from collections import defaultdict
 from typing import Any
 
 from zmqcluster.core import HashRing
-from zmqcluster.stores.copies.protocol.rows import NAME, Row, positions_by_first
+from zmqcluster.stores.copies.protocol.rows import NAME, Row
 
 __all__ = ["COPIES", "CopyHolders"]
 
@@ -60,7 +60,11 @@ class CopyHolders:
 
     def by_first(self, rows: list[Any]) -> dict[str, list[int]]:
         """Return the positions in ``rows`` by first holder, which is this node if there are no holders at all."""
-        return positions_by_first(rows, self._cache, self.holders_of if len(self._ring) else lambda _: (self.me,))
+        parts: dict[str, list[int]] = defaultdict(list)
+        for position, row in enumerate(rows):
+            holders = self._cache.get(row[NAME]) or self.holders_of(row[NAME])
+            parts[holders[0] if holders else self.me].append(position)
+        return parts
 
     def _set_ring(self, ring: HashRing) -> None:
         self._ring = ring

@@ -1,4 +1,3 @@
-# cython: language_level=3, annotation_typing=False
 """Rows: the copies of saved states, as a node holds and sends them. They are plain tuples.
 
     (kind, name, revision, writer, version, state, wake_ms)           a row
@@ -6,13 +5,11 @@
 
 Of two rows of one server, the newer one has the greater revision, see ``revisions.py``. If two processes wrote at the
 same time, their names break the tie. The row of a deleted server has no state.
-
-Compiled with copy_table.py, which has the figure: the loops here run for each change of ``copies.change``, too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 __all__ = [
@@ -31,7 +28,6 @@ __all__ = [
     "count_for_message",
     "is_later",
     "keep_latest",
-    "positions_by_first",
     "timed_changes",
 ]
 
@@ -61,28 +57,10 @@ def is_later(row: Row, other: Row | None) -> bool:
 
 def timed_changes(requests: Iterable[ChangeRequest], time: int) -> list[Change]:
     """Return the changes as they are sent. The first one gets ``time``, and each further one the next time."""
-    changes = []
-    for request in requests:
-        key, writer, loaded, version, state, wake_ms = request[:]  # a slice is the fastest read of a named tuple
-        kind, name = key[:]
-        changes.append((kind, name, time, writer, version, state, wake_ms, loaded))
-        time += 1
-    return changes
-
-
-def positions_by_first(
-    rows: list[Any], known: dict[str, tuple[str, ...]], holders_of: Callable[[str], tuple[str, ...]]
-) -> dict[str, list[int]]:
-    """Return the positions in ``rows`` by first holder. ``holders_of`` is asked for a name that is not ``known``."""
-    parts: dict[str, list[int]] = {}
-    name_position = NAME
-    for position, row in enumerate(rows):
-        holders = known.get(row[name_position]) or holders_of(row[name_position])
-        part = parts.get(holders[0])
-        if part is None:
-            part = parts[holders[0]] = []
-        part.append(position)
-    return parts
+    return [
+        (kind, name, each_time, writer, version, state, wake_ms, loaded)
+        for each_time, ((kind, name), writer, loaded, version, state, wake_ms) in enumerate(requests, time)
+    ]
 
 
 def count_for_message(rows: Sequence[Any], state_position: int = STATE) -> int:
