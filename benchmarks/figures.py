@@ -1,6 +1,6 @@
-"""Write the figures of latest.json into the two READMEs: ``python -m benchmarks.figures``, which ends ``make bench``.
+"""Write the recorded figures into the two READMEs: ``python -m benchmarks.figures``, which ends ``make bench``.
 
-Each has one table of figures, which is found by the beginning of its header. A row that was not recorded is left out.
+A table is found by the beginning of its header. A row that was not recorded is left out.
 With ``--check`` nothing is written, and the exit code is 1 if a table differs.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import statistics
 import sys
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,7 @@ DETAILS = (
     *("durable.", "workers.", "commit.", "using.", "index.", "jobs.", "limits.", "served.", "follow."),
     *("local.memory_server", "direct.call_p50_us", "detect.kill9_ms", "overload.goodput_10x"),
 )
+COST_MAX = 1.05  # see releases.py
 VERDICTS = {"": "", "ok": "holds", "BELOW ITS FLOOR": "**missed**"}
 
 
@@ -65,13 +67,24 @@ def detail_table(rows: list[Row]) -> str:
     return table(*lines)
 
 
+def release_table(releases: dict[str, dict[str, Row]]) -> str:
+    lines = [["release", "rows compared", "median", f"rows in which zmqcluster is above {COST_MAX}"]]
+    for version, rows in releases.items():
+        costs = sorted(((row["cost"], name) for name, row in rows.items()), reverse=True)
+        worse = ", ".join(f"`{name}` {cost:.2f}" for cost, name in costs if cost > COST_MAX)
+        lines.append([version, str(len(costs)), f"{statistics.median(cost for cost, _ in costs):.2f}", worse])
+    return table(*lines)
+
+
 def updated_pages() -> dict[Path, str]:
     """Return the text of each page with the recorded figures."""
     rows = json.loads((ROOT / "benchmarks/latest.json").read_text(encoding="utf-8"))
-    pages: dict[Path, str] = {}
-    for path, new in ((ROOT / "README.md", headline_table(rows)), (ROOT / "benchmarks/README.md", detail_table(rows))):
+    releases = json.loads((ROOT / "benchmarks/releases.json").read_text(encoding="utf-8"))
+    front, details = ROOT / "README.md", ROOT / "benchmarks/README.md"
+    pages = {path: path.read_text(encoding="utf-8") for path in (front, details)}
+    for path, new in ((front, headline_table(rows)), (details, detail_table(rows)), (details, release_table(releases))):
         start = re.escape(new.partition("zmqcluster")[0])
-        before, after = re.split(rf"(?m)^{start}zmqcluster \|.*\n(?:\|.*\n)+", path.read_text(encoding="utf-8"))
+        before, after = re.split(rf"(?m)^{start}zmqcluster .*\n(?:\|.*\n)+", pages[path])
         pages[path] = before + new + after
     return pages
 
@@ -80,6 +93,6 @@ if __name__ == "__main__":
     for path, text in updated_pages().items():
         if text != path.read_text(encoding="utf-8"):
             if sys.argv[1:] == ["--check"]:
-                sys.exit(f"{path.relative_to(ROOT)} differs from latest.json: run python -m benchmarks.figures")
+                sys.exit(f"{path.relative_to(ROOT)} differs from the results: run python -m benchmarks.figures")
             path.write_text(text, encoding="utf-8")
             print(f"figures written to {path.relative_to(ROOT)}")

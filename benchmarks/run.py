@@ -33,7 +33,7 @@ from pathlib import Path
 from typing import Any
 
 import zmqcluster as zc
-from benchmarks import beam
+from benchmarks import beam, releases
 from benchmarks.contender_process import ContenderError, ContenderProcess
 from benchmarks.plan import MEASURES, Measure, holds
 from tests.support.postgres_server import postgres_program
@@ -359,8 +359,8 @@ def prepare_beam(folder: Path, timeout_s: float) -> str | None:
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.run", description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--only", default="", help="measure only what begins with this; nothing is written")
-    parser.add_argument("--record", action="store_true", help="with --only: write these rows, and keep the others")
+    parser.add_argument("--only", nargs="+", help="measure only what begins with one of these; nothing is written")
+    parser.add_argument("--record", action="store_true", help="with --only or --against: write these rows as well")
     parser.add_argument("--rounds", type=int, help=f"of each row; by default {ROUNDS_COUNT}, of slow rows fewer")
     parser.add_argument("--check", action="store_true", help="exit 1 where a floor does not hold")
     parser.add_argument("--against", type=Path, metavar="FOLDER", help="compare with another, built checkout alone")
@@ -370,9 +370,14 @@ def main(arguments: list[str]) -> int:
         parser.error(f"{options.against} is no checkout that was built: run `make build` there")
     if not 0 < options.timeout < math.inf or (options.rounds is not None and options.rounds < 1):
         parser.error("--timeout and --rounds must be positive numbers")
-    measures = [each for each in MEASURES if each.request.startswith(options.only)]
-    if not measures:
-        parser.error(f"no row begins with {options.only}: benchmarks/plan.py lists them")
+    measures = [each for each in MEASURES if each.request.startswith(tuple(options.only or [""]))]
+    if options.against is not None:
+        options.release, requests = releases.describe(options.against)
+        measures = [each for each in measures if each.request in requests]
+    for start in options.only or ():
+        if not any(each.request.startswith(start) for each in measures):
+            where = " in both checkouts" if options.against else ""
+            parser.error(f"no row{where} begins with {start}: benchmarks/plan.py lists them")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with tempfile.TemporaryDirectory() as folder:
@@ -398,7 +403,10 @@ def measure_with(options: argparse.Namespace, measures: list[Measure], beam_fold
     print(summary)
     if summary.failed:
         return 1
-    if os.environ.get("BENCH_QUICK") != "1" and (options.record or not options.only) and options.against is None:
+    is_quick = os.environ.get("BENCH_QUICK") == "1"
+    if not is_quick and options.record and options.against is not None:
+        releases.record_costs(options.release, rows)
+    if not is_quick and (options.record or not options.only) and options.against is None:
         rows = with_recorded(rows) if options.only else rows
         OUTPUT.write_text(json.dumps(rows, indent=1) + "\n", encoding="utf-8")
         print(f"written to {OUTPUT.relative_to(Path.cwd()) if OUTPUT.is_relative_to(Path.cwd()) else OUTPUT}")

@@ -189,3 +189,24 @@ for value, taken_s in [(0.5, 10), (0.9, 10), (1.1, 10), (2, 10), (0.9, 100)]:
 """
     ended = python("-c", program)
     assert ended.stdout.split() == ["False", "True", "True", "False", "False"], ended.stderr
+
+
+def test_a_misspelt_row_beside_a_known_one_is_refused() -> None:
+    ended = python("-m", "benchmarks.run", "--only", "local.call", "lnik")
+    assert ended.returncode == 2 and "no row begins with lnik" in ended.stderr
+
+
+def test_lower_rates_and_longer_times_than_those_of_a_release_are_listed(tmp_path: Path) -> None:
+    program = """
+import json, pathlib, sys
+from benchmarks.figures import release_table
+from benchmarks.releases import record_costs
+
+path = pathlib.Path(sys.argv[1])
+path.write_text("{}")
+for name, ratio in [("local.call", 0.8), ("local.cast", 2), ("start.import_ms", 1.1)]:
+    record_costs("0.2.0", [{"name": name, "ratio": ratio, "runs": 5}], path)
+print(release_table(json.loads(path.read_text())))
+"""
+    ended = python("-c", program, str(tmp_path / "releases.json"))
+    assert "| 0.2.0 | 3 | 1.10 | `local.call` 1.25, `start.import_ms` 1.10 |" in ended.stdout, ended.stderr
