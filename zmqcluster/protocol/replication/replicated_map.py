@@ -53,7 +53,6 @@ DIGEST_MS = 500  # a lost broadcast is repaired within this and one round trip
 MISSED_DIGESTS = 3  # after this many, a node's gossip is assumed to be blocked, for example by a firewall
 KEYS_AT_ONCE_MAX = 1_000  # if a process exits with more keys, they are removed in steps
 SUCCESSOR_MS = 2_000  # a supervisor starts the next replica within milliseconds, unless it has given up
-PARTS_PER_STEP = 4  # of an answer; a step of the driver costs as much as encoding one
 PARTS_PER_DELTA = 4  # parts of answers sent before each delta: a copy catches up only if they outpace the writes
 
 
@@ -273,7 +272,7 @@ class ReplicatedMap:
     def _send_parts(self, peer: str, parts: Parts[StreamSnapshot] | Parts[StreamDelta]) -> list[Effect]:
         """Send ``parts`` in steps, unless the session ends or another answer follows: the peer would mix them up."""
         answer = self._answering[peer] = Transfer(parts, deque(range(len(parts))))
-        return self.backlog.do(answer.unsent, partial(self._send_some, peer, answer), PARTS_PER_STEP)
+        return self.backlog.do(answer.unsent, partial(self._send_some, peer, answer), 1)
 
     def _send_some(self, peer: str, answer: Transfer, numbers: list[int]) -> list[Effect]:
         """Send the parts with these ``numbers``, which the caller has taken from ``answer.unsent``."""

@@ -351,3 +351,14 @@ def test_one_snapshot_of_a_busy_writer_is_enough() -> None:
         to_a = [effect for message in messages for effect in b.on_message(A, message, now_ms)]
 
     assert (snapshots_count, b.missing_changes(), b.count()) == (1, 0, 3_000)
+
+
+def test_a_step_sends_one_part_of_a_snapshot_with_large_values() -> None:
+    """More would fill the send buffer sooner, which ends the session."""
+    a = replica(A)
+    for number in range(8 * PART_ENTRIES_MAX):
+        a.register(number, pid(A, 1), bytes(5_000), now_ms=0)
+    a.on_node_up(B, 0)
+    a.on_message(B, StreamHello(replica(B).me), 0)
+
+    assert [effect.message.part for effect in a.backlog.next_step()] == [1]
