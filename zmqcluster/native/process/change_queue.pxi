@@ -1,10 +1,6 @@
 # The queue of durable servers that wait for the next transaction. Its subclass, in otp/durable/committer.py, talks
 # to the store. See durable_server.pxi for the whole path of a commit.
 
-cdef enum:
-    INSTANCE_NAMES_MAX = 4096           # that are cached: one in each server would take 100 bytes
-
-
 cdef class ChangeQueue:
     """Durable servers with a change that is in no transaction yet, in the order of their first such change."""
     cdef list queue
@@ -17,20 +13,10 @@ cdef class ChangeQueue:
     cdef readonly Py_ssize_t held_bytes  # of all servers
     cdef readonly dict backlogs         # PeerConnection -> ReplyBacklog
     cdef Py_ssize_t replied_bytes       # to other nodes, since the last changes were taken
-    cdef list instance_names            # pid, name, pid, name ...: by the slot of the pid, see name_of
 
     def __cinit__(self, *_):
         self.queue = []
         self.backlogs = {}
-        self.instance_names = [None] * (2 * INSTANCE_NAMES_MAX)
-
-    cdef object name_of(self, Pid pid):
-        """The name of a server's instance in the store. Nodes without a name may share a file, and have equal pids."""
-        cdef Py_ssize_t at = 2 * (pid.id % INSTANCE_NAMES_MAX)
-        if self.instance_names[at] is not pid:
-            self.instance_names[at + 1] = f"<{pid.node} {<uint32_t>pid.id}.{pid.id >> 32}> {pid.incarnation}"
-            self.instance_names[at] = pid
-        return self.instance_names[at + 1]
 
     cdef double read_clock(self) except? -1:
         cdef double now_s = self.now_s()

@@ -270,7 +270,11 @@ cdef class CommitTracker(UseEntry):
 
     cpdef last_change(self, type change_type):
         """Return the present state as a ``change_type``, which is a named tuple."""
-        instance_name = self.writer.name_of(self.pid) if self.rows is None else self.rows.instance_name
+        cdef Pid pid = self.pid                     # nodes without a name have the same pids, and may share a file
+        if self.rows is None:
+            instance_name = f"<{pid.node} {<uint32_t>pid.id}.{pid.id >> 32}> {pid.incarnation}"
+        else:
+            instance_name = self.rows.instance_name
         cdef tuple values = (self.store_key, instance_name, self.loaded_revision, self.fields.version,
                              self.encoded, self.wake_ms)
         require_named_tuple(change_type)

@@ -994,15 +994,3 @@ async def test_an_init_that_ends_its_server_does_not_erase_the_state(
         await Meter.start(0, name="x")
     assert saved(store, "x", "test meters that are switched off") == {"total": 5}
     assert "Meter.init sets 'total' to 0" in caplog.text
-
-
-async def test_servers_that_reuse_a_slot_write_under_their_own_names(store: SlowStore) -> None:
-    """The names are cached by the slot of the process, and the store tells instances apart by them."""
-    pids = []
-    for number in range(5):
-        donor = await Donor.start(name=f"donor {number}")
-        pids.append(donor.pid)
-        await donor.give(1)
-        await zc.stop(donor)
-    assert len({pid.id % 2**32 for pid in pids}) < 5
-    assert len({store.rows[Key("test donors", f"donor {number}")][0] for number in range(5)}) == 5
