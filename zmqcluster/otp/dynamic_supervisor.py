@@ -118,7 +118,7 @@ class DynamicSupervisor(SystemServer):
         """Start many children in one request. The result lists an error for each child that did not start."""
         specs: list[ChildSpec] = []
         rest = iter(children)
-        while some := [each if type(each) is ChildSpec else child_spec(each) for each in islice(rest, AT_ONCE_MAX)]:
+        while some := [one if isinstance(one, ChildSpec) else child_spec(one) for one in islice(rest, AT_ONCE_MAX)]:
             specs += some
             if len(some) == AT_ONCE_MAX:
                 await asyncio.sleep(0)
