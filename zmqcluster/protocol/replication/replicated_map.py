@@ -164,10 +164,14 @@ class ReplicatedMap:
         """Return the nodes that have a copy of this stream, or are getting one."""
         return tuple(self._greeted)
 
+    def has_copy_of(self, peer: str) -> bool:
+        """Whether a complete snapshot of the entries of ``peer`` has arrived in this session."""
+        copy = self._copies.get(peer)
+        return copy is not None and copy.sequence >= 0
+
     def catch_up(self, peer: str, now_ms: int) -> list[Effect]:
         """Fetch the changes of ``peer`` that are missing here, without waiting for its digest."""
-        copy = self._copies.get(peer)
-        return self._fetch(peer, copy, now_ms) if copy and copy.sequence >= 0 else []
+        return self._fetch(peer, self._copies[peer], now_ms) if self.has_copy_of(peer) else []
 
     def entries_count(self) -> int:
         """Return the number of entries of all nodes, as far as this one knows."""
