@@ -6,6 +6,7 @@ INPUT ?=
 ARGS ?=
 BASE ?=
 RELEASED_PYTHON ?=
+SECOND_PYTHON ?=
 FIRST_PYTHON ?=
 
 venv := .venv$(if $(PYTHON),-$(notdir $(PYTHON)))
@@ -14,9 +15,17 @@ sources := pyproject.toml setup.py $(shell find zmqcluster -name "*.pyx" -o -nam
 sources += $(wildcard $(patsubst %.pxd,%.py,$(filter %.pxd,$(sources))))
 pip := $(python) -m pip install --quiet --disable-pip-version-check
 lowest := build/lowest
-# Releases 0.2.0 and 0.1.0, for test-upgrade.
-released := build/d605f86e
-first := build/d315de1f
+# The commits of the last release, 0.3.0, and of 0.2.0 and 0.1.0.
+released := 766d7015
+second := d605f86e
+first := d315de1f
+# The Python that has a release, and what builds it unless a path is given: $(call python_of,COMMIT,PATH)
+python_of = $(abspath $(or $(2),build/$(1)/$(python)))
+build_of = $(if $(2),,build/$(1)/$(venv)/.ready)
+# A checkout without the last release, such as a shallow clone, can still run all other tests.
+has_release = $(or $(RELEASED_PYTHON),$(shell git cat-file -e $(released) 2>/dev/null && echo yes))
+with_release = $(if $(has_release),RELEASED_PYTHON="$(call python_of,$(released),$(RELEASED_PYTHON))")
+upgrade_tests = $(sort $(wildcard tests/cluster/test_upgrade*.py) $(shell grep -rl --include='test_*.py' RELEASED_PYTHON tests))
 # The tests that use a library of pyproject.toml, for test-lowest.
 library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cluster/test_zmq_transport.py \
 	tests/conformance/test_wire_format.py tests/conformance/test_transport_security.py tests/cluster/test_node_connections.py \
@@ -30,13 +39,14 @@ library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cl
 	tests/unit/otp/durable/test_fields.py tests/unit/cluster/workers/test_transactional.py tests/unit/test_django_tasks.py \
 	tests/cluster/test_django_orm.py
 suites := python3.11 python3.12 python3.13 python3.14 python3.15
+libraries_of = $$($(1) -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
 install = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requirements.txt \
 	&& $(pip) -r $(venv)/requirements.txt 2>$(venv)/pip.log || { cat $(venv)/pip.log; exit 1; }
 
 # Without bytecode each of the many processes that tests start compiles the package again, which doubles its start.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help develop demo test test-lowest test-kubernetes test-image test-arm64 test-failover test-overload test-upgrade bench bench-scale bench-core bench-install bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs docs-tools lint lint-workflows lint-tools build dist clean
+.PHONY: help develop demo test test-rest test-all released released-path test-lowest test-kubernetes test-image test-arm64 test-failover test-overload test-upgrade bench bench-scale bench-core bench-install bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs docs-tools lint lint-workflows lint-tools build dist clean
 .DELETE_ON_ERROR:
 
 help:  ## list the targets
@@ -46,8 +56,14 @@ help:  ## list the targets
 demo: $(venv)/.compiled  ## 3 nodes process donations, one is killed: make demo [INPUT=my.csv]
 	@$(python) -m zmqcluster demo $(if $(INPUT),"$(INPUT)")
 
-test: $(venv)/.built  ## run all tests, in parallel: make test [PYTHON=python3.14] [ARGS=tests/unit/otp] [ARGS=-n0]
-	@$(python) -m pytest -n auto $(ARGS)
+test: $(venv)/.built  ## run the quick tests, or all tests of a path: make test [ARGS=tests/unit/otp] [PYTHON=python3.14]
+	@$(python) -m pytest -n auto --selection=quick $(ARGS)
+
+test-rest: $(venv)/.built released  ## run exactly the tests that `make test` leaves out
+	@$(with_release) $(python) -m pytest -n auto --selection=rest $(ARGS)
+
+test-all: $(venv)/.built released  ## run the tests of both `make test` and `make test-rest`
+	@$(with_release) $(python) -m pytest -n auto $(ARGS)
 
 # In a copy of this folder, which has its own venv and extension, and on the oldest Python: old releases have wheels for it.
 test-lowest:  ## install the lowest versions that pyproject.toml allows, and run the tests that use them
@@ -76,17 +92,32 @@ test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary 
 test-overload: $(venv)/.built  ## a minute of each flood and of a store outage, with figures: [RELEASED_PYTHON=path]
 	@$(python) -m pytest -m soak -s tests/cluster/test_overload.py $(ARGS)
 
-test-upgrade: $(venv)/.built $(if $(RELEASED_PYTHON),,$(released)/$(venv)/.ready) $(if $(FIRST_PYTHON),,$(first)/$(venv)/.ready)  ## upgrade from 0.2.0 under load, and roll back: [RELEASED_PYTHON=path] [FIRST_PYTHON=path]
-	@RELEASED_PYTHON="$(abspath $(or $(RELEASED_PYTHON),$(released)/$(python)))" \
-		FIRST_PYTHON="$(abspath $(or $(FIRST_PYTHON),$(first)/$(python)))" \
-		$(python) -m pytest -rs tests/cluster/test_upgrade*.py $(ARGS)
+test-upgrade: $(venv)/.built $(call build_of,$(released),$(RELEASED_PYTHON))
+test-upgrade: $(call build_of,$(second),$(SECOND_PYTHON)) $(call build_of,$(first),$(FIRST_PYTHON))
+test-upgrade:  ## upgrade from 0.3.0 under load, roll back, and open the stores of 0.2.0 and 0.1.0
+	@RELEASED_PYTHON="$(call python_of,$(released),$(RELEASED_PYTHON))" \
+		SECOND_PYTHON="$(call python_of,$(second),$(SECOND_PYTHON))" \
+		FIRST_PYTHON="$(call python_of,$(first),$(FIRST_PYTHON))" \
+		$(python) -m pytest -rs $(upgrade_tests) $(ARGS)
 
-$(released)/$(venv)/.ready $(first)/$(venv)/.ready: build/%/$(venv)/.ready:
-	@git cat-file -e $* 2>/dev/null || { echo "the release $* is not in this folder's git history: run git fetch --unshallow," \
-		"or set RELEASED_PYTHON and FIRST_PYTHON to Pythons that have 0.2.0 and 0.1.0 installed"; exit 1; }
+released: $(if $(has_release),$(call build_of,$(released),$(RELEASED_PYTHON)))  ## build the last release from the git history
+	@$(if $(has_release),,echo "WARNING: THE UPGRADE TESTS ARE SKIPPED. $(call no_commit,$(released))")
+
+released-path:
+	@echo '$(if $(has_release),$(call python_of,$(released),$(RELEASED_PYTHON)))'
+
+no_commit = The release $(1) is not in this folder's git history: run git fetch --unshallow, or see CONTRIBUTING.md.
+
+# A release is compiled without optimisation. Its venv installs nothing: a path file leads to its folder, and then to the
+# libraries of our venv. Python does not read the path files among those, so it never finds our package.
+build/%/$(venv)/.ready: | $(venv)/.test
+	@git cat-file -e $* 2>/dev/null || { echo "$(call no_commit,$*)"; exit 1; }
 	@echo "building a release in build/$*, once" && mkdir -p build/$*
 	@git archive $* | tar -x -C build/$*
-	@$(MAKE) --no-print-directory -C build/$* develop
+	@$(python) -m venv --clear --without-pip build/$*/$(venv)
+	@printf '%s\n' '$(CURDIR)/build/$*' "$(call libraries_of,$(python))" >"$(call libraries_of,build/$*/$(python))/zmqcluster.pth"
+	@cd build/$* && ZMQCLUSTER_BUILD=development $(python) setup.py --quiet egg_info build_ext --inplace >build.log 2>&1 \
+		|| { tail -n 40 build.log; exit 1; }
 	@touch $@
 
 bench: $(venv)/.built  ## measure against the baselines, write benchmarks/latest.json and the README's figures
@@ -178,7 +209,7 @@ $(venv)/.python:
 # pytest finds our plugin by. Not an editable install: that recompiles everything, here the compile is incremental.
 $(venv)/.required: $(venv)/.python pyproject.toml
 	@echo "installing the requirements" && $(call install,dashboard)
-	@echo '$(CURDIR)' >"$$($(python) -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/zmqcluster.pth"
+	@echo '$(CURDIR)' >"$(call libraries_of,$(python))/zmqcluster.pth"
 	@$(python) setup.py --quiet egg_info 2>$(venv)/egg_info.log || { cat $(venv)/egg_info.log; exit 1; }
 	@touch $@
 

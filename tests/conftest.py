@@ -41,6 +41,7 @@ def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.import_plugin("tests.support.default_port")
     pluginmanager.import_plugin("tests.support.durations")
     pluginmanager.import_plugin("tests.support.rare_collections")
+    pluginmanager.import_plugin("tests.support.selection")
     if pluginmanager.has_plugin("xdist"):
         pluginmanager.import_plugin("tests.support.parallel")
 

@@ -17,6 +17,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # the upgrade tests build the last release from the history
       - uses: actions/setup-python@v6
         with:
           python-version: |
@@ -51,4 +52,4 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.14t"
-      - run: make test PYTHON=python3.14t
+      - run: make test-all PYTHON=python3.14t

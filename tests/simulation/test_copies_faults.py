@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 import pytest
 
 from tests.simulation import durable_bugs
+from tests.simulation.campaigns import every
 from tests.simulation.copies_faults import run_seed
 
 SEEDS_PER_BUG = 100  # at most: one in ten finds the rarest
@@ -17,8 +18,8 @@ SEEDS_PER_BUG = 100  # at most: one in ten finds the rarest
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
-def test_faults_of_a_minority_then_every_acknowledged_change_is_there(seeds: Iterable[int]) -> None:
-    for seed in list(seeds)[::10]:
+def test_faults_of_a_minority_then_every_acknowledged_change_is_there(seeds: Sequence[int]) -> None:
+    for seed in every(10, seeds):
         run_seed(seed)
 
 

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
 import pytest
 
 import zmqcluster as zc
 from tests.simulation import durable_bugs
+from tests.simulation.campaigns import every
 from tests.simulation.durable_campaign import ACCOUNTS, KEYS, Account, main
 from tests.simulation.durable_faults import run_seed
 from zmqcluster.testing import SimulatedStore, Simulation
@@ -23,8 +24,8 @@ SEEDS_PER_BUG = 100  # at most
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
-def test_faults_then_every_acknowledged_change_counts_once(seeds: Iterable[int]) -> None:
-    for seed in list(seeds)[::5]:
+def test_faults_then_every_acknowledged_change_counts_once(seeds: Sequence[int]) -> None:
+    for seed in every(5, seeds):
         run_seed(seed)
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import pytest
 
-from tests.simulation.conftest import SEEDS, failed_seeds
+from tests.simulation.campaigns import every
 from tests.simulation.follow_faults import Followers
 from zmqcluster.cluster.workers.follow.feed import Feed
 from zmqcluster.cluster.workers.follow.publisher import Publisher
@@ -19,8 +19,8 @@ SEEDS_STEP = 10  # a run takes four nodes and a long virtual time, so CI takes e
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
-def test_faults_then_each_reader_has_each_item_once_and_in_order() -> None:
-    Followers.run_seeds([*failed_seeds()[::SEEDS_STEP], *range(0, SEEDS, SEEDS_STEP)])
+def test_faults_then_each_reader_has_each_item_once_and_in_order(seeds: Sequence[int]) -> None:
+    Followers.run_seeds(every(SEEDS_STEP, seeds))
 
 
 @pytest.mark.soak

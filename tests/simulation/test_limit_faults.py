@@ -27,6 +27,11 @@ def test_limits_hold_at_each_commit_and_all_jobs_end() -> None:
         assert counts[event] >= 5, event
 
 
+@pytest.mark.quick
+def test_faults_with_a_few_other_seeds() -> None:
+    Limits.run_seeds(range(SEEDS_COUNT, SEEDS_COUNT + 2))
+
+
 @pytest.mark.soak
 def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
     Limits.run_seeds(list(soak_seeds)[::5])

@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import pytest
 
 from tests.simulation import durable_bugs
+from tests.simulation.campaigns import every
 from tests.simulation.rolling_restarts import run_seed
 
 SEEDS_PER_BUG = 100  # at most
@@ -17,8 +18,8 @@ SEEDS_PER_BUG = 100  # at most
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
-def test_all_nodes_restart_then_every_message_counts_once_and_in_order(seeds: Iterable[int]) -> None:
-    for seed in list(seeds)[::10]:
+def test_all_nodes_restart_then_every_message_counts_once_and_in_order(seeds: Sequence[int]) -> None:
+    for seed in every(10, seeds):
         run_seed(seed)
 
 

@@ -13,12 +13,23 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 from pathlib import Path
 
-__all__ = ["NETLAB", "distribute", "files_of_part", "is_foreign", "own_share", "part"]
+__all__ = [
+    "NETLAB",
+    "REAL_PROCESSES",
+    "all_files",
+    "distribute",
+    "files_of_part",
+    "is_foreign",
+    "own_share",
+    "part",
+    "recorded_durations_s",
+]
 
 ROOT = Path(__file__).parents[2]
 DURATIONS = ROOT / "tests" / "durations.txt"
 UNRECORDED_S = 1.0
 NETLAB = "tests/netlab/"  # its tests take turns on a machine, so a second part would only wait
+REAL_PROCESSES = ("tests/cluster/", NETLAB)
 
 # What depends on the interpreter: the compiled core and the shapes of classes, asyncio, threads, and the exit.
 IN_EACH_PART = (
@@ -62,13 +73,13 @@ def own_share(numbers: range) -> range:
 def is_foreign(path: Path) -> bool:
     """Whether only another part runs this file."""
     number, count = part()
-    return count > 1 and path in _test_files() and path not in files_of_part(number, count)
+    return count > 1 and path in all_files() and path not in files_of_part(number, count)
 
 
 @cache
 def files_of_part(number: int, count: int) -> frozenset[Path]:
     """Return the test files that the part ``number`` of ``count`` runs."""
-    names = {path: path.relative_to(ROOT).as_posix() for path in _test_files()}
+    names = {path: path.relative_to(ROOT).as_posix() for path in all_files()}
     shared = {path: name for path, name in names.items() if not _depends_on_interpreter(path, name)}
     parts = distribute(shared.values(), recorded_durations_s(), count)
     return frozenset(path for path in names if path not in shared or parts[shared[path]] == number)
@@ -87,13 +98,14 @@ def distribute(names: Iterable[str], durations_s: Mapping[str, float], count: in
     return {name: parts[group] for name, group in groups.items()}
 
 
+@cache
 def recorded_durations_s() -> dict[str, float]:
     rows = (line.split() for line in DURATIONS.read_text("utf-8").splitlines())
     return {name: float(seconds) for seconds, name in rows}
 
 
 @cache
-def _test_files() -> frozenset[Path]:
+def all_files() -> frozenset[Path]:
     return frozenset((ROOT / "tests").rglob("test_*.py"))
 
 

@@ -1,5 +1,7 @@
 """Plugin: with ``--durations=N``, pytest also prints the time of each folder, and of the N slowest files.
 
+``--record-durations=PATH`` appends the time of every file to PATH, in the format of tests/durations.txt.
+
 The CPU time includes that of the child processes that have ended. It varies less with the load than the elapsed time.
 """
 
@@ -8,7 +10,7 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Generator
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 
 import pytest
 
@@ -19,6 +21,10 @@ def _cpu_since_last_s() -> float:
     global _cpu_before_s
     before_s, _cpu_before_s = _cpu_before_s, sum(os.times()[:4])
     return _cpu_before_s - before_s
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--record-durations", type=Path, metavar="PATH", help="append the seconds of each file to PATH")
 
 
 def pytest_collection_finish() -> None:
@@ -32,11 +38,21 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     return report
 
 
+def _record(reports: list[pytest.TestReport], path: Path) -> None:
+    elapsed_s: Counter[str] = Counter()
+    for report in reports:
+        elapsed_s[report.fspath] += report.duration
+    with path.open("a", encoding="utf-8") as file:
+        file.writelines(f"{seconds:.1f} {name}\n" for name, seconds in sorted(elapsed_s.items()))
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    reports = [each for group in terminalreporter.stats.values() for each in group if hasattr(each, "cpu_s")]
+    if path := config.getoption("record_durations"):
+        _record(reports, path)
     count = config.getoption("durations")
     if count is None:
         return
-    reports = [each for group in terminalreporter.stats.values() for each in group if hasattr(each, "cpu_s")]
     for title, parts_max, rows_max in (("folders", 2, None), ("slowest files", None, count or None)):
         elapsed_s, cpu_s = Counter(), Counter()
         for report in reports:

@@ -9,9 +9,8 @@ import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
 
-from tests.support.ci_part import NETLAB
+from tests.support.ci_part import NETLAB, REAL_PROCESSES, UNRECORDED_S, recorded_durations_s
 
-REAL_PROCESSES = ("tests/cluster/", NETLAB)
 WORKERS_MAX = 8  # each collects all tests, and the longest files end no sooner with more
 NICENESS = 5  # as that of lint in .ci/run
 
@@ -38,8 +37,24 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FileScheduling:
-    config.option.loadscopereorder = False  # the folder with the shortest tests is the last, so workers end together
+    config.option.loadscopereorder = False  # keep the order of ``turn``
     return FileScheduling(config, log)
+
+
+def turn(item: pytest.Item) -> tuple[bool, bool, float]:
+    """Return the sort key of a test: networks, other real processes, then the rest; in each the longest file first.
+
+    So the shortest files are the last, and the workers end together.
+    """
+    name = item.nodeid.partition("::")[0]
+    duration_s = recorded_durations_s().get(name, UNRECORDED_S)
+    return not name.startswith(NETLAB), not name.startswith(REAL_PROCESSES), -duration_s
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if hasattr(config, "workerinput"):
+        items.sort(key=turn)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
