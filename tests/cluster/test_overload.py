@@ -1,7 +1,7 @@
 """Overload of real nodes under a cap on memory: they live, keep their session, and lose nothing that they accepted.
 
 Each case has a short form, which judges no speed, and one of a minute: ``make test-overload``, which prints figures.
-With RELEASED_PYTHON, the interpreter of a built 0.2.0, that also runs mixed pairs.
+With RELEASED_PYTHON, the interpreter of the last release, that also runs mixed pairs.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import pytest
 
 from tests.support import postgres_server
 from tests.support.overload_pair import Pair, await_value, running_pair
+from tests.support.releases import OLD, needs_release
 from zmqcluster.testing.fault_proxy import FaultProxy
 
 pytestmark = [
@@ -27,7 +28,6 @@ pytestmark = [
 
 MINUTE_S = float(os.environ.get("OVERLOAD_S", "60"))
 DEFAULT_TIMEOUT_S = 5.0
-RELEASED_PYTHON = os.environ.get("RELEASED_PYTHON", "")
 KINDS = ["plain", "workers"]
 
 
@@ -159,12 +159,12 @@ def test_unreachable_store_and_its_return(tmp_path: Path, seconds: float, reply_
 
 
 @pytest.mark.soak
-@pytest.mark.skipif(not RELEASED_PYTHON, reason="RELEASED_PYTHON names no interpreter of an earlier release")
+@needs_release
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("released", ["caller", "server"])
 def test_load_is_shed_beside_a_node_of_the_earlier_release(tmp_path: Path, released: str, kind: str) -> None:
     """Deadlines and refusals cross between the releases in both directions, and accepted casts arrive."""
-    with running_pair(tmp_path, **{released: RELEASED_PYTHON}) as pair:
+    with running_pair(tmp_path, **{released: OLD}) as pair:
         target, bystander = pair.caller.ask("find", kind=kind, count=2)
         flood = flood_with_calls(pair, [target, bystander], "wait", per_s=500, seconds=1.0, timeout_s=1.0)
         assert {"a", "r"} <= set(flood["outcomes"]), counted(flood["outcomes"])

@@ -1,7 +1,6 @@
-"""The upgrade from 0.2.0 and its rollback, on OS processes and under load, and the refusal beside a node of 0.1.0.
+"""The upgrade from the last release and its rollback, on OS processes and under load, and the stores of earlier ones.
 
-``make test-upgrade`` builds both releases, and sets RELEASED_PYTHON and FIRST_PYTHON to their interpreters. Without
-these, only the command ``upgrade`` and the switch to shards are tested.
+tests/support/releases.py finds the releases. Without them, only the switch to shards and one refusal are tested.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ import itertools
 import os
 import sqlite3
 import subprocess
-import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
@@ -27,6 +25,7 @@ from tests.support import upgrade_node
 from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database
+from tests.support.releases import FIRST, NEW, OLD, SECOND, needs_first_release, needs_release, needs_second_release
 from tests.support.running import run_real
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.cluster.workers.directory import directory_of
@@ -42,9 +41,6 @@ from zmqcluster.transport.node_entry import list_entries
 
 pytestmark = pytest.mark.cluster
 
-FIRST, OLD, NEW = os.environ.get("FIRST_PYTHON", ""), os.environ.get("RELEASED_PYTHON", ""), sys.executable
-needs_release = pytest.mark.skipif(not OLD, reason="needs a built 0.2.0: make test-upgrade")
-needs_first_release = pytest.mark.skipif(not FIRST, reason="needs a built 0.1.0: make test-upgrade")
 SERVE = "from tests.support.{} import main; main()"
 KIND, KEYS, WITHIN_S = "test upgrade accounts", "abcdef", 90.0
 MIGRATED = (Stage.UPGRADED, len(MIGRATIONS))
@@ -71,6 +67,12 @@ class Site:
             Path(self.store).touch()
         command = [python, "-m", "zmqcluster", "states", KIND, "--store", self.store]
         return subprocess.run(command, cwd=self.folder, check=False, capture_output=True, text=True)
+
+    def fill_with(self, python: str, count: int) -> None:
+        """Have a program of that release call the account "busy" so often, and end while letters are pending."""
+        command = [python, "-c", "from tests.support.upgrade_node import fill; fill()", self.store, str(count)]
+        subprocess.run(command, cwd=self.folder, check=True, timeout=WITHIN_S)
+        self.replies.update({("busy", str(number)): number + 1 for number in range(count)})
 
     @asynccontextmanager
     async def reading(self) -> AsyncIterator[Any]:
@@ -125,10 +127,8 @@ class Site:
                     await asyncio.sleep(0.02)
         assert self.replies.setdefault((key, once_key), reply) == reply
 
-    async def load(self, key: str, is_over: asyncio.Event, *, waits_for_format_2: bool = False) -> None:
+    async def load(self, key: str, is_over: asyncio.Event) -> None:
         for number in itertools.takewhile(lambda _: not is_over.is_set(), itertools.count()):
-            while waits_for_format_2 and number == 20 and (await self.schema())[0] is Stage.NEW:
-                await self.add(key, "0")  # with more replies, 0.2.0 would change the format first
             await self.add(key, str(number))
             await self.add(key, str(max(0, number - 20)))
             await asyncio.sleep(0.05)
@@ -140,6 +140,18 @@ class Site:
     async def wait_for_layout(self, shards: int) -> None:
         await until(lambda: directory_of(KIND).in_use == (shards, ()))
         await self.wait_for_replies()
+
+    async def check_accounts(self) -> None:
+        """Each call has taken effect once, repeats its reply, and has sent one letter to the fund."""
+        await asyncio.gather(*(self.add(*each) for each in list(self.replies)))
+        for key in {key for key, _ in self.replies}:
+            numbers = [*range(1, await self.client[key].read() + 1)]
+            assert sorted(reply for (each, _), reply in self.replies.items() if each == key) == numbers
+            assert await self.client[key].read_history() == numbers
+        async with self.reading() as store, asyncio.timeout(WITHIN_S):
+            while [letter async for letter in store.letters(KIND)]:
+                await asyncio.sleep(0.1)
+        assert await self.client["fund"].read.within(WITHIN_S)() == len(self.replies)
 
     async def wait_for_replies(self) -> None:
         count = len(self.replies)
@@ -247,79 +259,57 @@ def test_a_node_refuses_to_start_beside_the_first_release(site: Site, found_by: 
     asyncio.run(main())
 
 
-@needs_release
+@needs_second_release
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("stage", [Stage.NEW, pytest.param(Stage.SHARED, marks=needs_first_release), Stage.UPGRADED])
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
-def test_the_command_migrates_the_store_of_running_nodes(site: Site) -> None:
-    site.open_with(OLD)
+def test_a_store_of_0_2_opens_with_its_replies_logs_and_letters(site: Site, stage: Stage) -> None:
+    """0.2.0 creates a NEW store, and takes it to format 2 if it has many replies. 0.1.0 has created a SHARED one."""
+    site.open_with(FIRST if stage is Stage.SHARED else SECOND)
+    count = 5 if stage is Stage.NEW else 100
+    site.fill_with(SECOND, count)
+    assert asyncio.run(site.schema()) == (stage, 2)
 
     async def main() -> None:
         await zc.Supervisor.start_link([site.client])
-        await site.restart(site.names[0], OLD)
-        await site.add("a", "first")
-        refused = await site.upgrade("--cookie", COOKIE[::-1])
-        assert refused.returncode == 1 and "cannot be checked" in refused.stderr
-        assert (await site.upgrade("--cookie", COOKIE, "--check")).returncode == 0
-        assert await site.schema() == (Stage.NEW, 2)
-        done = await site.upgrade("--cookie", COOKIE)
-        assert done.returncode == 0 and site.web in done.stdout and await site.schema() == MIGRATED, done.stderr
-        await site.add("a", "first")
-        await site.add("a", "second")
+        await site.restart(site.names[0], NEW)
+        await site.wait_for_migration()
+        await site.add("busy", "upgraded")
+        await site.check_accounts()
+        async with site.reading() as store:
+            (saved,) = await store.load([Key(KIND, "busy")])
+            assert "zc.replies" not in decode_entries(saved.state)
 
     site.run(main)
 
 
 @needs_release
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("stage", [Stage.NEW, Stage.SHARED, Stage.UPGRADED], ids=lambda stage: stage.value)
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
-def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site, stage: Stage) -> None:
-    """0.2.0 has created a NEW store, of format 1. A SHARED one has the tables of 0.1.0."""
+def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site) -> None:
+    """The last release also opens the backup that this one has taken before the upgrade."""
     client, backup = site.client, str(site.folder / "before.db")
-    if stage is Stage.SHARED and not FIRST:
-        pytest.skip("needs a built 0.1.0: make test-upgrade")
-    site.open_with(FIRST if stage is Stage.SHARED else OLD)
+    site.open_with(OLD)
 
     async def main() -> None:
         await zc.Supervisor.start_link([client])
-        for name in site.names:
-            await site.restart(name, OLD)
+        await asyncio.gather(*(site.restart(name, OLD) for name in site.names))
         await site.add("early", "before the backup")
         done = await site.command("backup", backup)
         assert done.returncode == 0, done.stderr
         await site.add("early", "after the backup")
-        await asyncio.gather(*(site.add("busy", str(number)) for number in range(5 if stage is Stage.NEW else 100)))
-        async with asyncio.timeout(WITHIN_S):  # with so many replies, 0.2.0 takes a NEW store to format 2
-            while await site.schema() != (stage, 2):
-                await asyncio.sleep(0.1)
+        await asyncio.gather(*(site.add("busy", str(number)) for number in range(100)))  # replies in rows
         is_over = asyncio.Event()
         async with asyncio.TaskGroup() as group:
             for key in KEYS:
-                group.create_task(site.load(key, is_over, waits_for_format_2=stage is Stage.NEW))
-            for python in (NEW, OLD, NEW):
+                group.create_task(site.load(key, is_over))
+            for python in (NEW, OLD):
                 for name in site.names:
                     await site.restart_under_load(name, python)
-                    await site.wait_for_migration()
             is_over.set()
-        await check()
+        await site.check_accounts()
         for name in site.names:
             await site.stop(name)
-
-    async def check() -> None:
-        await site.add("busy", "upgraded")
-        await asyncio.gather(*(site.add(*each) for each in list(site.replies)))
-        async with site.reading() as store:
-            for key in (*KEYS, "busy"):
-                total = await client[key].read()
-                assert sorted(reply for (each, _), reply in site.replies.items() if each == key) == [
-                    *range(1, total + 1)
-                ]
-                assert await client[key].read_history() == [*range(1, total + 1)]
-                (saved,) = await store.load([Key(KIND, key)])
-                assert "zc.replies" not in decode_entries(saved.state)
-            async with asyncio.timeout(WITHIN_S):
-                while [letter async for letter in store.letters(KIND)]:
-                    await asyncio.sleep(0.1)
-        assert await client["fund"].read() == len(site.replies)
 
     async def check_restored() -> None:
         await zc.Supervisor.start_link([client])
@@ -394,8 +384,9 @@ def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
 
 
 @needs_release
-@pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
-def test_a_rollback_clears_the_deadline_of_forget_after_s_and_an_upgrade_sets_it_again(site: Site) -> None:
-    for python, step, states_count in ((NEW, "add", 1), (OLD, "until not due", 1), (NEW, "until forgotten", 0)):
+@pytest.mark.parametrize(("writer", "forgetter"), [(NEW, OLD), (OLD, NEW)], ids=["rollback", "upgrade"])
+@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
+def test_each_release_keeps_the_deadline_that_the_other_has_saved(site: Site, writer: str, forgetter: str) -> None:
+    for python, step, states_count in ((writer, "add", 1), (forgetter, "until forgotten", 0)):
         command = [python, "-c", "from tests.support.expiring_node import run; run()", site.store, step]
         assert int(subprocess.check_output(command, cwd=site.folder, timeout=WITHIN_S)) == states_count

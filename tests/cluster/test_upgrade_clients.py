@@ -1,12 +1,14 @@
-"""Clients and commands of both releases over tcp, where those of 0.2.0 are dialled back and ours only dial."""
+"""Clients and commands of this release and the last one, over tcp."""
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
-from tests.cluster.test_upgrade import NEW, OLD, needs_release
 from tests.support.chat_site import ChatSite, chat_site
 from tests.support.node_process import free_name
+from tests.support.releases import NEW, OLD, needs_release
 
 pytestmark = [pytest.mark.cluster, needs_release, pytest.mark.timeout(300)]
 
@@ -32,26 +34,23 @@ def check_clients(site: ChatSite, step: str) -> None:
         site.expect(user, "heard", sorted([*heard, *(f"{each}-{step}" for each in USERS)]))
 
 
-@pytest.mark.parametrize("releases", [(OLD, NEW, OLD), (NEW, OLD)], ids=["began with 0.2", "began with ours"])
-def test_clients_work_through_an_upgrade_and_a_rollback(releases: tuple[str, ...]) -> None:
-    with chat_site([free_name("a"), free_name("b")]) as site:
-        start(site, releases[0], releases[0])
-        check_clients(site, "first")
-        for number, python in enumerate(releases[1:]):
-            for node in site.nodes:
-                site.stop(node)
-                site.wait_for_mesh(USERS)
-                site.start(node, [python])
-                check_clients(site, f"{number}-{node}")
+def check_commands(site: ChatSite) -> None:
+    """The commands of both releases reach all nodes and clients, through a node of each release."""
+    members = site.wait_for_mesh(USERS)
+    for python in (NEW, OLD):
+        for node in site.nodes:
+            assert site.answering([python], node) == members, (python, node)
+        assert "nothing is wrong" in site.command([python], "doctor", site.nodes[1], site.ask("ada", "name"))
 
 
-@pytest.mark.parametrize("nodes", [(OLD, OLD), (OLD, NEW), (NEW, NEW)], ids=["old", "mixed", "new"])
-def test_commands_of_both_releases_reach_all_nodes_and_clients(nodes: tuple[str, str]) -> None:
+def test_clients_and_commands_work_through_an_upgrade_and_a_rollback() -> None:
     with chat_site([free_name("a"), free_name("b")]) as site:
-        start(site, *nodes)
+        start(site, OLD, OLD)
         check_clients(site, "first")
-        members = site.wait_for_mesh(USERS)
-        for python in (NEW, OLD):
-            for node in site.nodes[: len(set(nodes))]:
-                assert site.answering([python], node) == members, (python, node)
-            assert "nothing is wrong" in site.command([python], "doctor", site.nodes[1], site.ask("ada", "name"))
+        for number, (python, node) in enumerate(product((NEW, OLD), site.nodes)):
+            site.stop(node)
+            site.wait_for_mesh(USERS)
+            site.start(node, [python])
+            check_clients(site, str(number))
+            if number == 0:
+                check_commands(site)

@@ -1,16 +1,13 @@
-"""A real 0.2.0 reads the exceptions of steps that this release has stored, and the reverse."""
+"""The last release reads the exceptions of steps that this release has stored, and the reverse."""
 
 from __future__ import annotations
 
-import os
 import subprocess
 import threading
 
-import pytest
-
+from tests.support.releases import OLD, needs_release
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
 
-RELEASED_PYTHON = os.environ.get("RELEASED_PYTHON", "")
 ECHO = """
 import sys
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
@@ -21,10 +18,10 @@ sys.stdout.buffer.write(encode_error(again))
 """
 
 
-@pytest.mark.skipif(not RELEASED_PYTHON, reason="RELEASED_PYTHON names no interpreter of an earlier release")
+@needs_release
 def test_saved_exception_survives_a_rollback_and_an_upgrade(tmp_path):
     error = FileNotFoundError(2, "gone", tmp_path)
     error.code, error.client, error.__cause__ = 7, threading.Lock(), KeyError()
     stored = encode_error(ExceptionGroup("group", [error]))
-    copy = decode_error(subprocess.check_output([RELEASED_PYTHON, "-I", "-c", ECHO], input=stored, cwd=tmp_path))
+    copy = decode_error(subprocess.check_output([OLD, "-I", "-c", ECHO], input=stored, cwd=tmp_path))
     assert (type(copy), copy.errno, copy.code) == (FileNotFoundError, 2, 7)

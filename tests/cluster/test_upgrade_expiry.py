@@ -1,11 +1,10 @@
-"""Expiry on SQLite and PostgreSQL, beside a node of 0.2.0, and after a rollback. See test_upgrade.py."""
+"""Expiry on SQLite and PostgreSQL, beside a node of the last release, and in a store of 0.2.0. See test_upgrade.py."""
 
 from __future__ import annotations
 
 import json
 import os
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -18,10 +17,10 @@ from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database
 from tests.support.quick_expiry import LAST
+from tests.support.releases import NEW, OLD, SECOND, needs_release, needs_second_release
 
 pytestmark = pytest.mark.cluster
 
-OLD, NEW = os.environ.get("RELEASED_PYTHON", ""), sys.executable
 MANY, WITHIN_S = 5 * LAST, 60
 
 
@@ -76,33 +75,31 @@ def test_rows_of_awake_and_sleeping_workers_expire(start: Any) -> None:
             check_last_replies(node, name, MANY)
 
 
-@pytest.mark.skipif(not OLD, reason="needs a built 0.2.0: make test-upgrade")
-def test_expiry_waits_for_0_2_and_survives_a_rollback(start: Any) -> None:
+@needs_release
+def test_rows_expire_beside_the_last_release_and_after_a_rollback(start: Any) -> None:
     old_name, new_name = free_name("old"), free_name("new")
-    with start(OLD, old_name) as old:  # it creates the store
-        old("rows", "x")
-    with start(NEW, new_name) as new:
-        new("rows", "x")
-        with start(OLD, old_name, new_name) as old:
-            until(lambda: new("peers"))
-            for name in "wxyz":
-                old("add", name, 0, MANY)
-                old("run_job", name)
-            before, days = [new("rows", name) for name in "wxyz"], new("swept_days")
-            until(lambda: new("swept_days") > days + 5)
-            assert [new("rows", name) for name in "wxyz"] == before
     with start(OLD, old_name) as old:
+        old("rows", "x")  # it creates the store
+        with start(NEW, new_name, old_name) as new:
+            until(lambda: new("peers"))
+            for name, node in zip("wxyz", (old, new) * 2, strict=True):
+                node("add", name, 0, MANY)
+                node("run_job", name)
+            for name in "wxyz":
+                until(lambda name=name: has_expired(new("rows", name)))
+        for name in "wxyz":
+            check_last_replies(old, name, MANY)
+
+
+@needs_second_release
+def test_rows_that_0_2_has_written_expire(start: Any) -> None:
+    with start(SECOND, free_name("old")) as old:
         old("add", "old", 0, MANY)
         old("run_job", "old")
-    with start(NEW, new_name) as new:
+    with start(NEW, free_name("new")) as new:
         until(lambda: "zc.jobs.ended" not in new("rows", "old"))
         check_last_replies(new, "old", MANY)
         new("add", "old", MANY, 2 * MANY)
         new("close", "old")
         until(lambda: has_expired(new("rows", "old")))
-    with start(OLD, old_name) as old:
-        check_last_replies(old, "old", 2 * MANY)
-        assert old("run_job", "old") == 7
-    with start(NEW, new_name) as new:
-        until(lambda: "zc.jobs.ended" not in new("rows", "old"))
-        check_last_replies(new, "old", 2 * MANY + 1)
+        check_last_replies(new, "old", 2 * MANY)

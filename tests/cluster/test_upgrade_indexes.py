@@ -1,4 +1,4 @@
-"""An index on SQLite and PostgreSQL while a node of 0.2.0 is a member. See test_upgrade.py."""
+"""An index on SQLite and PostgreSQL that nodes of this release and of the last one maintain. See test_upgrade.py."""
 
 from __future__ import annotations
 
@@ -7,29 +7,26 @@ from typing import Any
 import pytest
 
 from tests.cluster import test_upgrade_expiry
-from tests.cluster.test_upgrade_expiry import NEW, OLD, until
+from tests.cluster.test_upgrade_expiry import until
 from tests.support.node_process import free_name
+from tests.support.releases import NEW, OLD, needs_release
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not OLD, reason="needs a built 0.2.0: make test-upgrade")]
+pytestmark = [pytest.mark.cluster, needs_release]
 
 start = test_upgrade_expiry.start
 
 
-def test_index_is_refused_or_withdrawn_until_0_2_has_left(start: Any) -> None:
+def test_index_stays_complete_through_an_upgrade_and_a_rollback(start: Any) -> None:
+    """The last release would withdraw it beside a node that does not announce the capability ``indexes``."""
     old_name, new_name = free_name("old"), free_name("new")
-    with start(NEW, new_name, program="index_node") as new:
-        with start(OLD, old_name, new_name, program="index_node") as old:
-            until(lambda: new("peers"))
-            assert old("mark", "x", "paid") is None
-            assert f"upgrade {old_name} first" in new("mark", "y", "paid")
-        until(lambda: not new("peers"))
-        assert new("mark", "y", "paid") is None
-        until(lambda: isinstance(new("find", "paid"), list))
-        assert new("find", "paid") == ["x", "y"]
-
-        with start(OLD, old_name, new_name, program="index_node") as old:
-            until(lambda: '"waiting"' in new("catalog"))
-            assert [old("mark", "x", "sent"), old("mark", "z", "paid"), new("mark", "w", "paid")] == [None] * 3
-            assert f"{old_name} must be upgraded" in new("find", "paid")
-        until(lambda: isinstance(new("find", "paid"), list))
-        assert [new("find", "paid"), new("find", "sent")] == [["w", "y", "z"], ["x"]]
+    with start(OLD, old_name, program="index_node") as old:
+        assert old("mark", "x", "paid") is None
+        until(lambda: old("find", "paid") == ["x"])
+        catalog = old("catalog")
+        with start(NEW, new_name, old_name, program="index_node") as new:
+            until(lambda: old("peers") and new("peers"))
+            assert [new("mark", "x", "sent"), new("mark", "y", "paid"), old("mark", "z", "paid")] == [None] * 3
+            for node in (old, new):
+                assert [node("find", "paid"), node("find", "sent")] == [["y", "z"], ["x"]]
+        assert old("mark", "y", "sent") is None
+        assert [old("find", "paid"), old("find", "sent"), old("catalog")] == [["z"], ["x", "y"], catalog]

@@ -1,4 +1,4 @@
-"""The jobs of an unchanged program beside a node of 0.2.0, and after a rollback. See test_upgrade.py."""
+"""The jobs of an unchanged program beside a node of the last release, and after a rollback. See test_upgrade.py."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from typing import Any
 import pytest
 
 from tests.cluster import test_upgrade_expiry
-from tests.cluster.test_upgrade_expiry import NEW, OLD, until
+from tests.cluster.test_upgrade_expiry import until
 from tests.support.node_process import free_name
+from tests.support.releases import NEW, OLD, needs_release
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not OLD, reason="needs a built 0.2.0: make test-upgrade")]
+pytestmark = [pytest.mark.cluster, needs_release]
 
 start = test_upgrade_expiry.start
 SIZES, SORTS = {"inline": 0, "rows": 500}, ("failed", "retrying", "held", "raced")
@@ -65,19 +66,20 @@ def test_each_release_lists_cancels_and_awaits_the_jobs_of_the_other(run: Any, t
         with run(NEW, new_name, old_name) as new:
             until(lambda: old("members") == new("members") == 2)
             keys = {new("host", str(number)): str(number) for number in range(30)}
-            for caller, key, status in ((new, keys[old_name], "running"), (old, keys[new_name], "retrying")):
+            for caller, key in ((new, keys[old_name]), (old, keys[new_name])):
                 failed, cancelled = (caller("begin", key, sort) for sort in SORTS[:2])
-                until(partial(has_statuses, caller, key, {cancelled: status}))
-                assert new("listed")[cancelled] == status
+                until(partial(has_statuses, caller, key, {cancelled: "retrying"}))
+                assert new("listed")[cancelled] == old("listed")[cancelled] == "retrying"
                 assert caller("command", key, "cancel", cancelled) is None
                 assert caller("command", key, "result", cancelled) == "JobCancelled"
                 assert caller("command", key, "result", failed) == "JobFailed"
-            assert new("command", key, "retry", failed) == "ConfigError"
             moved = old("begin", key, "retrying")
             until(partial(has_statuses, old, key, {moved: "retrying"}))
         (tmp_path / "retrying is down").unlink()
         (tmp_path / "open").touch()
-        assert [old("command", key, "result", each) for each in (moved, failed)] == ["retrying", "JobFailed"]
+        (tmp_path / "failed is down").unlink()
+        assert old("command", key, "retry", failed) is True
+        assert [old("command", key, "result", each) for each in (moved, failed)] == ["retrying", "failed"]
 
 
 def has_statuses(node: Any, key: str, expected: dict[str, str]) -> bool:

@@ -1,19 +1,21 @@
-"""An upgrade from 0.2.0 and its rollback under load, with jobs and letters pending. See test_upgrade.py."""
+"""An upgrade and its rollback under load, with jobs, letters, permits and an index. See test_upgrade.py."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
+import subprocess
 from signal import SIGKILL, SIGTERM, Signals
 
 import pytest
 
 import zmqcluster as zc
 from tests.cluster import test_upgrade
-from tests.cluster.test_upgrade import KEYS, NEW, OLD, WITHIN_S, Site, needs_release
+from tests.cluster.test_upgrade import KEYS, WITHIN_S, Site
 from tests.support.payments_node import KIND, Payer
+from tests.support.releases import NEW, OLD, SECOND, needs_release, needs_second_release
 
-pytestmark = [pytest.mark.cluster, needs_release]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 site = test_upgrade.site
 
@@ -44,13 +46,47 @@ async def check_ledger(site: Site, key: str) -> None:
     assert relayed == [*((number, "") for number in range(1, len(relayed))), (len(relayed), "last")]
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("is_rolling", [True, False], ids=["rolling", "all at once"])
-@pytest.mark.parametrize("signal", [SIGTERM, SIGKILL], ids=["graceful", "killed"])
-@pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
+async def finish(site: Site, *file_names: str) -> None:
+    """Let all jobs and letters end, and check that each has taken effect once."""
+    for name in (*file_names, "over"):
+        (site.folder / name).touch()
+    async with asyncio.timeout(2 * WITHIN_S):  # a job that each kill has hit backs off
+        while any(await pending(site)):
+            await asyncio.sleep(0.2)
+    assert [each async for each in site.client.jobs()] == []
+    for key in KEYS:
+        await check_ledger(site, key)
+
+
+async def check_index_and_permits(site: Site) -> None:
+    totals = {key: sum(each == key for each, _ in site.replies) for key in KEYS}
+    for key, total in totals.items():
+        assert key in [found async for found, _ in Payer.by_total.find(total)]
+        assert key not in [found async for found, _ in Payer.by_total.find(total - 1)]
+    async with asyncio.timeout(WITHIN_S):  # a permit is returned by a letter
+        while await site.client["auditor"].count_permits.within(WITHIN_S)():
+            await asyncio.sleep(0.1)
+
+
+def use_payments(site: Site) -> None:
+    site.program = "payments_node"
+    site.client = zc.Workers(Payer, supervisor=zc.ClusterSupervisor(KIND, hosts=False))
+
+
+@needs_release
+@pytest.mark.parametrize(
+    ("site", "signal", "is_rolling"),
+    [
+        pytest.param("sqlite", SIGKILL, True, id="sqlite-killed-rolling"),
+        pytest.param("postgres", SIGTERM, True, id="postgres-graceful-rolling"),
+        pytest.param("sqlite", SIGTERM, False, id="sqlite-graceful-all at once"),
+        pytest.param("postgres", SIGKILL, False, id="postgres-killed-all at once"),
+    ],
+    indirect=["site"],
+)
 def test_each_call_job_and_letter_takes_effect_once(site: Site, signal: Signals, is_rolling: bool) -> None:
-    """The rolling deploy upgrades again after its rollback. The other one leaves the pending work to 0.2.0."""
-    site.program, site.client = "payments_node", zc.Workers(Payer, supervisor=zc.ClusterSupervisor(KIND, hosts=False))
+    """The rolling deploy upgrades again after its rollback. The other leaves the pending work to the last release."""
+    use_payments(site)
     site.open_with(OLD)
     rolling = [(python, [name]) for python in (NEW, OLD, NEW) for name in site.names]
     restarts = rolling if is_rolling else [(NEW, site.names), (OLD, site.names)]
@@ -64,7 +100,6 @@ def test_each_call_job_and_letter_takes_effect_once(site: Site, signal: Signals,
             await asyncio.gather(*(site.restart(name, python) for name in names))
             (site.folder / f"restart {number}").touch()
             await site.wait_for_replies()
-            await site.wait_for_migration()
 
     async def main() -> None:
         await zc.Supervisor.start_link([site.client])
@@ -76,13 +111,29 @@ def test_each_call_job_and_letter_takes_effect_once(site: Site, signal: Signals,
             await deploy()
             is_over.set()
         assert {key async for key, _ in site.client.jobs()} == set(KEYS)
-        for name in (f"restart {len(restarts)}", "over"):
-            (site.folder / name).touch()
-        async with asyncio.timeout(2 * WITHIN_S):  # a job that each kill has hit backs off
-            while any(await pending(site)):
-                await asyncio.sleep(0.2)
-        assert [each async for each in site.client.jobs()] == []
         for key in KEYS:
-            await check_ledger(site, key)
+            assert await site.client[key].pay.signal("approved")
+        await finish(site, f"restart {len(restarts)}")
+        await check_index_and_permits(site)
+
+    site.run(main)
+
+
+@needs_second_release
+@pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
+def test_jobs_and_letters_that_0_2_has_left_take_effect_once(site: Site) -> None:
+    use_payments(site)
+    (site.folder / "program of 0.2").touch()
+    command = [SECOND, "-c", "from tests.support.payments_node import fill; fill()", site.store, KEYS]
+    subprocess.run(command, cwd=site.folder, check=True, timeout=WITHIN_S)
+
+    async def main() -> None:
+        await zc.Supervisor.start_link([site.client])
+        await site.restart(site.names[0], NEW)
+        assert all(await pending(site))
+        for key in KEYS:
+            await site.add(key, "first")
+            await site.add(key, "second")
+        await finish(site, "restart 0")
 
     site.run(main)

@@ -1,4 +1,4 @@
-"""A real 0.2.0 does the work that a tracing node has stored, and hands the rest back with its trace."""
+"""The last release does the work that a tracing node has stored, and hands the rest back with its trace."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_upgrade import NEW, OLD, needs_release
+from tests.support.releases import NEW, OLD, needs_release
 
 pytestmark = [pytest.mark.cluster, needs_release]
 

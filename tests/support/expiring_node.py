@@ -1,4 +1,4 @@
-"""A program with ``forget_after_s`` that also runs on release 0.2.0. Its arguments are a store and a step."""
+"""A program with ``forget_after_s``. Its arguments are a store and a step."""
 
 import asyncio
 import sys
@@ -28,8 +28,6 @@ async def main(step: str) -> None:
     await Program.start_link()
     if step == "add":
         await carts["ada"].add()
-    while step == "until not due" and [each async for each in zc.node().store.due(KIND, 1 << 49)]:
-        await asyncio.sleep(0.1)
     while step == "until forgotten" and [each async for each in zc.states(KIND)]:
         await asyncio.sleep(0.1)
     print(len([each async for each in zc.states(KIND)]))

@@ -1,4 +1,4 @@
-"""A node of this release or of 0.2.0 with quick expiry. It answers each line of JSON: [function, argument, ...]."""
+"""A node of any release from 0.2.0, with quick expiry. It answers each line of JSON: [function, argument, ...]."""
 
 import asyncio
 import json
@@ -59,11 +59,6 @@ async def rows(name: str) -> Counter[str]:
 
 async def peers() -> int:
     return len(zc.node().nodes())
-
-
-async def swept_days() -> float:
-    (saved,) = await zc.node().store.load([Key("zc.sweeps", KIND)])
-    return zc.decode(saved.state)["running_ms"] / 1000 / DAY_S if saved.state else 0
 
 
 async def serve() -> None:

@@ -1,4 +1,4 @@
-"""A node with an index, or one of 0.2.0 without it. It answers each line of JSON: [function, argument, ...]."""
+"""A node with an index. It answers each line of JSON: [function, argument, ...]."""
 
 import asyncio
 import json
@@ -8,7 +8,6 @@ from unittest.mock import patch
 
 import zmqcluster as zc
 
-HAS_INDEX = hasattr(zc, "Index")
 QUICK = {
     "sweeper.CHECK_S": 0.1,
     "indexes.backfill.LEASE_S": 0.2,
@@ -20,8 +19,7 @@ QUICK = {
 
 class Order(zc.GenServer, durable="test upgraded orders"):
     status: str = "open"
-    if HAS_INDEX:
-        by_status = zc.Index("status")
+    by_status = zc.Index("status")
 
     @zc.call
     def mark(self, status: str) -> zc.Stop:
@@ -58,6 +56,6 @@ async def serve() -> None:
 def main() -> None:
     store, name, *others = sys.argv[1:]
     with ExitStack() as patches:
-        for constant, value in QUICK.items() if HAS_INDEX else ():
+        for constant, value in QUICK.items():
             patches.enter_context(patch(f"zmqcluster.otp.durable.{constant}", value))
         zc.run(serve, store=store, name=name, topologies=[zc.Static(others)] if others else [])

@@ -1,4 +1,4 @@
-"""A program of 0.2.0 with jobs, driven as expiry_node.py is. Files in its folder say how its services behave."""
+"""A program with jobs, driven as expiry_node.py is. Files in its folder say how its services behave."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""A node whose jobs call a provider under a limit; on 0.2.0, an idle one. It answers lines as index_node.py does."""
+"""A node whose jobs call a provider under a limit. It answers lines as index_node.py does."""
 
 import asyncio
 import json
@@ -7,18 +7,16 @@ import sys
 import zmqcluster as zc
 
 RATE, PERIOD_S = 40, 2.0
-CHILDREN = []
+provider = zc.Limit("provider", running=8, rate=(RATE, PERIOD_S))
 
-if hasattr(zc, "Limit"):
-    provider = zc.Limit("provider", running=8, rate=(RATE, PERIOD_S))
 
-    class Caller(zc.GenServer, durable="test limited callers"):
-        @zc.job
-        async def call(caller, port: int | None) -> None:
-            await zc.step("request", request, port, limit=provider(group=zc.own_key()[-1]))
+class Caller(zc.GenServer, durable="test limited callers"):
+    @zc.job
+    async def call(caller, port: int | None) -> None:
+        await zc.step("request", request, port, limit=provider(group=zc.own_key()[-1]))
 
-    callers = zc.Workers(Caller)
-    CHILDREN = [callers, provider]
+
+callers = zc.Workers(Caller)
 
 
 async def request(port: int | None) -> None:
@@ -32,7 +30,7 @@ async def request(port: int | None) -> None:
 
 
 async def start_tree() -> None:
-    await zc.Supervisor.start(CHILDREN)
+    await zc.Supervisor.start([callers, provider])
 
 
 async def start_jobs(count: int, port: int | None) -> None:

@@ -1,4 +1,7 @@
-"""A program of 0.2.0 that always has jobs and letters pending. Files in its folder say when they may end."""
+"""A program that always has jobs, letters and permits pending. Files in its folder say when they may end.
+
+It has a limit, an index and a wait for a signal, unless it runs on 0.2.0 or continues the jobs of that release.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,8 @@ from pathlib import Path
 import zmqcluster as zc
 
 KIND = "test upgrade payments"
+IS_OF_0_2 = Path("program of 0.2").exists()
+bank = None if IS_OF_0_2 else zc.Limit("bank", running=4)
 
 
 async def charge() -> str:
@@ -26,6 +31,8 @@ async def wait_for_file(name: str) -> None:
 class Payer(zc.GenServer, durable=KIND):
     total: int = 0
     entries: zc.Log[tuple[str, int, str]]
+    if not IS_OF_0_2:
+        by_total = zc.Index("total")
 
     @zc.call
     def add(self) -> int:
@@ -42,9 +49,11 @@ class Payer(zc.GenServer, durable=KIND):
     @zc.job
     async def pay(payer: Payer, number: int, file_name: str) -> None:
         record = payers[f"ledger {zc.current_job().key}"].record
-        receipt = await zc.step("charge", charge)
+        receipt = await (zc.step("charge", charge) if bank is None else zc.step("charge", charge, limit=bank))
         await zc.step("charged", record, "charged", number, receipt)
         await zc.sleep("pause", 0.2)
+        if number == 2 and not IS_OF_0_2:
+            await zc.wait("approved")
         await wait_for_file(file_name)
         await zc.step("settled", record, "settled", number, receipt)
 
@@ -60,6 +69,11 @@ class Payer(zc.GenServer, durable=KIND):
         self.entries.append((sort, number, text))
 
     @zc.call
+    async def count_permits(self) -> int:
+        status = await bank.status()
+        return status.holders + status.backlog
+
+    @zc.call
     async def read(self, sort: str) -> list[tuple[int, str]]:
         return [(number, text) async for each, number, text in self.entries if each == sort]
 
@@ -72,8 +86,22 @@ def ledger() -> Payer:
 
 
 async def serve() -> None:
-    await zc.Supervisor.start_link([payers])
+    await zc.Supervisor.start_link([payers] if bank is None else [payers, bank])
     await asyncio.Event().wait()
+
+
+async def add_to_each(keys: str) -> None:
+    await zc.Supervisor.start_link([payers])
+    for key in keys:
+        await payers[key].add.within(60).once("first")()
+    for key in keys:
+        while not await payers[f"ledger {key}"].read.within(60)("charged"):
+            await asyncio.sleep(0.05)
+
+
+def fill() -> None:
+    """Start a job for each key, and end in the middle of them."""
+    zc.run(add_to_each, sys.argv[2], store=sys.argv[1])
 
 
 def main() -> None:

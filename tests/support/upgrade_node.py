@@ -54,6 +54,16 @@ async def serve() -> None:
     await asyncio.Event().wait()
 
 
+async def add_often(count: int) -> None:
+    await zc.Supervisor.start_link([accounts])
+    for number in range(count):
+        await accounts["busy"].add.within(60).once(str(number))()
+
+
+def fill() -> None:
+    zc.run(add_often, int(sys.argv[2]), store=sys.argv[1])
+
+
 def main() -> None:
     store, cookie, name, *peers = sys.argv[1:]
     network = {"name": name, "topologies": [zc.Static(peers)] if peers else []} if name else {}
