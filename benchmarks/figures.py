@@ -1,6 +1,7 @@
 """Write the recorded figures into the two READMEs: ``python -m benchmarks.figures``, which ends ``make bench``.
 
 A table is found by the beginning of its header. A row that was not recorded is left out.
+A peer that was measured in several ways is quoted with its best figure.
 With ``--check`` nothing is written, and the exit code is 1 if a table differs.
 """
 
@@ -10,6 +11,7 @@ import json
 import re
 import statistics
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +29,19 @@ HEADLINES = {  # name: its text, and the format of a figure
     "link.call_100": ("calls to another node, by 100 callers", "{}/s"),
     "link.call_p50_us": ("a single such call, p50", "{} µs"),
 }
-PEERS = {"restate": "Restate", "dbos": "DBOS", "beam": "Erlang", "asyncio_queue": "asyncio", "zmq_asyncio": "pyzmq"}
+PEERS = {  # title: its baselines, each with what the README says about its method
+    "Restate": {"restate": ""},
+    "DBOS": {"dbos": ""},
+    "Erlang": {"beam": ""},
+    "asyncio": {"asyncio_queue": ""},
+    "pyzmq": {
+        "zmq_asyncio": "with asyncio",
+        "zmq_blocking": "blocking",
+        "zmq_blocking_batched": "in batches",
+        "raw_echo": "blocking, without encoding",
+    },
+    "NATS": {"nats": ""},
+}
 DETAILS = (
     *("durable.", "workers.", "commit.", "using.", "index.", "jobs.", "limits.", "served.", "follow."),
     *("local.memory_server", "direct.call_p50_us", "detect.kill9_ms", "overload.goodput_10x"),
@@ -46,24 +60,49 @@ def table(*lines: list[str]) -> str:
     return "".join([header, "|---" * len(lines[0]) + "|\n", *rows])
 
 
+def best_of_peer(peer: str, rows: list[Row]) -> Row | None:
+    """Return the row with the best figure of ``peer`` among the rows of one name, or None if it was not measured."""
+    measured = [row for row in rows if row["baseline_name"] in PEERS[peer]]
+    best = max if rows[0]["unit"].endswith("/s") else min  # a rate, or else a time
+    return best(measured, key=lambda row: row["baseline"], default=None)
+
+
+def quoted_peers(rows: list[Row], form: str) -> Iterator[str]:
+    for peer, methods in PEERS.items():
+        if best := best_of_peer(peer, rows):
+            figure = form.format(rounded(best["baseline"]))
+            method = methods[best["baseline_name"]]
+            yield f"{peer} {figure} ({method})" if method else f"{peer} {figure}"
+
+
 def headline_table(rows: list[Row]) -> str:
     lines = [["", "zmqcluster", "others"]]
     for name, (text, form) in HEADLINES.items():
         if own := [row for row in rows if row["name"] == name]:
-            figures = {row["baseline_name"]: form.format(rounded(row["baseline"])) for row in own}
-            others = "; ".join(f"{title} {figures[peer]}" for peer, title in PEERS.items() if peer in figures)
+            others = "; ".join(quoted_peers(own, form))
             lines.append([text, form.format(rounded(own[0]["value"])), others])
     return table(*lines)
 
 
+def detailed_rows(rows: list[Row]) -> list[Row]:
+    """Return the rows of DETAILS and those that miss their floor, and beside a peer's figure also its best one."""
+    shown = [row for row in rows if row["name"].startswith(DETAILS) or row["floor"] == "BELOW ITS FLOOR"]
+    best = [
+        best_of_peer(peer, [each for each in rows if each["name"] == row["name"]])
+        for row in shown
+        for peer, methods in PEERS.items()
+        if row["baseline_name"] in methods
+    ]
+    return [row for row in rows if row in shown or row in best]
+
+
 def detail_table(rows: list[Row]) -> str:
     lines = [["recorded row", "zmqcluster", "baseline", "ratio", "floor"]]
-    for row in rows:
+    for row in detailed_rows(rows):
         name, baseline = row["name"], row["baseline_name"]
-        if name.startswith(DETAILS) or row["floor"] == "BELOW ITS FLOOR":
-            ours = "see the README" if name in HEADLINES else f"{rounded(row['value'])} {row['unit']}"
-            mark = VERDICTS[row["floor"]]
-            lines.append([f"`{name}`", ours, f"{baseline}: {rounded(row['baseline'])}", rounded(row["ratio"]), mark])
+        ours = "see the README" if name in HEADLINES else f"{rounded(row['value'])} {row['unit']}"
+        mark = VERDICTS[row["floor"]]
+        lines.append([f"`{name}`", ours, f"{baseline}: {rounded(row['baseline'])}", rounded(row["ratio"]), mark])
     return table(*lines)
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
+import runpy
 from pathlib import Path
 
 import pytest
@@ -27,6 +29,29 @@ def test_first_program_keeps_its_total_between_runs(tmp_path: Path, monkeypatch:
 def test_figures_are_those_last_recorded() -> None:
     ran = run_python(str(ROOT / "benchmarks/figures.py"), "--check")
     assert (ran.stderr, ran.returncode) == ("", 0)
+
+
+def measured(name: str, unit: str, **baselines: float) -> list[dict[str, object]]:
+    common = {"name": name, "value": 1.0, "unit": unit, "ratio": 1.0, "floor": ""}
+    return [{**common, "baseline_name": each, "baseline": figure} for each, figure in baselines.items()]
+
+
+def test_a_peer_is_quoted_with_its_highest_rate_and_its_shortest_time() -> None:
+    figures = runpy.run_path(str(ROOT / "benchmarks/figures.py"))
+    rates = measured("link.one_way", "messages/s", zmq_asyncio=10, zmq_blocking_batched=30, zmq_blocking=20)
+    times = measured("link.call_p50_us", "us", zmq_asyncio=70, raw_echo=50, zmq_blocking=60, nats=80)
+    headlines = figures["headline_table"](rates + times)
+    assert "| pyzmq 30/s (in batches) |" in headlines
+    assert "| pyzmq 50 µs (blocking, without encoding); NATS 80 µs |" in headlines
+
+    rates[0]["floor"] = "BELOW ITS FLOOR"
+    assert re.findall(r"zmq_\w+", figures["detail_table"](rates)) == ["zmq_asyncio", "zmq_blocking_batched"]
+
+
+def test_each_recorded_baseline_on_pyzmq_counts_for_its_best_figure() -> None:
+    recorded = json.loads((ROOT / "benchmarks/latest.json").read_text(encoding="utf-8"))
+    baselines = {row["baseline_name"] for row in recorded if row["baseline_name"].startswith("zmq_")}
+    assert baselines <= runpy.run_path(str(ROOT / "benchmarks/figures.py"))["PEERS"]["pyzmq"].keys()
 
 
 def prose(page: Path) -> str:
