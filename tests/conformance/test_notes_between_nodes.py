@@ -13,8 +13,8 @@ import pytest
 import zmqcluster as zc
 from tests.support.memory_cluster import A, B, MemoryCluster
 from tests.support.memory_cluster import cluster as cluster
-from tests.support.releases import Releases
-from tests.support.releases import release as release
+from tests.support.program_releases import Releases
+from tests.support.program_releases import release as release
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.runtime.node import Node
 

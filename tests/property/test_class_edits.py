@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests import reference
-from tests.support.releases import Releases
+from tests.support.program_releases import Releases
 from tests.support.values import VALUES, same
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import codec as compiled

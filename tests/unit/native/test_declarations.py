@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.support.releases import Releases
-from tests.support.releases import release as release
+from tests.support.program_releases import Releases
+from tests.support.program_releases import release as release
 
 ORDER = "@dataclass\nclass Purchase:\n    cents: int\n"
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.support.releases import Releases
-from tests.support.releases import release as release
+from tests.support.program_releases import Releases
+from tests.support.program_releases import release as release
 from tests.unit.otp.durable.slow_store import SlowStore
 from zmqcluster.native.codec import split_parts
 from zmqcluster.native.notes import Undecoded

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.support.releases import Releases
-from tests.support.releases import release as release
+from tests.support.program_releases import Releases
+from tests.support.program_releases import release as release
 from tests.unit.otp.durable.rows.scripted import Chat, Note, contents, run, running
 from tests.unit.otp.durable.slow_store import SlowStore
 from zmqcluster.otp.durable import pending_rows
