@@ -62,6 +62,8 @@ def figures() -> dict[str, list[float]]:
         "changes of groups": [slow, of("cluster.paused_writers.PAUSE_S_MAX")],
         "pushed changes": [of("protocol.replication.reader_window.PUSHED_BYTES_MAX") / MIB, 2 * slow],
         "answers to the fetches": [slow],
+        "changes that wait behind": [of("protocol.replication.reader_window.PUSHED_BYTES_MAX") / MIB],
+        "unsent messages of the": [of("constants.INTERNAL_BYTES_MAX") / MIB],
         "the log of a node's": [of("protocol.replication.change_stream.LOG_CHANGES_MIN")],
         "changes that arrive": [of("protocol.replication.stream_copy.AHEAD_CHANGES_MAX")],
         "claims that wait": [],

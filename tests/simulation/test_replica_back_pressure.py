@@ -18,6 +18,7 @@ from zmqcluster.otp import sys
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.replication import reader_window
 from zmqcluster.protocol.replication.replication_messages import ReadMark, StreamDelta, StreamSnapshot
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import forever, spawn
 from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation
@@ -112,12 +113,42 @@ async def flood(write: Write, done: list[int]) -> None:
 
 
 @pytest.mark.parametrize("write", COUNTS)
-def test_a_writer_waits_for_a_slow_replica(cluster: Simulation, reader: SlowReader, write: Write) -> None:
+def test_a_writer_waits_if_all_replicas_are_slow(cluster: Simulation, reader: SlowReader, write: Write) -> None:
+    cluster.stop("c")
     sessions = cluster.peers()
     cluster.spawn("a", flood, write, [])
     cluster.eventually(lambda: cluster.at("b", COUNTS[write]) == WRITES, 5_000)
     assert reader.most < WRITES / 6
-    assert cluster.at("c", COUNTS[write]) == WRITES and cluster.peers() == sessions
+    assert cluster.peers() == sessions
+
+
+@pytest.mark.parametrize("write", COUNTS)
+def test_a_slow_replica_delays_the_others_by_less_than_a_second(
+    cluster: Simulation, reader: SlowReader, write: Write
+) -> None:
+    """It keeps making progress, and would hold the writer up for six seconds."""
+    reader.rate = 1
+    cluster.spawn("a", flood, write, [])
+    cluster.eventually(lambda: cluster.at("c", COUNTS[write]) == WRITES, 300 + 1_000)
+    reader.rate = 100
+    cluster.eventually(lambda: cluster.at("b", COUNTS[write]) == WRITES, 2_000)
+
+
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_a_replica_that_is_slow_again_and_again_delays_the_others_once(
+    cluster: Simulation, reader: SlowReader, reconnects: bool
+) -> None:
+    for burst in range(1, 4):
+        reader.rate = 1
+        cluster.spawn("a", flood, lambda number, burst=burst: join(burst * WRITES + number), [])
+        cluster.run_ms(320 + (1_000 if burst == 1 else 0))
+        assert cluster.at("c", COUNTS[join]) == burst * WRITES
+        reader.rate = 100
+        if reconnects:
+            cluster.at("a", lambda: node().disconnect(cluster.full_name("b")))
+            cluster.run_on("a", lambda: node().connect(cluster.full_name("b")))
+        cluster.run_ms(2_000)
+        assert cluster.at("b", COUNTS[join]) == burst * WRITES
 
 
 @pytest.mark.parametrize("sessions_max", [10, 0], ids=["sessions", "gossip"])
@@ -147,7 +178,7 @@ def test_a_new_process_for_each_join_does_not_fill_a_slow_replica(
     monkeypatch.setattr(map_replica, "SESSIONS_MAX", sessions_max)
     cluster.spawn("a", spawner)
     cluster.run_ms(3_000)
-    assert reader.most < 2 * WRITES  # of twice as many: its share, and one answer with the entries that live
+    assert reader.most < 2.5 * WRITES  # of 4 * WRITES: its share, and one answer as long as the entries that live
     assert cluster.at("b", lambda: (groups.which_groups(), len(groups.get_members("stay")))) == (["stay"], 120)
 
 

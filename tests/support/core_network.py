@@ -24,6 +24,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.protocol import backlog
 from zmqcluster.protocol.effects import Broadcast, Core, Effect, Send
 from zmqcluster.protocol.replication import parts, replicated_map
+from zmqcluster.protocol.transfer import Transfer
 
 C = TypeVar("C", bound=Core)
 
@@ -174,6 +175,8 @@ class CoreNetwork(Generic[C]):
     def perform(self, name: str, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
+                case Send(peer, Transfer() as transfer):
+                    self._send_part(name, peer, self.cores[name], transfer)
                 case Send(peer, message):
                     self._send(name, peer, encode(message))
                 case Broadcast(message):
@@ -184,6 +187,14 @@ class CoreNetwork(Generic[C]):
         if getattr(core, "backlog", None) and id(core) not in self._stepping:
             self._stepping[id(core)] = core
             self.at(self.random.randint(*STEP_MS), partial(self._next_step, name, core))
+
+    def _send_part(self, name: str, peer: str, core: C, transfer: Transfer, session: Session | None = None) -> None:
+        """Send a transfer as a driver does: part by part, as long as its session and its node last."""
+        current = self._sessions.get((min(name, peer), max(name, peer)))
+        if not transfer or current is None or session not in (None, current) or self.cores.get(name) is not core:
+            return
+        self._send(name, peer, encode(transfer.next_part()))
+        self.at(self.random.randint(*STEP_MS), partial(self._send_part, name, peer, core, transfer, current))
 
     def _next_step(self, name: str, core: Any) -> None:
         del self._stepping[id(core)]

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from zmqcluster.cluster.registry.protocol.unique_names import Conflict, UniqueNames
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.effects import Broadcast, Effect, Emit, Send
+from zmqcluster.protocol.transfer import Transfer
 
 A, B, C = "a@host", "b@host", "c@host"
 
@@ -17,9 +20,18 @@ def replica(node: str, incarnation: int = 1) -> UniqueNames:
     return UniqueNames(pid(node, 0, incarnation))
 
 
+def in_parts(effects: list[Effect]) -> Iterator[Effect]:
+    """Yield ``effects``, with a ``Send`` for each part of a transfer."""
+    for effect in effects:
+        if isinstance(effect, Send) and isinstance(effect.message, Transfer):
+            yield from (Send(effect.peer, part) for part in effect.message)
+        else:
+            yield effect
+
+
 def deliver(source: UniqueNames, target: UniqueNames, effects: list[Effect], now_ms: int = 0) -> None:
     """Deliver the messages of ``source`` to ``target``, and all answers, until there are none and no step is left."""
-    for effect in effects:
+    for effect in in_parts(effects):
         if isinstance(effect, Broadcast) or (isinstance(effect, Send) and effect.peer == target.me.node):
             deliver(target, source, target.on_message(source.me.node, effect.message, now_ms), now_ms)
     if source.backlog:

@@ -14,20 +14,21 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from zmqcluster.cluster.paused_writers import PausedWriters
+from zmqcluster.cluster.paused_writers import PAUSE_S_MAX, PausedWriters
 from zmqcluster.cluster.replica import Replica, core_before, running_replica
 from zmqcluster.cluster.replica_readers import ReplicaReaders
 from zmqcluster.core import Down, LocalMessage, at_end, current_scheduler, message
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.effects import Effect, ReplicaJoined
+from zmqcluster.protocol.replication.entries import PID, Entry
+from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.replication.reader_window import SLOW_BYTES
 from zmqcluster.protocol.replication.replicated_map import ReplicatedMap
 from zmqcluster.protocol.replication.replication_messages import MarkReached, StreamDelta, StreamFetch, StreamSnapshot
-from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import monitor, send, trap_exits
 
-__all__ = ["CatchUp", "MapReplica", "pause_writer"]
+__all__ = ["CatchUp", "MapReplica", "pause_writer", "stale_names"]
 
 M = TypeVar("M", bound=ReplicatedMap)
 
@@ -53,6 +54,13 @@ def pause_writer(name: str) -> None:
         replica.pause_writer()
 
 
+def stale_names(core: ReplicatedMap, view: dict[Key, Entry]) -> set[Key]:
+    """Return the names in ``view`` that a lookup no longer finds, because their process on this node has exited."""
+    scheduler = current_scheduler()
+    exited = core.keys_of_exited(scheduler.exiting_pids(), scheduler.is_alive)
+    return {name for name, pid in exited.items() if name in view and view[name][PID] == pid}
+
+
 class MapReplica(Replica):
     """Base class of the servers that run such a map."""
 
@@ -67,7 +75,7 @@ class MapReplica(Replica):
         self._digests = core.digests
         self._is_step_due = False
         self._holder_ended = self._on_holder_ended
-        self._readers = ReplicaReaders(name, node())
+        self._readers = ReplicaReaders(super()._send_now)
         self._writers = PausedWriters(current_scheduler(), name.partition(":")[2])
         self.run_core(name, core)
         self.on_written()
@@ -91,37 +99,46 @@ class MapReplica(Replica):
                 return
         super()._publish(inner)
 
-    def _send(self, peer: str, inner: Any) -> None:
-        super()._send(peer, inner)
+    def _send_now(self, peer: str, inner: Any) -> None:
+        super()._send_now(peer, inner)
         if type(inner) is StreamDelta or type(inner) is StreamSnapshot:
             self._readers.count_answer(peer, inner, self.now_ms())
 
     def _take_message(self, peer: str, inner: Any, now_ms: int) -> None:
         if type(inner) is MarkReached:
             self._readers.on_mark_reached(peer, inner, now_ms)
-        elif type(inner) is not StreamFetch or self._readers.may_answer(peer, now_ms):
+        elif type(inner) is StreamFetch:
+            after = self._readers.missed_after(peer, inner.after if inner.stream == self._me else -1)
+            if after is not None:
+                super()._take_message(peer, StreamFetch(inner.stream, after), now_ms)
+        else:
             super()._take_message(peer, inner, now_ms)
         if self._map.has_slow_reader or (type(inner) is StreamDelta and self._is_behind()):
             self._review_readers()
 
     def on_session_ended(self, peer: str) -> None:
-        self._readers.remove(peer)
+        self._review_readers()  # counts the time that writers have waited for it
+        self._readers.remove(peer, self.now_ms())
         self._review_readers()
 
     def pause_writer(self) -> None:
         """Pause the running process if a reader is still slow."""
-        self._review_readers()
-        if self._map.has_slow_reader:
-            self._writers.pause_running()
+        if wait_s := self._review_readers():
+            self._writers.pause_running(wait_s)
 
     def _is_behind(self) -> bool:
         """Whether this replica is a slow reader itself. The writers of its node use the CPU time that it needs."""
         return self._node.scheduler.mailbox_bytes(self._me) > SLOW_BYTES
 
-    def _review_readers(self) -> None:
-        self._map.has_slow_reader = self._is_behind() or self._readers.is_any_slow(self.now_ms())
-        if not self._map.has_slow_reader:
+    def _review_readers(self) -> float:
+        """Return for how many seconds writers are paused at most; resume them if that is 0."""
+        wait_s = self._readers.review(self._map.readers(), self.now_ms()) / 1000
+        if self._is_behind():
+            wait_s = PAUSE_S_MAX
+        self._map.has_slow_reader = wait_s > 0
+        if not wait_s:
             self._writers.resume_all()
+        return wait_s
 
     def on_written(self) -> None:
         """Watch the processes that now have entries, to remove these when they exit."""

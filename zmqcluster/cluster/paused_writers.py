@@ -26,15 +26,15 @@ class PausedWriters:
         self._resumes: list[Callable[[], None]] = []
         self._timer: asyncio.TimerHandle | None = None
 
-    def pause_running(self) -> None:
-        """Pause the running process, unless it is paused already or cannot be."""
+    def pause_running(self, wait_s: float) -> None:
+        """Pause the running process for at most ``wait_s``, unless it is paused already or cannot be."""
         resume = None if is_paused() else pause_self()
         if resume is None:
             return
         self._resumes.append(resume)
         report_overload(self._scheduler, "sender_paused", self._subject)
         if self._timer is None:
-            self._timer = self._scheduler.loop.call_later(PAUSE_S_MAX, self.resume_all)
+            self._timer = self._scheduler.loop.call_later(min(wait_s, PAUSE_S_MAX), self.resume_all)
 
     def resume_all(self) -> None:
         if self._timer is None:

@@ -2,67 +2,83 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Callable
 from typing import Any
 
-from zmqcluster.cluster.replica import PeerMessage
 from zmqcluster.core import message_bytes
-from zmqcluster.errors import LinkBusy
-from zmqcluster.protocol.replication.reader_window import ReaderWindow, share_bytes
-from zmqcluster.protocol.replication.replication_messages import MarkReached, StreamDelta
-from zmqcluster.runtime.node import Node
+from zmqcluster.protocol.replication.reader_window import Patience, ReaderWindow
+from zmqcluster.protocol.replication.replication_messages import MarkReached, StreamDelta, StreamSnapshot
 
 __all__ = ["ReplicaReaders"]
 
 
 class ReplicaReaders:
-    """The replicas ``name`` of other nodes, as the one on ``node`` sends to them."""
+    """The replicas of other nodes, as the one of this node sends to them. ``send`` takes a node and a message."""
 
-    def __init__(self, name: str, node: Node) -> None:
-        self._name = name
-        self._node = node
+    def __init__(self, send: Callable[[str, Any], None]) -> None:
+        self._send = send
         self._windows: dict[str, ReaderWindow] = {}
+        self._absent: dict[str, Patience] = {}  # of nodes that were slow shortly before their session ended
 
     def add(self, peer: str) -> None:
         """A new replica runs on ``peer``: nothing waits in its mailbox."""
-        if self._node.terms(peer) is not None:
-            self._windows[peer] = ReaderWindow()
+        before = self._windows.get(peer)
+        self._windows[peer] = ReaderWindow(self._absent.pop(peer, Patience()) if before is None else before.patience)
 
-    def remove(self, peer: str) -> None:
-        self._windows.pop(peer, None)
+    def remove(self, peer: str, now_ms: int) -> None:
+        if (window := self._windows.pop(peer, None)) is not None:
+            self._absent[peer] = window.patience
+        self._absent = {node: each for node, each in self._absent.items() if not each.is_forgiven(now_ms)}
 
-    def is_any_slow(self, now_ms: int) -> bool:
-        """Whether writers must wait."""
-        return any(window.is_slow(now_ms) for window in self._windows.values())
+    def review(self, readers: tuple[str, ...], now_ms: int) -> int:
+        """Return for how many ms writers must wait until the next review; 0 if none of ``readers`` is slow."""
+        windows = [window for peer in readers if (window := self._windows.get(peer)) is not None]
+        keeping_up_count = sum(window.keeps_up for window in windows)
+        for window in windows:
+            window.review(now_ms, do_others_keep_up=keeping_up_count > window.keeps_up)
+        return max([window.wait_left_ms(now_ms) for window in windows if window.is_slow], default=0)
 
     def push(self, delta: StreamDelta, readers: tuple[str, ...], now_ms: int, *, are_few: bool) -> bool:
         """Send ``delta`` over the sessions if the readers ``are_few``; return False if it must go by gossip.
 
-        A reader whose window or session has no room fetches the changes after the next digest. Gossip cannot skip a
-        reader, so it is not used while one must be skipped. A stalled node reads no gossip anyway.
+        A reader whose window has no room fetches the changes after the next digest. Gossip cannot skip a reader, so it
+        is not used while one must be skipped. A stalled node reads no gossip anyway.
         """
-        size_bytes, bytes_max = message_bytes(delta), share_bytes(len(readers))
-        full = {peer: window for peer, window in self._windows.items() if window.waiting_bytes > bytes_max}
-        by_session = are_few or any(window.is_slow(now_ms) for window in full.values())
-        for peer in readers:
-            is_sent = not by_session or (peer not in full and self._try_send(peer, delta))
-            if (window := self._windows.get(peer)) is not None:
-                window.pushed_bytes += size_bytes if is_sent else 0
-                self._mark(peer, window, now_ms)
+        size_bytes = message_bytes(delta)
+        windows = self._windows
+        full = {peer: window for peer, window in windows.items() if window.is_full(len(windows), now_ms)}
+        by_session = are_few or not all(window.is_stalled(now_ms) for window in full.values())
+        receivers = [peer for peer in readers if peer in windows and peer not in full] if by_session else list(windows)
+        for peer in receivers:
+            window = windows[peer]
+            if by_session:
+                self._send(peer, delta)
+                _note_sequence(window, delta)
+            window.pushed_bytes += size_bytes
+            self._mark(peer, window, now_ms)
         return by_session
 
-    def count_answer(self, peer: str, part: Any, now_ms: int) -> None:
+    def count_answer(self, peer: str, part: StreamDelta | StreamSnapshot, now_ms: int) -> None:
         """Count a part of a snapshot or of a repair that was sent to ``peer``."""
         if (window := self._windows.get(peer)) is not None:
-            window.answered_bytes += message_bytes(part)
+            window.on_answer_sent(message_bytes(part), now_ms)
+            _note_sequence(window, part)
             self._mark(peer, window, now_ms)
 
-    def may_answer(self, peer: str, now_ms: int) -> bool:
-        """Whether a fetch of ``peer`` may be answered."""
-        if (window := self._windows.get(peer)) is None:
-            return True
-        self._mark(peer, window, now_ms)  # the send buffer may have been full at the last attempt
-        return window.may_answer
+    def missed_after(self, peer: str, after: int) -> int | None:
+        """Return from where to answer a fetch of the changes ``after`` that number; None if it must be ignored.
+
+        What is still on the way is not sent again. On a slow link, that could be more than the log has.
+        """
+        window = self._windows.get(peer)
+        if window is None:
+            return after
+        if not window.may_answer:
+            return None
+        if after < 0:
+            return after
+        window.sequence = max(window.sequence, after)
+        return window.sequence
 
     def on_mark_reached(self, peer: str, mark: MarkReached, now_ms: int) -> None:
         """Record the progress of ``peer``."""
@@ -70,13 +86,15 @@ class ReplicaReaders:
             window.on_mark_reached(mark, now_ms)
 
     def _mark(self, peer: str, window: ReaderWindow, now_ms: int) -> None:
-        mark = window.due_mark()
-        if mark is not None and self._try_send(peer, mark):
+        if (mark := window.due_mark()) is not None:
+            self._send(peer, mark)
             window.on_mark_sent(mark, now_ms)
 
-    def _try_send(self, peer: str, inner: Any) -> bool:
-        scheduler = self._node.scheduler
-        with suppress(LinkBusy):
-            scheduler.deliver_unpaused((self._name, peer), PeerMessage(scheduler.node, inner))
-            return True
-        return False
+
+def _note_sequence(window: ReaderWindow, sent: StreamDelta | StreamSnapshot) -> None:
+    """Note how far the reader's copy gets with a message of the session, which cannot be lost."""
+    if isinstance(sent, StreamSnapshot):
+        if sent.part + 1 == sent.parts:
+            window.sequence = sent.sequence
+    elif sent.first <= window.sequence + 1:
+        window.sequence = max(window.sequence, sent.first + len(sent.changes) - 1)

@@ -1,20 +1,25 @@
 """Base class of the processes that run a protocol core: it performs effects, sets the timer, and handles bad peers.
 
-The driver has the same local name on every node, so peers need not know its pid. A peer that sends an invalid message,
-or whose send buffer is full, is disconnected. Every core drops its state of a peer at node down and resynchronizes in
-the next session, so no message is missed silently.
+The driver has the same local name on every node, so peers need not know its pid. Only a peer that sends an invalid
+message is disconnected. Every core drops its state of a peer at node down and resynchronizes in the next session, so no
+message is missed silently.
+
+A connection accepts the messages of a core however full it is. So a core bounds them by the answers of the peer, or
+sends a ``Transfer``, whose parts wait for room.
 """
 
 from __future__ import annotations
 
 import logging
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar
 
 from zmqcluster.core import Scheduler, message
-from zmqcluster.errors import LinkBusy
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.effects import Broadcast, Effect, Emit, Respond, Send
+from zmqcluster.protocol.transfer import Transfer
+from zmqcluster.protocol.transfer_pacer import start_transfer
 
 __all__ = ["CoreDriver", "Tick"]
 
@@ -66,12 +71,20 @@ class CoreDriver:
                 self._publish(effect.message)
 
     def _send(self, peer: str, inner: Any) -> None:
-        """Send without back pressure from the peer's mailboxes. Works in a callback or in another process, too."""
-        try:
-            self._scheduler.deliver_unpaused((self._name, peer), self._envelope(self._me.node, inner))
-        except LinkBusy:
-            self._log.warning("%s: %s reads too slowly, its send buffer is full; ending the session", self._name, peer)
-            self._disconnect(peer)
+        """Send a message, or start a transfer. Works in a callback or in another process, too."""
+        if isinstance(inner, Transfer):
+            start_transfer(self._scheduler, peer, inner, self._me, partial(self._send_now, peer))
+        else:
+            self._send_now(peer, inner)
+
+    def _send_now(self, peer: str, inner: Any) -> None:
+        """Send a message without back pressure from the connection, or from the peer's mailboxes."""
+        self._scheduler.deliver_internal(self._me, (self._name, peer), self._envelope(self._me.node, inner))
+
+    def _has_room(self, peer: str) -> bool:
+        """Whether a message that could also wait in a transfer may be sent at once."""
+        connection = self._scheduler.connection_to(peer)
+        return connection is None or connection.has_internal_room()
 
     def _on_peer_message(self, peer: str, inner: Any, now_ms: int) -> None:
         """Pass a peer's message to the core. An invalid one ends the session with that peer, like a malformed frame.

@@ -6,7 +6,7 @@ clock.
 
     on_message / on_node_up / on_node_down / on_tick  --->  core  --->  [Send, Broadcast, Emit, Respond]
 
-    Send(peer, message)     to the same core on the node ``peer``
+    Send(peer, message)     to the same core on the node ``peer``; the message may be a ``Transfer``
     Broadcast(message)      to the same core on every connected node; it may be lost
     Emit(event)             to the driver on this node
     Respond(ref, value)     to the request that came with ``ref``

@@ -19,7 +19,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final
 
-from zmqcluster.cluster.map_replica import pause_writer
+from zmqcluster.cluster.map_replica import pause_writer, stale_names
 from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
 from zmqcluster.cluster.registry.registration import register_name, unregister_name
 from zmqcluster.cluster.registry.server import PREFIX, RegistryServer, Resolve
@@ -175,11 +175,16 @@ class ClusterRegistry:
 
     def keys(self, pid: Pid | None = None) -> list[Any]:
         """Return the keys of ``pid``, by default the running process, as far as this node knows."""
-        return self._names().keys_of(current_pid() if pid is None else pid)
+        names = self._names()
+        holder = current_pid() if pid is None else pid
+        scheduler = current_scheduler()
+        has_exited = holder.node == scheduler.node and not scheduler.is_alive(holder)
+        return [] if has_exited else names.keys_of(holder)
 
     def count(self) -> int:
         """Return the number of names, as far as this node knows."""
-        return self._names().count()
+        names = self._names()
+        return names.count() - len(stale_names(names, names.view))
 
     def match(self, key: Any, pattern: Any, where: Callable[[Any], object] | None = None) -> list[Entry]:
         """Return the entry of ``key`` in a list if its value matches, else an empty list; see ``Registry.match``."""
@@ -195,7 +200,10 @@ class ClusterRegistry:
         self, *, key: Any = ..., pid: Any = ..., value: Any = ..., where: Callable[[Row], object] | None = None
     ) -> list[Row]:
         """Return all rows that match the three patterns and for which ``where`` is true. Cost: O(names)."""
-        view = self._names().view
+        names = self._names()
+        view = names.view
+        if stale := stale_names(names, view):
+            view = {name: entry for name, entry in view.items() if name not in stale}
         return select_rows(Row, (key, pid, value), where, list(view), list(view.values()), PID)
 
     def count_select(

@@ -27,6 +27,8 @@ from zmqcluster.protocol.effects import Effect
 from zmqcluster.protocol.replication import entries
 from zmqcluster.protocol.replication.entries import PID, VALUE
 from zmqcluster.protocol.replication.keys import Key, decode_key
+from zmqcluster.protocol.replication.replication_messages import ValuesUpdate
+from zmqcluster.protocol.replication.shared_values import UnsentValues
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import exit, spawn
 
@@ -55,6 +57,7 @@ class RegistryServer(MapReplica):
         self._listeners = tuple(listeners)
         self._resolve = resolve
         self._child_stopped = self._on_child_stopped  # one object for all children
+        self._unsent_values: dict[str, UnsentValues] = {}  # by peer
         self._names = UniqueNames(current_pid(), digest_ms=node().timing.digest_ms)
         self._names = self.run_map(PREFIX + scope, self._names)
         self._names.choose = None if resolve is None else self._choose
@@ -115,6 +118,26 @@ class RegistryServer(MapReplica):
             raise Refusal(problem) from None
         self.on_written()
         self.flush_soon()
+
+    # --- metadata
+
+    def _send(self, peer: str, inner: Any) -> None:
+        """Send a message. Metadata that is too large for one, or finds no room, waits in a transfer."""
+        if type(inner) is not ValuesUpdate:
+            super()._send(peer, inner)
+        elif unsent := self._unsent_values.get(peer):
+            unsent.add(inner.values)
+        else:
+            unsent = self._unsent_values[peer] = UnsentValues()
+            unsent.add(inner.values)
+            if self._has_room(peer):
+                super()._send(peer, unsent.next_part())
+            if unsent:
+                super()._send(peer, unsent)
+
+    def on_session_ended(self, peer: str) -> None:
+        self._unsent_values.pop(peer, None)
+        super().on_session_ended(peer)
 
     # --- what follows from changes of names
 

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, TypeVar, cast
 
+from zmqcluster.cluster.map_replica import stale_names
 from zmqcluster.cluster.replica import replica_core, replica_name
 from zmqcluster.cluster.replica_keys import STRONG_REGISTRIES
 from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
@@ -246,11 +247,14 @@ class StrongRegistry:
     def keys(self, pid: Pid | None = None) -> list[Any]:
         """Return the names of ``pid``, by default the running process, as far as this node knows. Cost: O(names)."""
         holder = current_pid() if pid is None else pid
-        return [decode_key(name) for name, entry in self._held().view.items() if entry[PID] == holder]
+        held = self._held()
+        stale = stale_names(held, held.view)
+        return [decode_key(name) for name, entry in held.view.items() if entry[PID] == holder and name not in stale]
 
     def count(self) -> int:
         """Return the number of names, as far as this node knows."""
-        return len(self._held().view)
+        held = self._held()
+        return len(held.view) - len(stale_names(held, held.view))
 
     def state(self) -> StrongRegistryState:
         """Return which voters answer this node, and which names it holds."""
@@ -277,7 +281,8 @@ class StrongRegistry:
         try:
             token = await self._call(method, holder.node, (name, holder, *rest, _ms(timeout_s), ticket))
         except CancelledError:
-            send((self._name, holder.node), ClaimWithdrawn(holder, ticket))
+            # Sent in the name of the caller, to follow its claim. A full connection must not keep the name taken.
+            current_scheduler().deliver_internal(None, (self._name, holder.node), ClaimWithdrawn(holder, ticket))
             raise
         return cast(int, token)
 

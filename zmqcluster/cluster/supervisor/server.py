@@ -9,7 +9,7 @@ import asyncio
 import itertools
 import logging
 import time
-from collections import Counter, deque
+from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -31,7 +31,7 @@ from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_ENDS_MA
 from zmqcluster.cluster.supervisor.protocol.child_record import is_spec
 from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase
-from zmqcluster.cluster.supervisor.protocol.child_updates import LargeUpdate
+from zmqcluster.cluster.supervisor.protocol.child_updates import LargeUpdate, UnsentMessages
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostProfile
 from zmqcluster.cluster.supervisor.protocol.placement import Placement, Uniform, UniformQuorum
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
@@ -39,13 +39,17 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     ChildFailed,
     ChildrenGiven,
     ChildrenTaken,
+    CompareTables,
     ContinueReconciling,
     LifeEnded,
+    Members,
     QuorumChanged,
     RetryLater,
     StartProcess,
     StopProcess,
     StopWhenIdle,
+    TableDigest,
+    UpdateAcknowledged,
 )
 from zmqcluster.cluster.supervisor.waiting_starts import WaitingStarts
 from zmqcluster.core import (
@@ -69,6 +73,7 @@ from zmqcluster.otp.supervision.start_child import NotStarted, Started
 from zmqcluster.protocol.core_driver import Tick
 from zmqcluster.protocol.effects import Effect, ReplicaJoined
 from zmqcluster.protocol.node_events import Gossip
+from zmqcluster.protocol.transfer_pacer import is_transferring
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, send, trap_exits
@@ -89,8 +94,6 @@ PREFIX = SUPERVISORS.prefix  # of the names under which replicas are registered
 MAX_CHILDREN = "max_children"  # first part of the failure reason when a node is at its limit
 NO_REPLY = NoReply()
 STEP_RECORDS_MAX = 5_000  # records freed per turn at shutdown
-UPDATES_MAX = 5  # parts of a large update sent to one peer per turn
-KEEP_UP_MESSAGES = 2  # sent to each peer per handled message, which may queue an acknowledgement and an update
 
 
 register_signal(Ensure, "children.ensure")
@@ -114,10 +117,6 @@ class Leave(LocalMessage):
 
 class ReconcileStep(UndroppableMessage):
     """Time for the next step, because the messages before this one are handled. See ``ContinueReconciling``."""
-
-
-class SendStep(UndroppableMessage):
-    """Time to send the next updates that wait, because the messages before this one are handled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,8 +173,8 @@ class SupervisorServer(Replica):
         is_virtual = current_scheduler().virtual  # in virtual time the event loop is never blocked
         self._loop_lag = None if is_virtual else current_node().loop_lag
         self.moved: Counter[str] = Counter()  # children ``taken`` from lost nodes, and ``given`` to others
-        self._unsent: dict[str, deque[Any]] = {}  # by peer, large updates and what must follow them
-        self._is_send_due = False  # a SendStep is scheduled
+        self._unsent: dict[str, UnsentMessages] = {}  # by peer
+        self._part_sent: asyncio.Event | None = None  # while this replica stops
         self._waiting_starts = WaitingStarts(self._is_starting)
         if before is not None:
             node_local[PROCESSES[scope]].kill_all()  # a child that traps exits would keep running
@@ -221,14 +220,12 @@ class SupervisorServer(Replica):
         return self._supervisor.restarts.count
 
     def handle_call(self, request: Any, caller: Call) -> Any:
-        if self._unsent:
-            self._send_waiting(KEEP_UP_MESSAGES)
         if type(request) is Ensure and is_spec(spec := request.spec):
             if self._has_just_woken():
                 return RetryLater()
             if self._refuses_start(request.id, caller):
                 return NO_REPLY
-            self.perform(self._supervisor.ensure(request.id, spec, caller, request.hops, self.now_ms()))
+            self.perform(self._supervisor.ensure(request.id, spec, caller, request.hops, self.now_ms(), caller.client))
             self.flush_soon()
             return NO_REPLY
         match request:
@@ -295,8 +292,8 @@ class SupervisorServer(Replica):
                 with suppress(DecodeError):  # its arguments cannot be read here, so it runs elsewhere
                     if isinstance(name := spec.name, RegistryVia):
                         name.end_life(life_ms)
-            case ContinueReconciling():
-                self._send_next_turn(ReconcileStep())
+            case ContinueReconciling():  # the event loop turns between any two steps
+                self._loop.call_soon(self._node.scheduler.deliver, self._me, ReconcileStep())
             case ReplicaJoined(replica):
                 monitor(replica)
             case ChildFailed(child_id, reason, is_repeated):
@@ -333,14 +330,7 @@ class SupervisorServer(Replica):
     def _move(self, run: ChildRun) -> list[Effect]:
         return self._supervisor.moves.stop(run)
 
-    def _on_peer_message(self, peer: str, inner: Any, now_ms: int) -> None:
-        if self._unsent:
-            self._send_waiting(KEEP_UP_MESSAGES)
-        super()._on_peer_message(peer, inner, now_ms)
-
     def on_info(self, message: Any) -> None:
-        if self._unsent and type(message) is not SendStep:
-            self._send_waiting(KEEP_UP_MESSAGES)
         match message:
             case Started(pid):
                 self._on_started(pid)
@@ -360,21 +350,14 @@ class SupervisorServer(Replica):
                 self.perform(self._move(self._supervisor.reconciler.runs.by_number[run]))
             case Leave():
                 self.perform(self._supervisor.leave(self.now_ms()))
-            case SendStep():
-                self._is_send_due = False
-                self._send_next()
             case ReconcileStep():
                 self.perform(self._supervisor.continue_reconciling(self.now_ms()))
             case Down(_, replica, reason) if not isinstance(reason, NoConnection):  # else NodeDown follows
                 self.perform(self._supervisor.on_replica_down(replica, self.now_ms()))
         self.flush_soon()
 
-    def _send_next_turn(self, step: ReconcileStep | SendStep) -> None:
-        """Send ``step`` to this replica in the next turn of the event loop, which is between any two steps."""
-        self._loop.call_soon(self._node.scheduler.deliver, self._me, step)
-
     def _send(self, peer: str, inner: Any) -> None:
-        """Send ``inner``: at once, or in steps behind a large update, which would otherwise block the event loop.
+        """Send ``inner`` at once, or behind a large update or what has found no room: the order of records matters.
 
         A peer whose session has just ended gets nothing: it would arrive in the next session, before the complete copy
         that starts that session.
@@ -382,39 +365,44 @@ class SupervisorServer(Replica):
         links = self._node.links
         if links is None or peer not in links.up:
             return
-        if peer not in self._unsent:
-            if type(inner) is not LargeUpdate:
-                super()._send(peer, inner)
-                return
-            self._unsent[peer] = deque()
-            self._send_later()
-        self._unsent[peer].append(inner)
+        if type(inner) is UpdateAcknowledged:  # it depends on no record of ours, and callers wait for it
+            self._send_now(peer, inner)
+        elif unsent := self._unsent.get(peer):
+            unsent.append(inner)
+        elif type(inner) is LargeUpdate or not self._has_room(peer):
+            report = Members(self._supervisor.members.report())
+            unsent = self._unsent[peer] = UnsentMessages(inner, self._supervisor.table, report)
+            super()._send(peer, unsent)
+        else:
+            self._send_now(peer, inner)
 
-    def _send_later(self) -> None:
-        if not self._is_send_due:
-            self._is_send_due = True
-            self._send_next_turn(SendStep())
+    def _take_message(self, peer: str, inner: Any, now_ms: int) -> None:
+        if type(inner) in (TableDigest, CompareTables) and is_transferring(self._scheduler, peer, self._me):
+            return  # the tables differ by the records that are on the way; a later digest shows what is left
+        super()._take_message(peer, inner, now_ms)
 
-    def _send_next(self) -> None:
-        """Take one step of sending."""
-        self._send_waiting(UPDATES_MAX)
-        if self._unsent:
-            self._send_later()
+    async def _finish_transfers(self) -> None:
+        """Wait while the peers take what is left for them. If they stop, write the rest: it must precede our Down."""
+        patience_s = self._node.timing.goodbye_ms / 1000
+        while any(unsent and is_transferring(self._scheduler, peer, self._me) for peer, unsent in self._unsent.items()):
+            self._part_sent = asyncio.Event()
+            try:
+                await asyncio.wait_for(self._part_sent.wait(), patience_s)
+            except TimeoutError:
+                break
+        for peer, unsent in list(self._unsent.items()):
+            while unsent and is_transferring(self._scheduler, peer, self._me):  # false once that session has ended
+                self._send_now(peer, unsent.next_part())
+                await asyncio.sleep(0)
 
-    def _send_waiting(self, count: int) -> None:
-        """Send each peer the next ``count`` messages that wait for it.
-
-        Other messages call this too: with a full mailbox the steps are rare, and more would be added than they send.
-        """
-        for peer, waiting in list(self._unsent.items()):
-            for _ in range(count):
-                if waiting:
-                    super()._send(peer, _take_message(waiting))
-            if not waiting:
-                self._unsent.pop(peer, None)
+    def _send_now(self, peer: str, inner: Any) -> None:
+        super()._send_now(peer, inner)
+        if self._part_sent is not None:
+            self._part_sent.set()
 
     def on_session_ended(self, peer: str) -> None:
-        self._unsent.pop(peer, None)
+        if (unsent := self._unsent.pop(peer, None)) is not None:
+            unsent.cancel()
 
     def _on_started(self, pid: Pid) -> None:
         run = self._processes.run_of(pid)
@@ -452,9 +440,7 @@ class SupervisorServer(Replica):
                 case ShutdownTimeout(run):
                     self._processes.on_timeout(run)
         self.perform(self._supervisor.left())
-        while self._unsent:
-            self._send_next()
-            await asyncio.sleep(0)
+        await self._finish_transfers()
         if is_expected(reason):
             self.remove_core()
             for table in self._supervisor.tables():
@@ -469,16 +455,7 @@ class SupervisorServer(Replica):
 
 
 CHILD_REPORTS = (Exit, ShutdownTimeout, NotStarted, SpawnFailed)
-STALE = (Tick, Flush, ReconcileStep, SendStep, StatesLoaded, Departing, PeerMessage, Gossip)  # once this replica ends
-
-
-def _take_message(waiting: deque[Any]) -> Any:
-    """Remove the next message that waits for a peer: it may be a part of a large update."""
-    first = waiting[0]
-    message = first.next_part() if type(first) is LargeUpdate else first
-    if message is first or not first:
-        waiting.popleft()
-    return message
+STALE = (Tick, Flush, ReconcileStep, StatesLoaded, Departing, PeerMessage, Gossip)  # once this replica ends
 
 
 def _is_for_shutdown(message: Any) -> bool:

@@ -24,7 +24,7 @@ from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S
 from zmqcluster.cluster.workers.start_backoff import StartBackoff
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.core import at_end, current_scheduler, hash64
-from zmqcluster.errors import LinkBusy, NoQuorum, Overloaded, StartFailed, UsageError
+from zmqcluster.errors import NoQuorum, Overloaded, StartFailed, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.awake_servers import awake_servers
@@ -238,8 +238,7 @@ class Waker:
             else:
                 self._queue_start(name, due_ms)
         for peer, part in forwarded.items():
-            with suppress(LinkBusy):
-                send((PREFIX + self.kind, peer), part)
+            self._scheduler.offer_internal((PREFIX + self.kind, peer), part)  # else the scan there finds the mail
         self._relay.start()
         self._start_next()
 

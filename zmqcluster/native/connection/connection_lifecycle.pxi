@@ -123,6 +123,7 @@ cdef int connection_down(Scheduler scheduler, PeerConnection connection, object 
         connection.out.used = 0
         release_out(connection)
     connection.frame_sender = connection.pressures = None
+    connection.internal = connection.pacer = None
     resume_senders(connection)
 
 

@@ -195,6 +195,8 @@ cdef int flush_connection(PeerConnection connection) except -1:
         connection.flushing = 0
     if connection.paused_senders:
         resume_senders(connection)
+    if connection.internal is not None:
+        report_sent(connection)
     return 0
 
 

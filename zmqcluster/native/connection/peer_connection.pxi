@@ -114,6 +114,8 @@ cdef class PeerConnection:
     cdef dict outgoing_monitors             # Ref -> (id of the local watcher, destination)
     cdef dict incoming_monitors             # Ref of the peer -> id of the local process
     cdef dict pressures                     # key of a mailbox of the peer -> (level, length); None if empty
+    cdef InternalTraffic internal           # None until internal messages have had to wait
+    cdef public object pacer                # the TransferPacer of this session, if it has had a transfer
 
     def __dealloc__(self):
         free(self.out.bytes)
@@ -461,6 +463,23 @@ cdef class PeerConnection:
         put_varint(&self.out, ref.id)
         self.put_reason(mark, reason)
         return self.end_envelope_of(sender, mark, None)
+
+    # --- internal traffic, see internal_traffic.pxi
+    @property
+    def shared_buffered_bytes(self):
+        """Bytes that are not sent yet, and that a short message would wait for."""
+        return self.out.used + self.shared_bytes
+
+    def has_internal_room(self):
+        """Whether less than INTERNAL_BYTES_MAX of internal messages are not sent yet."""
+        return has_internal_room(self)
+
+    def when_sent(self, list senders not None, callback):
+        """Call ``callback`` once all that the processes ``senders`` have written so far is sent, if the session lasts.
+
+        It replaces an earlier callback.
+        """
+        call_when_sent(self, senders, callback)
 
     def writable(self):
         """Called when frame_sender has room again."""

@@ -301,6 +301,11 @@ cdef class Scheduler(FrameReceiver):
         cdef Pid pid = <Pid?>entry[1]
         return None if self.is_local(pid) and self.find_pid(pid) is None else entry
 
+    def exiting_pids(self):
+        """Return the processes that are no longer alive, and wait to be unwound. Cost: O(processes that are ready)."""
+        ready = [*ring_list(&self.ready), running]
+        return [(<Process>each).pid() for each in ready if isinstance(each, Process) and (<Process>each).exiting]
+
     # --- leases, see lease_guard.pxi
     def lease_clock_ms(self):
         """The time in ms of a clock that never jumps. Unlike that of the loop, it counts while the host sleeps."""
@@ -329,6 +334,20 @@ cdef class Scheduler(FrameReceiver):
     def deliver_unpaused(self, dest, message):
         """``deliver`` without back pressure: a full mailbox neither pauses the sender nor refuses the message."""
         deliver_unpaused(self, dest, message)
+
+    def deliver_internal(self, Pid sender, dest, message):
+        """Send a message of the package, which a full connection accepts too.
+
+        It keeps its order with the other messages of ``sender``; None stands for the running process.
+        """
+        if is_remote(self, dest):
+            send_internal(self, running_id() if sender is None else sender.id, dest, message)
+        else:
+            deliver_unpaused(self, dest, message)
+
+    def offer_internal(self, dest, message):
+        """Send a hint of the package to another node; return False if there is no room for it. It pauses nobody."""
+        return offer_internal(self, dest, message)
 
     def deliver_to_all(self, dests, message):
         """``deliver_unpaused`` to each. A mailbox that refuses it by its own bound has reported that."""

@@ -8,11 +8,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from zmqcluster.core import message
-from zmqcluster.errors import ConfigError, LinkBusy
+from zmqcluster.core import current_scheduler, message
+from zmqcluster.errors import ConfigError
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.process import receive, send
+from zmqcluster.runtime.process import receive
 from zmqcluster.stores.store import Store
 
 __all__ = ["NAME", "OtherStores"]
@@ -77,5 +77,4 @@ class OtherStores:
 
     def _tell(self, peer: str) -> None:
         if self.own_identity:
-            with suppress(LinkBusy):
-                send((NAME, peer), StoreInUse(node().name, self.own_identity))
+            current_scheduler().deliver_internal(None, (NAME, peer), StoreInUse(node().name, self.own_identity))

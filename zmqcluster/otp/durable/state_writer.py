@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Container
-from contextlib import closing, suppress
+from contextlib import closing
 
 from zmqcluster.core import (
     STATE_WRITER,
@@ -15,7 +15,7 @@ from zmqcluster.core import (
     current_scheduler,
 )
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ConfigError, LinkBusy
+from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.awake_servers import AWAKE, awake_servers
 from zmqcluster.otp.durable.committer import Committer, Wake
 from zmqcluster.otp.durable.expiry.start_gate import start_gate
@@ -32,7 +32,7 @@ from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
-from zmqcluster.runtime.process import receive, register, send, spawn
+from zmqcluster.runtime.process import receive, register, spawn
 from zmqcluster.stores.store import Key, Store
 
 __all__ = ["CHECK_S", "END_S_MAX", "LISTENER", "StateWriter", "current_writer"]
@@ -210,8 +210,7 @@ class StateWriter(Committer):
 
     def _tell_listeners(self, news: object) -> None:
         for peer in node().nodes():
-            with suppress(LinkBusy):
-                send((LISTENER, peer), news)
+            current_scheduler().offer_internal((LISTENER, peer), news)
 
     async def _listen(self) -> None:
         """Receive reports of other nodes, also while the state writer waits for the store."""

@@ -100,7 +100,7 @@ class ChangeStream:
         changes = [*islice(self.changes, begin, begin + FLUSH_CHANGES_MAX)]
         return [*self._deltas(changes, self.sequence - count)]
 
-    def since(self, after: int) -> Parts[StreamDelta] | None:
+    def since(self, after: int) -> Parts | None:
         """Return the changes after the number ``after``, or None if the log no longer has all of them."""
         missed = self.sequence - after
         return self._deltas(self._last(missed), after) if 0 <= missed <= len(self.changes) else None
@@ -108,16 +108,14 @@ class ChangeStream:
     def _last(self, count: int) -> list[Change]:
         return [*islice(reversed(self.changes), count)][::-1]
 
-    def _deltas(self, changes: list[Change], after: int) -> Parts[StreamDelta]:
+    def _deltas(self, changes: list[Change], after: int) -> Parts:
         pid = self.pid
-        return Parts(changes, lambda some, _, cut: StreamDelta(pid, after + 1 + cut, some))
+        return Parts(changes, lambda some, cut, *_: StreamDelta(pid, after + 1 + cut, some))
 
-    def snapshot(self) -> Parts[StreamSnapshot]:
+    def snapshot(self) -> Parts:
         """Return the current entries, in parts."""
         pid, sequence, entries = self.pid, self.sequence, list[Change](self.entries.by_key.values())
-        parts: Parts[StreamSnapshot]
-        parts = Parts(entries, lambda some, part, _: StreamSnapshot(pid, sequence, part, len(parts), some))
-        return parts
+        return Parts(entries, lambda some, _, part, parts: StreamSnapshot(pid, sequence, part, parts, some))
 
     def digest(self) -> StreamDigest:
         return StreamDigest(self.pid, self.sequence, self.entries.checksum)

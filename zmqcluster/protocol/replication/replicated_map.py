@@ -8,7 +8,7 @@
 A write is published at once by gossip. A digest every ``digest_ms`` shows a copy that it missed one, and the writer
 repairs it over the session. If no digests of a node arrive, its changes are fetched at the same interval. At node up
 both nodes send a hello and a snapshot. At node down the copy is dropped, and the next snapshot restores it. In a large
-cluster digests are rarer, see ``digest_schedule``.
+cluster digests are rarer, see ``digest_schedule``. A long snapshot or repair is a ``Transfer``, see ``Answer``.
 
 Invariant: the changes passed to ``merge``, applied in order, give the copy. Large changes are merged in steps, see
 ``backlog``: 100,000 names appear or disappear within a few tenths of a second, and the event loop keeps running.
@@ -20,11 +20,10 @@ Source: Syn, one authority per node; the scopes of pg.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import Any
 
 from zmqcluster.core import decode
 from zmqcluster.errors import RemoteProtocolError
@@ -35,7 +34,8 @@ from zmqcluster.protocol.replication.change_stream import ChangeStream
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.protocol.replication.entries import ENTRY_FIELDS, KEY, PID, RANK, TIME, Change, Entry
 from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.replication.parts import Parts
+from zmqcluster.protocol.replication.parts import Answer, Parts
+from zmqcluster.protocol.replication.reader_window import share_bytes
 from zmqcluster.protocol.replication.replication_messages import (
     MarkReached,
     ReadMark,
@@ -53,14 +53,6 @@ DIGEST_MS = 500  # a lost broadcast is repaired within this and one round trip
 MISSED_DIGESTS = 3  # after this many, a node's gossip is assumed to be blocked, for example by a firewall
 KEYS_AT_ONCE_MAX = 1_000  # if a process exits with more keys, they are removed in steps
 SUCCESSOR_MS = 2_000  # a supervisor starts the next replica within milliseconds, unless it has given up
-PARTS_PER_DELTA = 4  # parts of answers sent before each delta: a copy catches up only if they outpace the writes
-
-
-class Transfer(NamedTuple):
-    """A snapshot or a repair that is being sent, and the numbers of the parts that are left."""
-
-    parts: Parts[StreamSnapshot] | Parts[StreamDelta]
-    unsent: deque[int]
 
 
 class ReplicatedMap:
@@ -85,7 +77,7 @@ class ReplicatedMap:
         self._greeted: dict[str, Pid] = {}  # by node, the replica that got our snapshot in this session
         self._fetches: dict[str, tuple[int, int]] = {}  # by node, the last fetch, and until when it is not repeated
         self._answered: dict[str, tuple[int, int]] = {}  # by node, the last snapshot, and until when it is not repeated
-        self._answering: dict[str, Transfer] = {}  # by node; its fetches are ignored meanwhile
+        self._answers: dict[str, Answer] = {}  # by node; until the last part, it gets no pushes, and cannot fetch
         self._crashed: dict[str, int] = {}  # by node whose replica crashed, until when its copy is kept
         self._digest_received_ms: dict[str, int] = {}
         self._digest_ms = digest_ms
@@ -116,6 +108,8 @@ class ReplicatedMap:
         """
         self.me = me
         self._own.follow(me)
+        for peer in list(self._answers):
+            self._end_answer(peer)
         for of_session in self._of_sessions():
             of_session.clear()
         self._crashed = dict.fromkeys(self._copies, self._now_ms + SUCCESSOR_MS)
@@ -139,6 +133,15 @@ class ReplicatedMap:
         """Whether ``pid``, a process of this node, holds a key and has not exited."""
         return pid in self._held and pid not in self._ended
 
+    def keys_of_exited(self, exiting: Iterable[Pid], is_alive: Callable[[Pid], bool]) -> dict[Key, Pid]:
+        """Return the keys of this node whose holders are not alive, and that are not removed yet.
+
+        Args:
+            exiting: the processes that were told to exit, and have not been unwound.
+        """
+        suspects = [*exiting, *self._ended, *self.changed_holders]  # the last have exited if the replica has crashed
+        return {key: pid for pid in suspects if not is_alive(pid) for key in self._held.get(pid, ())}
+
     def _put(self, entry: Entry) -> None:
         self._own.put(entry)
 
@@ -152,8 +155,10 @@ class ReplicatedMap:
         deltas = self._own.unsent()
         if not self._up:
             return []
-        published: list[Effect] = [Broadcast(delta) for delta in deltas]
-        return self._hurry_answers(PARTS_PER_DELTA * len(deltas)) + published if self._answering else published
+        for answer in filter(None, self._answers.values()):
+            for delta in deltas:
+                answer.append(delta, share_bytes(1))
+        return [Broadcast(delta) for delta in deltas]
 
     @property
     def has_unsent(self) -> bool:
@@ -161,8 +166,8 @@ class ReplicatedMap:
         return self._own.unsent_count > 0
 
     def readers(self) -> tuple[str, ...]:
-        """Return the nodes that have a copy of this stream, or are getting one."""
-        return tuple(self._greeted)
+        """Return the nodes that changes are pushed to. One that is getting a snapshot or a repair gets them with it."""
+        return tuple([peer for peer in self._greeted if not self._answers.get(peer)])
 
     def has_copy_of(self, peer: str) -> bool:
         """Whether a complete snapshot of the entries of ``peer`` has arrived in this session."""
@@ -191,13 +196,14 @@ class ReplicatedMap:
         return [Send(peer, StreamHello(self.me))]
 
     def on_node_down(self, peer: str, now_ms: int) -> list[Effect]:
+        self._end_answer(peer)
         for of_session in self._of_sessions():
             of_session.pop(peer, None)
         return self._drop_copy(peer)
 
     def _of_sessions(self) -> tuple[dict[str, Any], ...]:
         """Return what is known of the current session with each node."""
-        return self._up, self._greeted, self._fetches, self._answered, self._answering, self._digest_received_ms
+        return self._up, self._greeted, self._fetches, self._answered, self._digest_received_ms
 
     def on_replica_down(self, replica: Pid, is_final: bool, now_ms: int) -> list[Effect]:
         """Handle the exit of a remote ``replica``. ``is_final``: it shut down gracefully and has no successor."""
@@ -209,6 +215,7 @@ class ReplicatedMap:
             return []
         if self._greeted.get(replica.node) == replica:
             del self._greeted[replica.node]
+            self._end_answer(replica.node)
         return self._drop_copy(replica.node)
 
     def on_message(self, peer: str, message: Any, now_ms: int) -> list[Effect]:
@@ -267,36 +274,24 @@ class ReplicatedMap:
         if self._greeted.get(peer) == hello.stream:
             return []
         self._greeted[peer] = hello.stream
-        return [Send(peer, StreamHello(self.me)), *self._send_snapshot(peer), Emit(ReplicaJoined(hello.stream))]
+        return [Emit(ReplicaJoined(hello.stream)), Send(peer, StreamHello(self.me)), *self._send_snapshot(peer)]
 
     def _send_snapshot(self, peer: str) -> list[Effect]:
         self._answered[peer] = (self._own.sequence, self._now_ms + self._digest_ms)
-        return self._send_parts(peer, self._own.snapshot())
+        return self._answer(peer, self._own.snapshot())
 
-    def _send_parts(self, peer: str, parts: Parts[StreamSnapshot] | Parts[StreamDelta]) -> list[Effect]:
-        """Send ``parts`` in steps, unless the session ends or another answer follows: the peer would mix them up."""
-        answer = self._answering[peer] = Transfer(parts, deque(range(len(parts))))
-        return self.backlog.do(answer.unsent, partial(self._send_some, peer, answer), 1)
-
-    def _send_some(self, peer: str, answer: Transfer, numbers: list[int]) -> list[Effect]:
-        """Send the parts with these ``numbers``, which the caller has taken from ``answer.unsent``."""
-        if self._answering.get(peer) is not answer:
-            answer.unsent.clear()
-            return []
-        if not answer.unsent:
-            del self._answering[peer]
-        return [Send(peer, answer.parts[number]) for number in numbers]
-
-    def _hurry_answers(self, parts_max: int) -> list[Effect]:
-        """Send the next parts ahead of the backlog, the oldest answer first.
-
-        Otherwise a busy writer's log would lose the changes after a snapshot, and the peer would need another one.
-        """
-        effects: list[Effect] = []
-        for peer, answer in list(self._answering.items()):
-            count = min(parts_max - len(effects), len(answer.unsent))
-            effects += self._send_some(peer, answer, [answer.unsent.popleft() for _ in range(count)])
+    def _answer(self, peer: str, parts: Parts) -> list[Effect]:
+        """Send the first of ``parts``, and the others as a transfer. It replaces one that is under way."""
+        self._end_answer(peer)
+        effects: list[Effect] = [Send(peer, parts.next_part())]
+        if parts:
+            answer = self._answers[peer] = Answer(parts)
+            effects.append(Send(peer, answer))
         return effects
+
+    def _end_answer(self, peer: str) -> None:
+        if (answer := self._answers.pop(peer, None)) is not None:
+            answer.cancel()
 
     def _check(self, changes: list[Change]) -> None:
         """Raise if any change is invalid, before any is applied: applied changes cannot be undone."""
@@ -365,11 +360,11 @@ class ReplicatedMap:
         return True
 
     def _on_fetch(self, peer: str, fetch: StreamFetch, now_ms: int) -> list[Effect]:
-        if peer in self._answering:
+        if self._answers.get(peer):
             return []
         deltas = self._own.since(fetch.after) if fetch.stream == self.me and fetch.after >= 0 else None
         if deltas is not None:
-            return self._send_parts(peer, deltas)
+            return self._answer(peer, deltas)
         sequence, until_ms = self._answered.get(peer, (-1, 0))
         if sequence == self._own.sequence and now_ms < until_ms:
             return []  # this snapshot was just sent

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.entries import Change
-from zmqcluster.protocol.replication.shared_values import SharedValue
 
 __all__ = [
     "MarkReached",
     "ReadMark",
+    "SharedValue",
     "StreamDelta",
     "StreamDigest",
     "StreamFetch",
@@ -20,6 +20,8 @@ __all__ = [
     "StreamSnapshot",
     "ValuesUpdate",
 ]
+
+SharedValue = tuple[Any, ...]  # see shared_values.py
 
 
 @message(tag="stream.hello")
@@ -33,7 +35,7 @@ class StreamHello:
 @message(tag="stream.snapshot")
 @dataclass(frozen=True, slots=True)
 class StreamSnapshot:
-    """One of ``parts`` parts of all entries of ``stream`` at ``sequence``. Never sent by gossip."""
+    """A part of all entries of ``stream`` at ``sequence``; the last if ``part + 1 == parts``. Never sent by gossip."""
 
     stream: Pid
     sequence: int

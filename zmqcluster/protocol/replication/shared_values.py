@@ -10,16 +10,19 @@ kept as long as the registry runs, because a node that was partitioned would oth
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any
 
-from zmqcluster.core import decode
+from zmqcluster.core import decode, message_bytes
 from zmqcluster.errors import RemoteProtocolError
 from zmqcluster.protocol.replication.hybrid_clock import HybridClock
 from zmqcluster.protocol.replication.keys import Key, encode_key
+from zmqcluster.protocol.replication.replication_messages import SharedValue, ValuesUpdate
+from zmqcluster.protocol.transfer import Transfer, count_for_part
 
-__all__ = ["SharedValue", "SharedValues"]
+__all__ = ["SharedValues", "UnsentValues"]
 
-SharedValue = tuple[Any, ...]
+PART_VALUES_MAX = 1_000
 
 
 class SharedValues:
@@ -71,3 +74,25 @@ class SharedValues:
         known = self.by_key.get(value[0])
         if known is None or known[1:3] < value[1:3]:
             self.by_key[value[0]] = value
+
+
+class UnsentValues(Transfer):
+    """The values that wait for one peer: only the latest of each key."""
+
+    __slots__ = ("_by_key",)
+
+    def __init__(self) -> None:
+        self._by_key: dict[Key, SharedValue] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._by_key)
+
+    def add(self, values: list[SharedValue]) -> None:
+        self._by_key.update((value[0], value) for value in values)
+
+    def next_part(self) -> ValuesUpdate:
+        some = list(islice(self._by_key.values(), PART_VALUES_MAX))
+        del some[count_for_part(some, message_bytes) :]
+        for value in some:
+            del self._by_key[value[0]]
+        return ValuesUpdate(some)

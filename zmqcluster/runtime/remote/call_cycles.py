@@ -11,12 +11,10 @@ Source: Chandy, Misra and Haas, "Distributed Deadlock Detection", 1983.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from zmqcluster.core import Call, Scheduler, current_scheduler, message
-from zmqcluster.errors import LinkBusy
 from zmqcluster.ids import Pid
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.runtime.remote.service import NodeMessage, node_pid
@@ -131,8 +129,10 @@ class CycleSearch:
         return self._scheduler.owner.terms(node) is not None
 
     def _send(self, node: str, inner: NodeMessage) -> None:
-        with suppress(LinkBusy):  # then the timeout has no explanation
+        if node == self._scheduler.node:
             self._scheduler.deliver(node_pid(node), inner)
+        else:
+            self._scheduler.offer_internal(node_pid(node), inner)  # without room, the timeout has no explanation
 
 
 def _calls_behind(awaited: Any, depth_max: int) -> Iterator[Call]:

@@ -19,7 +19,7 @@ from zmqcluster.errors import ConnectionFailed, NoConnectionError, RemoteError
 from zmqcluster.exits import NoConnection
 from zmqcluster.ids import NodeName, Pid, Ref
 from zmqcluster.runtime.current_node import node as own_node
-from zmqcluster.runtime.process import Policy, link, monitor, send
+from zmqcluster.runtime.process import Policy, link, monitor
 from zmqcluster.runtime.remote.exported_functions import Function, function_name
 from zmqcluster.runtime.remote.remote_errors import restored
 from zmqcluster.runtime.remote.service import SPAWN, Proceed, node_pid
@@ -117,7 +117,7 @@ async def spawn_link_on(
         current_scheduler().exit(pid, owner, NoConnection(pid.node))
     else:
         link(pid)
-        send(pid, Proceed(owner))
+        current_scheduler().deliver_internal(owner, pid, Proceed(owner))
     return pid
 
 
@@ -135,7 +135,7 @@ async def spawn_monitor_on(
     if _has_no_process(pid):
         return pid, fire_monitor(pid, NoConnection(pid.node))
     ref = monitor(pid)
-    send(pid, Proceed(owner))
+    current_scheduler().deliver_internal(owner, pid, Proceed(owner))
     return pid, ref
 
 

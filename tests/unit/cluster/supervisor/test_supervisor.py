@@ -550,19 +550,18 @@ def test_joining_node_gets_many_records_in_steps_and_then_the_members(
 ) -> None:
     """``Members`` tells it that it knows all children now, and may start those that it does not know."""
     monkeypatch.setattr("zmqcluster.cluster.supervisor.protocol.child_updates.UPDATE_CHILDREN_MAX", 2)
-    monkeypatch.setattr("zmqcluster.cluster.supervisor.server.UPDATES_MAX", 1)
     ids = [f"w{number}" for number in range(60)]
     ensured(cluster, "a", *ids)
     cluster.crash("c")
     cluster.run_ms(5_000)
-    sent, send = [], Replica._send
+    sent, send = [], Replica._send_now
 
     def recorded(replica: Replica, peer: str, message: Any) -> None:
         if peer == cluster.full_name("c") and replica._me.node == cluster.full_name("a"):
             sent.append(type(message))
         send(replica, peer, message)
 
-    monkeypatch.setattr(Replica, "_send", recorded)
+    monkeypatch.setattr(Replica, "_send_now", recorded)
     cluster.start("c", main)
     cluster.eventually(lambda: is_complete(cluster) and cluster.at("c", workers.count) == 60, 5_000)
 
@@ -579,15 +578,15 @@ def test_large_update_keeps_up_when_each_turn_adds_more_than_a_step_sends(
     replica = running_replica(scheduler, SERVER)
     assert isinstance(replica, SupervisorServer)
 
-    async def waiting_after_load() -> int:
+    async def is_behind_after_load() -> bool:
         scheduler.deliver(SERVER, PeerMessage(b, CompareTables([0] * 64)))  # b lacks all records
         for _ in range(10):
             for _ in range(20):
                 scheduler.deliver(SERVER, PeerMessage(b, ChildrenUpdate(1, [])))  # each is acknowledged
             await asyncio.sleep(0)
-        return len(replica._unsent.get(b, ()))
+        return bool(replica._unsent[b])
 
-    assert cluster.run_on("a", waiting_after_load) == 0
+    assert not cluster.run_on("a", is_behind_after_load)
 
 
 def test_failover_starts_children_later_if_init_fails_for_a_while(

@@ -26,11 +26,11 @@ def test_snapshot_keeps_its_entries_while_the_stream_changes() -> None:
     before = dict(stream.entries.by_key)
 
     parts = stream.snapshot()
-    assert len(parts) == 3
     for number, part in enumerate(parts):
         copy.install(part)
         stream.drop(f"k{number}")
 
+    assert (part.part, part.parts) == (2, 3)
     assert copy.entries.by_key == before
     for delta in stream.since(copy.sequence) or ():
         copy.apply(delta)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from tests.support.name_replicas import A, B, C, deliver, join, joined, pid, replica
+from tests.support.name_replicas import A, B, C, deliver, in_parts, join, joined, pid, replica
 from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
-from zmqcluster.protocol.effects import Emit, ReplicaJoined, Send
+from zmqcluster.core import encode
+from zmqcluster.protocol.effects import Effect, Emit, ReplicaJoined, Send
 from zmqcluster.protocol.replication.change_stream import FLUSH_CHANGES_MAX, LOG_CHANGES_MIN
 from zmqcluster.protocol.replication.parts import PART_ENTRIES_MAX
+from zmqcluster.protocol.replication.reader_window import PUSHED_BYTES_MAX
 from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, SUCCESSOR_MS
 from zmqcluster.protocol.replication.replication_messages import (
     StreamDelta,
@@ -15,6 +17,7 @@ from zmqcluster.protocol.replication.replication_messages import (
     StreamHello,
     StreamSnapshot,
 )
+from zmqcluster.protocol.transfer import PART_BYTES_MAX
 
 
 def test_flush_when_there_are_several_writes_then_one_delta_carries_them_all() -> None:
@@ -39,8 +42,8 @@ def test_node_up_when_both_nodes_have_entries_then_each_gets_one_snapshot() -> N
     first = a.on_node_up(B, 0)
     answer = b.on_node_up(A, 0) + b.on_message(A, first[0].message, 0)
 
-    assert [type(effect.message) for effect in answer[:-1]] == [StreamHello, StreamHello, StreamSnapshot]
-    assert answer[-1] == Emit(ReplicaJoined(a.me))
+    assert [type(effect.message) for effect in answer[2:]] == [StreamHello, StreamSnapshot]
+    assert answer[:2] == [Send(A, StreamHello(b.me)), Emit(ReplicaJoined(a.me))]
     deliver(b, a, answer)
     assert a.view == b.view
     assert b.on_message(A, StreamHello(a.me), 0) == []
@@ -270,9 +273,7 @@ def test_replica_down_when_the_next_one_has_the_same_entries_then_they_never_lea
         new.register(number, pid(B, 1), None, now_ms=2)
     effects = new.on_node_up(A, 2) + new.on_message(A, StreamHello(a.me), 2)
 
-    while new.backlog:
-        effects += new.backlog.next_step()
-    for part in [effect for effect in effects if isinstance(effect, Send)]:
+    for part in [effect for effect in in_parts(effects) if isinstance(effect, Send)]:
         assert a.lookup("k") is not None
         a.on_message(B, part.message, 2)
     while a.backlog:
@@ -331,34 +332,53 @@ def test_backlog_of_a_lost_node_finishes_under_a_stream_of_deltas() -> None:
     assert sorted(a.keys_of(pid(B, 1))) == list(range(100)) and a.count() == 100
 
 
-def test_one_snapshot_of_a_busy_writer_is_enough() -> None:
+def greeted_with(values: list[bytes | None]) -> tuple[UniqueNames, UniqueNames, list[Effect]]:
+    """Return a writer with a name for each value, a reader, and the writer's answer to its hello."""
     a, b = replica(A), replica(B)
-    for number in range(3_000):
-        a.register(f"k{number}", pid(A, 1), None, now_ms=0)
+    for number, value in enumerate(values):
+        a.register(f"k{number}", pid(A, 1), value, now_ms=0)
     while a.has_unsent:
         a.flush()
     a.on_node_up(B, 0)
-    to_a = b.on_node_up(A, 0)
-    snapshots_count = 0
-
-    for now_ms in range(0, 4_000, 100):
-        to_b = [effect for sent in to_a if isinstance(sent, Send) for effect in a.on_message(B, sent.message, now_ms)]
-        for number in range(200):
-            a.register(number, pid(A, 2), None, now_ms)
-            a.unregister(number, pid(A, 2))
-        messages = [sent.message for sent in to_b + a.flush() + a.backlog.next_step() if not isinstance(sent, Emit)]
-        snapshots_count += sum(isinstance(message, StreamSnapshot) and message.part == 0 for message in messages)
-        to_a = [effect for message in messages for effect in b.on_message(A, message, now_ms)]
-
-    assert (snapshots_count, b.missing_changes(), b.count()) == (1, 0, 3_000)
+    b.on_node_up(A, 0)
+    return a, b, a.on_message(B, StreamHello(b.me), 0)
 
 
-def test_a_step_sends_one_part_of_a_snapshot_with_large_values() -> None:
-    """More would fill the send buffer sooner, which ends the session."""
-    a = replica(A)
-    for number in range(8 * PART_ENTRIES_MAX):
-        a.register(number, pid(A, 1), bytes(5_000), now_ms=0)
-    a.on_node_up(B, 0)
-    a.on_message(B, StreamHello(replica(B).me), 0)
+def test_changes_during_a_snapshot_follow_it_and_are_not_pushed() -> None:
+    a, b, answer = greeted_with([None] * 300)
+    for number in range(LOG_CHANGES_MIN):
+        a.register(number, pid(A, 2), None, now_ms=0)
+        a.unregister(number, pid(A, 2))
+        a.flush()
+    a.register("last", pid(A, 2), None, now_ms=0)
+    a.flush()
+    assert a.readers() == () and not b.has_copy_of(A)
 
-    assert [effect.message.part for effect in a.backlog.next_step()] == [1]
+    for effect in in_parts(answer[2:]):
+        b.on_message(A, effect.message, 0)
+    while b.backlog:
+        b.backlog.next_step()
+
+    assert a.readers() == (B,) and b.has_copy_of(A)
+    assert b.view == a.view
+
+
+def test_changes_that_wait_behind_a_snapshot_are_bounded() -> None:
+    a, _, answer = greeted_with([None] * 300)
+    value = bytes(1024 * 1024)
+    for number in range(100):
+        a.register(number, pid(A, 2), value, now_ms=0)
+        a.flush()
+
+    deltas = [effect for effect in in_parts(answer[2:]) if isinstance(effect.message, StreamDelta)]
+
+    assert len(deltas) == PUSHED_BYTES_MAX // len(value) - 1
+
+
+def test_a_part_of_a_snapshot_is_short_unless_it_has_one_entry() -> None:
+    a, b, answer = greeted_with([bytes(200_000) if number % 97 == 5 else bytes(number * 10) for number in range(500)])
+    effects = list(in_parts(answer[2:]))
+
+    assert all(len(each.message.entries) == 1 or len(encode(each.message)) < PART_BYTES_MAX for each in effects)
+    deliver(a, b, effects)
+    assert b.view == a.view

@@ -78,8 +78,10 @@ class CallerRequests:
         self._decided.clear()
         self._selection.expected.clear()
 
-    def ensure(self, child_id: str, spec: ReplicatedChildSpec, ref: Any, hops: int, now_ms: int) -> list[Effect]:
-        """Start the child unless it runs.
+    def ensure(
+        self, child_id: str, spec: ReplicatedChildSpec, ref: Any, hops: int, now_ms: int, asker: object = None
+    ) -> list[Effect]:
+        """Start the child unless it runs. ``asker`` is the node of the caller, if that is another one.
 
         Replies ChildFound, Redirect, RetryLater, FirstStartFailed or RestartLimitReached.
         """
@@ -97,6 +99,8 @@ class CallerRequests:
         if not self._members.exists(record):
             if run is not None:  # its end is known, and waits to be reconciled: a second process would outlive that
                 return [*self._reconciler.reconcile(child_id, now_ms), Respond(ref, RetryLater())]
+            if self._members.awaits_records(now_ms, asker=asker):
+                return [Respond(ref, RetryLater())]  # the child may run there
             return self._place(child_id, spec, ref, hops, now_ms)
         if record.owner == self._me and record.pid is not None and not self._reconciler.is_leaving:
             return self._updates.reply_when_known(record, (ref,), ChildFound(record.pid))
@@ -197,8 +201,6 @@ class CallerRequests:
         return Redirect(record.owner.node) if record.owner != self._me and hops < HOPS_MAX else RetryLater()
 
     def _place(self, child_id: str, spec: ReplicatedChildSpec, ref: Any, hops: int, now_ms: int) -> list[Effect]:
-        if self._members.awaits_records(now_ms):
-            return [Respond(ref, RetryLater())]  # the child may run there
         host = self._host_of(child_id, spec, hops)
         if host is None:
             return [Respond(ref, RetryLater())]  # no member can run it, or not yet

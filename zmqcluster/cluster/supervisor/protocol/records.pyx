@@ -31,7 +31,8 @@ from zmqcluster.errors import EncodeError, RemoteProtocolError
 
 __all__ = [
     "FAILED", "FIRST_GENERATION", "OWN_VERSION", "SINCE_BITS", "SINCE_MAX", "STARTING", "WAITING",
-    "ChildRecord", "ReplicatedChildSpec", "ids_owned_by", "merge", "owner_nodes", "revokes", "supersedes",
+    "ChildRecord", "ReplicatedChildSpec", "ids_owned_by", "merge", "owner_nodes", "record_bytes", "revokes",
+    "supersedes",
 ]
 
 cdef enum:
@@ -341,6 +342,11 @@ cdef bint is_complete(ChildRecord record, dict restart_types) except -1:
     if record.spec is None:
         return record.created_ms <= record.ended
     return record.spec.restart in restart_types and record.spec.max_restarts_ms > 0
+
+
+def record_bytes(ChildRecord record not None):
+    """Return about how many bytes ``record`` takes in a message."""
+    return 100 + len(record.id) + (0 if record.spec is None else len(record.spec.content))
 
 
 def ids_owned_by(str node not None, list records not None):

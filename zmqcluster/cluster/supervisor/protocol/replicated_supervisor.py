@@ -135,6 +135,7 @@ class ReplicatedSupervisor:
         self._has_joined = False  # whether a node has joined since the children were last distributed
         self._digest_ms = digest_ms
         self._pause_ms = pause_ms
+        self._recent_ms = recent_ms
         self._ticked_ms: int | None = None  # None while no tick is expected
         self._listens_until_ms = 0  # after a pause of this node
         self._resumes_ms: int | None = None  # when its children may start again, now that there is a quorum
@@ -366,6 +367,8 @@ class ReplicatedSupervisor:
         to all is relayed only if ``peer`` is gone soon after: it may have been cut off from a member without knowing.
         """
         changed, known = self.table.merge_all(children, now_ms)
+        if len(known) < len(children):
+            self.members.on_records(peer, now_ms + self._recent_ms)
         effects: list[Effect] = []
         ends: list[str] = []
         for before, received, after in known:

@@ -36,6 +36,7 @@ class SupervisorMembers:
         "_left",
         "_nodes_count_max",
         "_reached",
+        "_receiving",
         "_reports",
         "accepting",
         "awaited",
@@ -57,6 +58,7 @@ class SupervisorMembers:
         self._declined: set[str] = set() if hosts else {me.node}
         self.sessions: dict[str, None] = {}  # the nodes that are connected, also those without a replica
         self._expected: dict[str, int] = {}  # by connected node, until when its records are waited for
+        self._receiving: dict[str, int] = {}  # by member that has not sent all records, the same; see ``on_records``
         self.awaited: dict[str, Pid] = {}  # lost while this node was paused
         self.is_minority = False  # cut off with less than half of the members; reset a while after the heal
         self._nodes_count_max = 1  # since the last ``on_stable``
@@ -79,6 +81,13 @@ class SupervisorMembers:
         """Wait no longer for records that are overdue."""
         for node in [node for node, until_ms in self._expected.items() if until_ms <= now_ms]:
             del self._expected[node]
+        for node in [node for node, until_ms in self._receiving.items() if 0 < until_ms <= now_ms]:
+            self._receiving[node] = 0
+
+    def on_records(self, node: str, until_ms: int) -> None:
+        """Note that ``node`` has sent children that were unknown here. If more follow, wait for them until then."""
+        if node in self._receiving:
+            self._receiving[node] = until_ms
 
     def pids(self) -> tuple[Pid, ...]:
         return tuple(self.by_node[node] for node in self.nodes)
@@ -97,6 +106,7 @@ class SupervisorMembers:
         if self.by_node.get(replica.node) == replica:
             return False
         self.by_node[replica.node] = replica
+        self._receiving[replica.node] = 0
         self.awaited.pop(replica.node, None)
         self._sort()
         self._has_joined = True
@@ -106,6 +116,7 @@ class SupervisorMembers:
     def leave(self, node: str, *, is_awaited: bool = False) -> bool:
         """Remove the replica on ``node``; return whether there was one."""
         self._reports.pop(node, None)
+        self._receiving.pop(node, None)
         self._reached = None
         if node == self.me.node or (replica := self.by_node.pop(node, None)) is None:
             return False
@@ -158,6 +169,7 @@ class SupervisorMembers:
         if not reached or node in self._declined:
             self._sort()
         if has_sent_records:
+            self._receiving.pop(node, None)
             self._expected.pop(node, None)
 
     def reaches_all(self, node: str) -> bool:
@@ -173,8 +185,14 @@ class SupervisorMembers:
             self._reached = dict.fromkeys([*self.by_node, *sorted(reported)])
         return self._reached
 
-    def awaits_records(self, now_ms: int = 0) -> bool:
-        """Whether nodes are or will be connected soon whose children are not known here yet."""
+    def awaits_records(self, now_ms: int = 0, *, asker: object = None) -> bool:
+        """Whether nodes are or will be connected soon whose children are not known here yet.
+
+        Args:
+            asker: the node that a request about a child came from. If it is sending us its table, it has looked there.
+        """
+        if self._receiving and asker not in self._receiving and max(self._receiving.values()) > now_ms:
+            return True
         if not self._expected:
             return bool(self.awaited)
         return bool(self.awaited) or max(self._expected.values()) > now_ms

@@ -20,7 +20,7 @@ from zmqcluster.cluster.workers.mail.relay import is_connected
 from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import Call, Down, NoReply, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import LinkBusy, NotRegistered
+from zmqcluster.errors import MailboxOverloaded, NotRegistered
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.stored_format import heads_of
@@ -48,11 +48,12 @@ def names_of_logs(server: type[Any]) -> list[str]:
 
 def tell(name: str, peer: str, message: object) -> bool:
     """Send to a named process, if its node is connected; return whether it was sent."""
-    is_here = peer == current_scheduler().node
-    with suppress(LinkBusy, NotRegistered):
-        if is_here or is_connected(peer):
-            send(name if is_here else (name, peer), message)
-            return True
+    scheduler = current_scheduler()
+    if peer != scheduler.node:
+        return is_connected(peer) and scheduler.offer_internal((name, peer), message)
+    with suppress(MailboxOverloaded, NotRegistered):
+        send(name, message)
+        return True
     return False
 
 
@@ -111,8 +112,7 @@ class Publisher(GenServer):
             reply.append((tuple(page.cursor), *page[1:]))
             if (left_bytes := left_bytes - bytes_of(page.values)) < 0:
                 break
-        with suppress(LinkBusy):  # it asks again
-            caller.reply(reply)
+        caller.reply(reply)  # if the connection has no room for it, the caller gets LinkBusy, and asks again
 
     # --- who follows what
 
@@ -143,7 +143,7 @@ class Publisher(GenServer):
     # --- pushes
 
     def _on_commit(self, state: SavedState, writes: WriteSet) -> None:
-        """Called by the state writer, which a send could pause: the pushes of all workers leave after its turn."""
+        """Called by the state writer: the pushes of all workers leave after its turn."""
         name, heads = state.store_key.name, heads_of(state.extra_fields)
         for attribute, followers in self._followers[name].items():
             collection = heads[attribute].collection if attribute in heads else None

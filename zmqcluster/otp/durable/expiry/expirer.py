@@ -11,12 +11,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from contextlib import suppress
 from itertools import count
 from typing import NamedTuple
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.errors import ClusterError, LinkBusy, NoProcessError, NotRegistered
+from zmqcluster.errors import ClusterError, NoProcessError, NotRegistered
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.expiry.host import HOST, ExpiryHost, is_in_touch
@@ -33,7 +32,6 @@ from zmqcluster.otp.durable.state_entries import IMPORTING
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.old_nodes import members_of_0_2
-from zmqcluster.runtime.process import send
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Key, Saved
@@ -124,8 +122,7 @@ class Expirer:
         finally:
             start_gate(writer).release(step_id)
             for peer in peers:
-                with suppress(LinkBusy):  # the hold ends by itself
-                    send((HOST, peer), ("release", step_id))
+                current_scheduler().offer_internal((HOST, peer), ("release", step_id))  # else the hold ends by itself
 
 
 async def _ask(peer: str, request: object, names: list[str]) -> list[str]:

@@ -6,6 +6,7 @@ import gc
 from typing import Any
 
 from tests.support.name_replicas import A, B, pid
+from tests.support.name_replicas import in_parts
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.ids import Ref
@@ -26,7 +27,7 @@ def replica(node: str, number: int = 0) -> Memberships:
 def deliver(source: Memberships, target: Memberships, effects: list[Effect]) -> list[Any]:
     """Deliver the messages of ``source`` to ``target``, and all answers; return the events of ``target``."""
     events: list[Any] = []
-    for effect in effects:
+    for effect in in_parts(effects):
         if not isinstance(effect, Emit):
             answer = target.on_message(source.me.node, effect.message, 0)  # type: ignore[union-attr]
             events += [each.event for each in answer if isinstance(each, Emit)]
