@@ -299,7 +299,7 @@ def test_hints_pass_a_full_connection_up_to_a_bound_of_their_own(cluster: Simula
     assert accepted_count == INTERNAL_BYTES_MAX // 100_000 + 1
 
 
-def test_a_replica_that_cannot_encode_a_part_is_restarted(cluster: Simulation, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_replica_that_cannot_encode_a_part_restarts(cluster: Simulation, caplog: pytest.LogCaptureFixture) -> None:
     value: list[Any] = []
 
     def replica() -> Any:

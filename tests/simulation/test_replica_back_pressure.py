@@ -177,7 +177,7 @@ def test_a_new_process_for_each_join_does_not_fill_a_slow_replica(
 
     monkeypatch.setattr(map_replica, "SESSIONS_MAX", sessions_max)
     cluster.spawn("a", spawner)
-    cluster.run_ms(3_000)
+    cluster.run_ms(4_000)
     assert reader.most < 2.5 * WRITES  # of 4 * WRITES: its share, and one answer as long as the entries that live
     assert cluster.at("b", lambda: (groups.which_groups(), len(groups.get_members("stay")))) == (["stay"], 120)
 
