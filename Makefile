@@ -25,7 +25,7 @@ build_of = $(if $(2),,build/$(1)/$(venv)/.ready)
 # A checkout without the last release, such as a shallow clone, can still run all other tests.
 has_release = $(or $(RELEASED_PYTHON),$(shell git cat-file -e $(released) 2>/dev/null && echo yes))
 with_release = $(if $(has_release),RELEASED_PYTHON="$(call python_of,$(released),$(RELEASED_PYTHON))")
-upgrade_tests = $(sort $(wildcard tests/cluster/test_upgrade*.py) $(shell grep -rl --include='test_*.py' RELEASED_PYTHON tests))
+upgrade_tests = $(sort $(wildcard tests/cluster/test_upgrade*.py) $(shell grep -rlE --include='test_*.py' 'RELEASED_PYTHON|support.releases ' tests))
 # The tests that use a library of pyproject.toml, for test-lowest.
 library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cluster/test_zmq_transport.py \
 	tests/conformance/test_wire_format.py tests/conformance/test_transport_security.py tests/cluster/test_node_connections.py \

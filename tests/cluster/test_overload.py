@@ -1,7 +1,7 @@
 """Overload of real nodes under a cap on memory: they live, keep their session, and lose nothing that they accepted.
 
 Each case has a short form, which judges no speed, and one of a minute: ``make test-overload``, which prints figures.
-With RELEASED_PYTHON, the interpreter of the last release, that also runs mixed pairs.
+With RELEASED_PYTHON, the interpreter of the last release, mixed pairs run too.
 """
 
 from __future__ import annotations
@@ -158,7 +158,6 @@ def test_unreachable_store_and_its_return(tmp_path: Path, seconds: float, reply_
         show("unreachable store", *figures, during, f"after its return {pair.check_health()}")
 
 
-@pytest.mark.soak
 @needs_release
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("released", ["caller", "server"])
