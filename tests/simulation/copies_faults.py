@@ -5,6 +5,7 @@ killed or stopped; a connection breaks. After each fault, when the copies have s
 the store at the place of its total, except those that a minority has taken after it has given the others up.
 On a healed cluster no read is stale, and every alarm rings once.
 Of two nodes one is frozen or blocked, and never cut off: both halves of an even split continue.
+With every third seed, four to six nodes share hosts, and a whole host may be killed or stopped too.
 
 ``python -m tests.simulation.copies_faults 17`` runs one seed, and prints its trace.
 """
@@ -12,6 +13,8 @@ Of two nodes one is frozen or blocked, and never cut off: both halves of an even
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
+from functools import partial
 
 from tests.simulation.campaigns import run_command, simulated
 from tests.simulation.durable_campaign import JOIN_MS_MAX, KIND, TIMING, DurableCampaign, here
@@ -25,6 +28,7 @@ __all__ = ["Campaign", "run_seed"]
 NODES_COUNTS = (2, 3, 3, 3, 4, 5, 5)
 FAULTS = ["freeze_minority", "freeze_minority", "block_minority", "bounce", "replace"]
 NETWORK_FAULTS = ["cut_minority", "cut_minority", "cut_minority", "cut_link", "reset"]
+SHARED_HOSTS = (("ab", "cd"), ("ab", "cd", "e"), ("abc", "d", "e"), ("abcd", "e"), ("ab", "cd", "ef"), ("abc", "def"))
 FAULTS_COUNT = (2, 4)  # per run, from and to
 PAUSE_MS = (5, 1_000)
 
@@ -32,8 +36,10 @@ PAUSE_MS = (5, 1_000)
 class Campaign(DurableCampaign):
     """The run of one seed."""
 
-    def __init__(self, simulation: Simulation) -> None:
-        super().__init__(simulation, FAULTS + NETWORK_FAULTS * (len(simulation.names) > 2))
+    def __init__(self, simulation: Simulation, hosts: Sequence[str] = ()) -> None:
+        host_faults = ["replace_host"] * 4 if hosts else []
+        super().__init__(simulation, FAULTS + NETWORK_FAULTS * (len(simulation.names) > 2) + host_faults)
+        self._hosts = hosts
         self._alone_from_ms: float | None = None  # from when the minority may have given the others up
         self._taken_alone: set[tuple[str, int]] = set()  # a reply that counts once comes again
 
@@ -81,6 +87,18 @@ class Campaign(DurableCampaign):
         self.call_for(self.chance.choice(AWAY_MS[:3]))
         self.restart()
 
+    def replace_host(self) -> None:
+        """The nodes of a host are killed or stopped, one soon after the other, and start again later."""
+        names = self.chance.choice(self._hosts)
+        end = self.chance.choice([self.simulation.crash, partial(self.simulation.stop, wait=False)])
+        for name in names:
+            end(name)
+            self.simulation.run_ms(self.chance.choice((0, 1, 20, 200)))
+        self.simulation.holds(lambda: [name for name in names if name in self.simulation.running], JOIN_MS_MAX)
+        self.call_for(self.chance.choice(AWAY_MS[:3]))
+        for _ in names:
+            self.restart()
+
     # --- checks
 
     def is_binding(self, node: str, number: int) -> bool:
@@ -105,9 +123,11 @@ class Campaign(DurableCampaign):
 
 def run_seed(seed: int, *, prints: bool = False) -> None:
     """Run one seed. Raises AssertionError if a promise does not hold."""
-    nodes_count = random.Random(f"nodes {seed}").choice(NODES_COUNTS)
-    with simulated(seed, nodes_count, prints=prints, store="copies", timing=TIMING) as simulation:
-        Campaign(simulation).run()
+    chance = random.Random(f"nodes {seed}")
+    hosts = chance.choice(SHARED_HOSTS) if seed % 3 == 2 else ()
+    nodes_count = len("".join(hosts)) or chance.choice(NODES_COUNTS)
+    with simulated(seed, nodes_count, prints=prints, store="copies", timing=TIMING, hosts=hosts) as simulation:
+        Campaign(simulation, hosts).run()
 
 
 if __name__ == "__main__":

@@ -31,6 +31,7 @@ from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import (
     CLIENT,
     COPIES,
+    SPREAD,
     VERSION_MAX,
     VERSION_MIN,
     VIEWS,
@@ -140,7 +141,7 @@ class Node:
         self._copies: CopiesStore | None = None  # the one store that runs on the node itself
         if options["store"] == COPIES_STORE:
             self._copies = CopiesStore(self.name, is_hidden=options["hidden"])
-            self.capabilities += (COPIES, VIEWS)
+            self.capabilities += (COPIES, VIEWS, SPREAD)
         self.store: Store | None = self._copies or open_store(options["store"])
         self.encryption: Encryption = options["encryption"]
         on_sockets = name is not None and options["transport"] is None

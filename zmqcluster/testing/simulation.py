@@ -38,7 +38,7 @@ from zmqcluster.core import call_outside, coroutine_of
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError, ProcessExit, ServerExited, UsageError
 from zmqcluster.exits import Shutdown
-from zmqcluster.ids import Pid
+from zmqcluster.ids import NodeName, Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.timing import Timing
@@ -120,6 +120,7 @@ class Simulation:
 
     Args:
         clients: short names of further nodes, which are like those of ``zc.client``: they call workers and run none.
+        hosts: groups of short names. The nodes of a group have one address; each other node has its own.
         store: the store of all nodes. A ``SimulatedStore`` can have faults.
     """
 
@@ -129,6 +130,7 @@ class Simulation:
         nodes: int | Sequence[str] = 5,
         *,
         clients: Sequence[str] = (),
+        hosts: Sequence[Sequence[str]] = (),
         conditions: Conditions | None = None,
         timing: Timing | None = None,
         cookie: bytes = b"simulated",
@@ -136,6 +138,8 @@ class Simulation:
         store: Store | str | None = None,
     ) -> None:
         self._machines = _machines(nodes, clients)
+        for names in hosts:
+            self._share_address(names)
         self.seed = seed
         self.loop = VirtualLoop()
         self.trace = Trace(lambda: self.loop.now_ms)
@@ -476,6 +480,12 @@ class Simulation:
             if name in (short, machine.full_name):
                 return machine
         raise UsageError(f"no node {name!r} in this simulation; there are {', '.join(self._machines)}")
+
+    def _share_address(self, names: Sequence[str]) -> None:
+        """Give the nodes the address of the first one, with consecutive ports."""
+        for port, name in enumerate(names, 7100):
+            address = NodeName(self.full_name(names[0])).host
+            self._machine(name).full_name = f"{short_name(name)}@{address}:{port}"
 
     def _make(self, machine: Machine) -> Node:
         node = Node(

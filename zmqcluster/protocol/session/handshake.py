@@ -62,6 +62,7 @@ HIDDEN = "hidden"  # not listed by nodes(). Source: the hidden nodes of Erlang
 MESH = "mesh"  # sends and reads NEIGHBOURS
 COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and reads the messages ``copies.*``
 VIEWS = "views"  # has ``store="copies"``, and reads the message ``copies.view``
+SPREAD = "spread"  # has ``store="copies"``, and puts the two copies of a state on different hosts if all holders do
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
 INDEXES = "indexes"  # runs a release after 0.2, and so withdraws the indexes that it lacks: see otp/durable/indexes/
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it

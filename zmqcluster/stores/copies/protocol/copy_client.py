@@ -106,7 +106,7 @@ class CopyClient:
 
         def reply(attempt: Attempt, answers: list[tuple[list[Row], bool]]) -> list[Effect]:
             if losses := self._membership.losses():
-                return attempt.reply(ConnectionError(f"some states may be only on {', '.join(losses[0][1])}"))
+                return attempt.reply(ConnectionError(f"some states may be only on {', '.join(losses[0].gone)}"))
             found: dict[Key, Row] = {}
             for rows, _ in answers:
                 keep_latest(found, rows)

@@ -1,23 +1,57 @@
 """Holders: the nodes that hold copies, and which two of them hold the row of a server.
 
 The hash ring decides by the server's name, as it does for the children of a ClusterSupervisor. A child therefore
-usually runs on the first holder of its state, and fails over to the second one.
+usually runs on the first holder of its state. The second holder is the next node of the ring that is on another host:
+the copies are *spread*. Nodes of 0.3 take the next node on any host, so all nodes do that while one of those is
+connected. The rule is part of the digest: nodes that follow different rules do not count as settled.
 
-A peer that leaves gets no new copies, but is still asked for what it has. Hidden nodes are never holders.
+A peer that leaves gets no new copies, but is still asked for what it has. Hidden nodes are never holders, and do
+not affect the rule: they need only the first holder, and may be connected to only some of the nodes.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Collection
+from functools import lru_cache
 from typing import Any
 
 from zmqcluster.core import HashRing
+from zmqcluster.ids import NodeName
 from zmqcluster.stores.copies.protocol.rows import NAME, Row
 
-__all__ = ["COPIES", "CopyHolders"]
+__all__ = ["COPIES", "CopyHolders", "can_spread", "find_holders", "host_of"]
 
 COPIES = 2  # of each row
 CACHED_MAX = 10_000  # servers whose holders are cached; a lookup in the hash ring takes a microsecond
+SPREAD_DIGEST = 0x5350_5245_4144  # combined with the digest of the hash ring while copies are spread
+
+
+@lru_cache(maxsize=4_096)
+def host_of(node: str) -> str:
+    """Return the host name or address in the name of a node."""
+    return NodeName(node).host
+
+
+def can_spread(nodes: Collection[str]) -> bool:
+    """Whether spreading changes any holder: there are several hosts, and one of them has several nodes."""
+    return 1 < len({host_of(node) for node in nodes}) < len(nodes)
+
+
+def find_holders(ring: HashRing, name: str, *, is_spread: bool) -> tuple[str, ...]:
+    """Return the holders of the server ``name``. ``is_spread`` requires that the ring has several hosts."""
+    if not len(ring):
+        return ()
+    if not is_spread:
+        return tuple(ring.owners(name, COPIES))
+    count = COPIES
+    while True:
+        first, *others = ring.owners(name, count)
+        for other in others:
+            if host_of(other) != host_of(first):
+                return first, other
+        assert count < len(ring), "all nodes are on one host"
+        count *= 2  # not all nodes at once: finding the last ones takes a walk around much of the ring
 
 
 class CopyHolders:
@@ -30,6 +64,8 @@ class CopyHolders:
         self._pairs: dict[tuple[str, ...], tuple[str, ...]] = {}  # one object for all servers with the same holders
         self.peers: list[str] = []  # sorted
         self.visible: list[str] = []  # the peers that may hold rows, sorted
+        self._old_peers: set[str] = set()  # the visible peers that do not spread copies
+        self._is_spread = False
         self._settled: dict[str, int] = {}  # the peers that have sent ``Settled``, and for which holders
 
     def belongs_here(self, name: str) -> bool:
@@ -42,7 +78,7 @@ class CopyHolders:
         if holders is None:
             if len(self._cache) == CACHED_MAX:
                 self._cache.clear()
-            found = tuple(self._ring.owners(name, COPIES)) if len(self._ring) else ()
+            found = find_holders(self._ring, name, is_spread=self._is_spread)
             holders = self._cache[name] = self._pairs.setdefault(found, found)
         return holders
 
@@ -68,6 +104,7 @@ class CopyHolders:
 
     def _set_ring(self, ring: HashRing) -> None:
         self._ring = ring
+        self._is_spread = self.may_spread() and can_spread(ring.members)
         self._cache.clear()
         self._pairs.clear()
 
@@ -75,15 +112,21 @@ class CopyHolders:
         """Return the nodes that get copies."""
         return [node for node in (self.me, *self.visible) if node in self._ring]
 
+    def may_spread(self) -> bool:
+        """Whether all nodes that may hold rows put the second copy on another host."""
+        return not self._old_peers
+
     def digest(self) -> int:
         """Return a number that all nodes with the same holders have."""
-        return self._ring.digest()
+        return self._ring.digest() ^ SPREAD_DIGEST if self._is_spread else self._ring.digest()
 
     # --- changes
 
-    def add(self, peer: str, is_holder: bool) -> None:
+    def add(self, peer: str, *, is_holder: bool, spreads: bool) -> None:
         self.peers = sorted({*self.peers, peer})
         if is_holder:
+            if not spreads:
+                self._old_peers.add(peer)
             self.visible = sorted({*self.visible, peer})
             self._set_ring(self._ring.add(peer))
 
@@ -94,11 +137,14 @@ class CopyHolders:
         return was_holder
 
     def remove(self, peer: str) -> bool:
-        """Remove a peer; return whether it was a holder."""
+        """Remove a peer; return whether that changes the holders. One that has retired can still change the rule."""
+        digest = self.digest()
         self.peers = [each for each in self.peers if each != peer]
         self.visible = [each for each in self.visible if each != peer]
         self._settled.pop(peer, None)
-        return self.retire(peer)
+        self._old_peers.discard(peer)
+        self.retire(peer)
+        return self.digest() != digest
 
     # --- peers whose rows are where they belong
 

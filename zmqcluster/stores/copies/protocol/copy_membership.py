@@ -9,6 +9,7 @@ While it has peers, the node wants a tick several times in ``pause_ms``: a longe
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -39,6 +40,7 @@ class CopyMembership:
         self.gate = QuorumGate(self.quorum, limits.agree_ms)
         self.lost = LostHolders(limits.give_up_ms)
         self._told: dict[str, MemberView | None] = {}  # the peers that support views, and the last sent to each
+        self._old_peers: set[str] = set()  # those that know nothing of spread copies
         self._heard: dict[str, MemberView] = {}
         self._ping_number = 0
         self._is_ping_due = False
@@ -54,7 +56,9 @@ class CopyMembership:
         self._is_ping_due = True
         return self.review()
 
-    def on_up(self, peer: str, *, is_voter: bool, has_views: bool) -> None:
+    def on_up(self, peer: str, *, is_voter: bool, has_views: bool, spreads: bool) -> None:
+        if not spreads:
+            self._old_peers.add(peer)
         if has_views:
             self._told[peer] = None
         elif is_voter:
@@ -66,6 +70,7 @@ class CopyMembership:
     def on_down(self, peer: str, *, has_left: bool) -> None:
         self._told.pop(peer, None)
         self._heard.pop(peer, None)
+        self._old_peers.discard(peer)
         if peer not in self.quorum.present:
             return
         if has_left:
@@ -101,8 +106,8 @@ class CopyMembership:
 
     def losses(self) -> list[Loss]:
         """Return the losses that this node or a peer has seen, unless all of those nodes are connected again."""
-        known = [*self.lost.losses(), *(loss for view in self._heard.values() for loss in view.losses)]
-        return [(stayed, gone) for stayed, gone in known if not self.quorum.present.keys() >= set(gone)]
+        known = [*self.lost.losses(), *(Loss(*loss) for view in self._heard.values() for loss in view.losses)]
+        return [loss for loss in known if not self.quorum.present.keys() >= set(loss.gone)]
 
     def _is_watching(self) -> bool:
         """Whether a pause would matter: a node that is alone has nobody who could continue without it."""
@@ -111,11 +116,12 @@ class CopyMembership:
     def _tell(self) -> list[Effect]:
         quorum = self.quorum
         members = dict(sorted(quorum.members.items()))
-        present, losses = sorted(quorum.present), self.lost.losses()
+        present = sorted(quorum.present)
+        losses = [tuple(loss) for loss in self.lost.losses()]
         view = MemberView(self._incarnation, quorum.term, quorum.number, quorum.has_won, members, present, losses)
         peers = sorted(peer for peer, told in self._told.items() if told != view)
         self._told.update(dict.fromkeys(peers, view))
-        return [Send(peer, view) for peer in peers]
+        return [Send(peer, _for_old_peer(view) if peer in self._old_peers else view) for peer in peers]
 
     def _ping(self) -> list[Effect]:
         if not self._is_ping_due:
@@ -132,3 +138,11 @@ class CopyMembership:
             return []
         self.quorum.unconfirmed.discard(peer)
         return self.review()
+
+
+def _for_old_peer(view: MemberView) -> MemberView:
+    """Return the view for a node of 0.3, which cannot tell which rows a loss of spread copies hides.
+
+    If no holder has stayed, it takes every missing row for unreachable, and so starts no server from its defaults.
+    """
+    return replace(view, losses=[([] if is_spread else stayed, gone) for stayed, gone, is_spread in view.losses])

@@ -16,7 +16,7 @@ and when it holds nothing more (``HolderLeft``). Nodes with the capability ``vie
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.stores.copies.protocol.rows import Change, Key, Row
@@ -38,7 +38,13 @@ __all__ = [
     "Settled",
 ]
 
-Loss = tuple[list[str], list[str]]  # the holders that have stayed, and those that were lost together
+
+class Loss(NamedTuple):
+    """The holders that have stayed, those that were lost together, and whether the copies were spread over hosts."""
+
+    stayed: list[str]
+    gone: list[str]
+    is_spread: bool = False
 
 
 @message(tag="copies.request")
@@ -62,7 +68,7 @@ class Response:
 @message(tag="copies.save")
 @dataclass(frozen=True, slots=True)
 class SaveRows:
-    """Save changes of servers. ``holders`` is the digest of the hash ring that the sender sees, as in ``Settled``."""
+    """Save changes of servers. ``holders`` is the digest of the holders that the sender sees, as in ``Settled``."""
 
     changes: list[Change]
     holders: int
@@ -123,7 +129,7 @@ class FindAlarms:
 @message(tag="copies.settled")
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """All rows of the sender have their copies, if the hash ring has the digest ``holders``; 0: not any more."""
+    """All rows of the sender have their copies, if the holders have the digest ``holders``; 0: not any more."""
 
     holders: int
 
@@ -135,6 +141,7 @@ class MemberView:
 
     ``members`` has their incarnations, and ``number`` grows with each change of them. ``present`` are the holders that
     the sender is connected to, and itself. ``has_won``: its changes have the term, see ``CopyQuorum``.
+    ``losses`` has the fields of each ``Loss``; only the first two for a peer without the capability ``spread``.
     """
 
     incarnation: int
@@ -143,7 +150,7 @@ class MemberView:
     has_won: bool
     members: dict[str, int]
     present: list[str]
-    losses: list[Loss]
+    losses: list[tuple[Any, ...]]
 
 
 @message(tag="copies.leaving")

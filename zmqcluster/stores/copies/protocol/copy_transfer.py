@@ -7,6 +7,9 @@
 After the last slice it notifies its peers (``Settled``). Another change of the holders restarts it. Rows from a node
 that sees other holders make it run again, because that node has not sent them to all of ours. Whatever two nodes hold
 of a server after a partition, the newer row eventually reaches both of its holders.
+
+A node does not drop a row that is offered to it during the slice. Otherwise two nodes that follow different rules could
+each take the other for the holder, and both drop it.
 """
 
 from __future__ import annotations
@@ -40,6 +43,7 @@ class CopyTransfer:
         self._number = 0  # of this transfer; answers to an earlier one are ignored
         self._after: Key | tuple[()] = ()
         self._is_to_repeat = False
+        self._to_drop: dict[Key, Row] = {}  # the rows of the current slice that do not belong here
         self.next_ms: int | None = None
         self.is_over = True
 
@@ -49,6 +53,7 @@ class CopyTransfer:
         self._number += 1
         self._after = ()
         self._is_to_repeat = False
+        self._to_drop = {}
         self.next_ms = 0
         self.is_over = False
         return [Send(peer, Settled(0)) for peer in self._holders.peers] if was_over else []
@@ -60,6 +65,13 @@ class CopyTransfer:
             return []
         return self.begin()
 
+    def on_offer(self, versions: list[tuple[str, str, int, str]]) -> list[Effect]:
+        """Keep the rows that a peer offers until the next pass: it counts on the copies that this node has."""
+        if not self._to_drop:
+            return []
+        kept = [self._to_drop.pop(version[:2], None) for version in versions]
+        return self.repeat() if any(kept) else []
+
     def next_slice(self, now_ms: int) -> list[Effect]:
         """Offer the next rows to their other holders."""
         self.next_ms = None
@@ -70,8 +82,9 @@ class CopyTransfer:
             self.is_over = True
             return [Send(peer, Settled(self._holders.digest())) for peer in self._holders.peers]
         self._after = rows[-1][:2]
+        self._to_drop = {row[:2]: row for row in rows if not self._holders.belongs_here(row[NAME])}
         parts = self._holders.parts(rows)
-        end = Countdown(len(parts) + 1, partial(self._end_slice, self._number, rows, now_ms))
+        end = Countdown(len(parts) + 1, partial(self._end_slice, self._number, now_ms))
         effects: list[Effect] = []
         for holder, part in parts.items():
             then = partial(self._on_wanted, self._number, holder, part, end.count)
@@ -94,11 +107,12 @@ class CopyTransfer:
         then = partial(self._put, number, holder, rows[count:], end)
         return self._requests.ask(holder, PutRows(rows[:count], self._holders.digest()), then)
 
-    def _end_slice(self, number: int, rows: list[Row], began_ms: int) -> list[Effect]:
+    def _end_slice(self, number: int, began_ms: int) -> list[Effect]:
         """All rows of the slice are on their holders: drop those that do not belong here."""
         if number == self._number:
-            for row in rows:
-                if not self._holders.belongs_here(row[NAME]) and self._table.rows.get(row[:2]) is row:
-                    self._table.drop(row[:2])
+            for key, row in self._to_drop.items():
+                if self._table.rows.get(key) is row:
+                    self._table.drop(key)
+            self._to_drop = {}
             self.next_ms = began_ms + PAUSE_MS
         return []

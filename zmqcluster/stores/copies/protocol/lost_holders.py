@@ -4,6 +4,7 @@
 
 If both holders of a server are gone, a missing row does not mean that nothing was saved. The hash ring of ``stayed``
 and ``gone`` identifies such servers: a node that has joined or left meanwhile only takes servers away from a pair.
+While the copies are spread, no pair is on one host, so the loss of a single host hides nothing.
 A loss is forgotten when those nodes are back, or after ``give_up_ms``. Nodes report their losses in their view, so
 that a joining node learns them too.
 """
@@ -11,11 +12,11 @@ that a joining node learns them too.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 
 from zmqcluster.core import HashRing
-from zmqcluster.stores.copies.protocol.copy_holders import COPIES
+from zmqcluster.stores.copies.protocol.copy_holders import COPIES, can_spread, find_holders, host_of
 from zmqcluster.stores.copies.protocol.copy_messages import Loss
 from zmqcluster.stores.copies.protocol.copy_quorum import UNKNOWN
 
@@ -30,9 +31,23 @@ class Period:
     gone: dict[str, int]
     until_ms: int = 0
     source: str | None = None  # a node that was alone when this one joined it: its rows have no second copy yet
+    rules: set[bool] = field(default_factory=set)  # of ``on_rule``; after a change, rows may follow either
+
+    def losses(self) -> list[Loss]:
+        """Return a loss for each rule by which the nodes that are gone may have both copies of a row."""
+        if not self.gone:
+            return []
+        stayed = sorted(self.stayed)
+        gone = sorted(self.gone)
+        losses = []
+        for is_spread in sorted({may_spread and can_spread({*stayed, *gone}) for may_spread in self.rules}):
+            places = {host_of(node) for node in gone} if is_spread else gone
+            if len(places) >= COPIES or self.source in self.gone:
+                losses.append(Loss(stayed, gone, is_spread))
+        return losses
 
     def may_hide_rows(self) -> bool:
-        return len(self.gone) >= COPIES or self.source in self.gone
+        return bool(self.losses())
 
 
 class LostHolders:
@@ -47,6 +62,10 @@ class LostHolders:
         present = set(holders)
         awaited = [each for each in self._periods if each.may_hide_rows() and not present >= each.gone.keys()]
         self._periods = [*awaited, Period(present, {})]
+
+    def on_rule(self, may_spread: bool) -> None:
+        """Note the rule by which rows are placed now. Call it after each event."""
+        self._periods[-1].rules.add(may_spread)
 
     def on_joined(self, members: set[str]) -> None:
         """This node has met a cluster that it was no member of: the rows are on that one's members."""
@@ -80,13 +99,13 @@ class LostHolders:
         return min((period.until_ms for period in self._periods if period.may_hide_rows()), default=None)
 
     def losses(self) -> list[Loss]:
-        return [(sorted(each.stayed), sorted(each.gone)) for each in self._periods if each.may_hide_rows()]
+        return [loss for period in self._periods for loss in period.losses()]
 
 
 def absent_holders(name: str, losses: Sequence[Loss], present: Collection[str]) -> list[str]:
     """Return the nodes that are not connected and may have the only copies of the server ``name``."""
-    for stayed, gone in losses:
-        holders = _ring_of((*stayed, *gone)).owners(name, COPIES)
+    for stayed, gone, is_spread in losses:
+        holders = find_holders(_ring_of((*stayed, *gone)), name, is_spread=is_spread)
         if set(holders) <= set(gone) and (absent := sorted(each for each in holders if each not in present)):
             return absent
     return []

@@ -5,7 +5,8 @@
     load ──FindRows──> all nodes ──> the latest row
 
 Invariant: an accepted change is on two nodes, or on the only one, before it is acknowledged, so it survives the loss of
-any one node. A load asks all nodes, so it finds the latest row even while copies move.
+any one node; and of any one host, see ``copy_holders.py``. A load asks all nodes, so it finds the latest row even while
+copies move.
 Rules: of two rows of a server the later one wins, wherever they meet. A change has its term and its time from the node
 of its writer, so it may be retried, and an old one that arrives late changes nothing. A node that joins asks the
 others before it decides, until they have offered it what they hold.
@@ -68,6 +69,7 @@ class ReplicatedCopies:
         self._transfer = CopyTransfer(self._holders, self.table, self._requests)
         self._membership = CopyMembership(me, incarnation, limits, self._requests, is_voter=is_holder)
         self._membership.lost.on_settled(self._membership.quorum.present)
+        self._membership.lost.on_rule(self._holders.may_spread())
         self.client = CopyClient(self._holders, self.table, self._requests, self._membership, limits.give_up_ms)
         self._is_leaving = not is_holder
 
@@ -100,11 +102,14 @@ class ReplicatedCopies:
 
     # --- events
 
-    def on_node_up(self, peer: str, now_ms: int, *, is_holder: bool = True, has_views: bool = True) -> list[Effect]:
+    def on_node_up(
+        self, peer: str, now_ms: int, *, is_holder: bool = True, has_views: bool = True, spreads: bool = True
+    ) -> list[Effect]:
+        """Handle a new session. ``spreads``: the peer can put the second copy of a row on another host."""
         effects = self._membership.advance(now_ms)
         effects += self._transfer.begin()  # first: for the peer, any ``Settled`` means that it was offered all rows
-        self._holders.add(peer, is_holder)
-        self._membership.on_up(peer, is_voter=is_holder, has_views=has_views)
+        self._holders.add(peer, is_holder=is_holder, spreads=spreads)
+        self._membership.on_up(peer, is_voter=is_holder, has_views=has_views, spreads=spreads)
         if self._is_leaving:
             effects.append(Send(peer, Leaving()))
         return effects + self._review()
@@ -153,6 +158,7 @@ class ReplicatedCopies:
             self._membership.quorum.on_rows(term_of(self.table.revision_max))
         if self._transfer.is_over and self._holders.are_settled():
             self._membership.lost.on_settled(self._holders.names())
+        self._membership.lost.on_rule(self._holders.may_spread())
         return self._membership.review()
 
     # --- answers
@@ -171,7 +177,7 @@ class ReplicatedCopies:
                 accepts = self.table.accepts
                 return reply([accepts((kind, name), writer, loaded) for kind, name, writer, loaded in claims])
             case OfferRows(versions):
-                return reply(self.table.lacks(versions))
+                return [*reply(self.table.lacks(versions)), *self._transfer.on_offer(versions)]
             case FindRows(keys):
                 return reply(self.table.find(keys))
             case ListRows(kind, after):
