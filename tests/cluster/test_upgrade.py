@@ -29,9 +29,9 @@ from tests.support.releases import FIRST, NEW, OLD, SECOND, needs_first_release,
 from tests.support.running import run_real
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.discovery.local import AnnounceOnly
 from zmqcluster.otp.durable.state_format import decode_entries
 from zmqcluster.otp.durable.store_upgrade import StoreUpgrade
+from zmqcluster.protocol.session.handshake import TOO_OLD
 from zmqcluster.runtime.lifecycle.first_process import first_pid
 from zmqcluster.stores.migrations import MIGRATIONS
 from zmqcluster.stores.open_store import open_store
@@ -94,9 +94,21 @@ class Site:
 
     def spawn(self, name: str, python: str, peers: list[str], shards: int = 0, **options: Any) -> subprocess.Popen[Any]:
         command = [python, "-c", SERVE.format(self.program), self.store, COOKIE, name, *peers]
-        environment = {**os.environ, "ACCOUNT_SHARDS": str(shards), **options.pop("env", {})}
+        environment = {**os.environ, "ACCOUNT_SHARDS": str(shards)}
         self.processes[name] = subprocess.Popen(command, cwd=self.folder, env=environment, **options)
         return self.processes[name]
+
+    async def spawn_old(self, python: str) -> subprocess.Popen[Any]:
+        """Start the first node with a release that is too old."""
+        process = self.spawn(self.names[0], python, [])
+        await until(lambda: any(entry.is_alive for entry in list_entries()))
+        return process
+
+    async def check_refusal(self) -> None:
+        """The second node, of this release, ends with an error that names the first, and the way out."""
+        process = self.spawn(self.names[1], NEW, self.names, stderr=subprocess.PIPE, text=True)
+        _, errors = await asyncio.to_thread(process.communicate, timeout=WITHIN_S)
+        assert process.returncode != 0 and f"{self.names[0]} {TOO_OLD}" in errors.splitlines()[-1], errors
 
     async def stop(self, name: str, signal: Signals = SIGTERM) -> None:
         if name in self.processes:
@@ -179,22 +191,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
             process.communicate()
 
 
-@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
-def test_a_node_of_another_cluster_on_this_host_neither_prevents_a_migration_nor_is_joined(site: Site) -> None:
-    with closing(sqlite3.connect(site.store)) as old:
-        old.executescript(OLD_TABLES)
-
-    async def main() -> None:
-        events = []
-        zc.node().watch(events.append)
-        site.spawn(site.names[0], NEW, [])
-        await site.wait_for_migration()
-        assert events == []
-
-    run_real(main, name=site.web, cookie=COOKIE, topologies=[AnnounceOnly()])
-
-
-def test_calls_in_a_web_process_name_the_node_of_the_first_release(tmp_path: Path, monkeypatch) -> None:
+def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, monkeypatch) -> None:
     with closing(sqlite3.connect(tmp_path / "state.db")) as old:
         old.executescript(OLD_TABLES)
 
@@ -219,42 +216,58 @@ def test_calls_in_a_web_process_name_the_node_of_the_first_release(tmp_path: Pat
         async with zc.running(Tree, store=tmp_path / "state.db"):
             has_entered.set()
             await until(lambda: not zc.node().scheduler.is_alive(first_pid()))
-            with pytest.raises(zc.UsageError, match=r"old@host runs zmqcluster 0\.1\.0") as raised:
+            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.3\.0") as raised:
                 await workers["a"].read()
             errors.append(raised.value)
 
     monkeypatch.setattr("zmqcluster.otp.durable.store_upgrade.find_old_nodes", find_old_nodes)
-    with pytest.raises(zc.ConfigError, match=r"old@host runs zmqcluster 0\.1\.0"):
+    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.3\.0"):
         asyncio.run(main())
     assert errors  # the ConfigError would hide a failure in the block
 
 
-@needs_first_release
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("found_by", ["topology", "run directory", "run directory, without a name"])
-@pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
-def test_a_node_refuses_to_start_beside_the_first_release(site: Site, found_by: str) -> None:
+@pytest.mark.parametrize(
+    ("site", "python", "replies_count"),
+    [
+        pytest.param("sqlite", FIRST, 0, id="0.1.0", marks=needs_first_release),
+        pytest.param("sqlite", SECOND, 0, id="0.2.0-format 1", marks=needs_second_release),
+        pytest.param("sqlite", SECOND, 100, id="0.2.0-format 2", marks=needs_second_release),
+        pytest.param("postgres", SECOND, 100, id="0.2.0-postgres", marks=needs_second_release),
+    ],
+    indirect=["site"],
+)
+def test_a_store_is_not_migrated_beside_a_node_that_is_too_old(site: Site, python: str, replies_count: int) -> None:
     first, second = site.names
-    site.open_with(FIRST)
+    site.open_with(python)
+    if replies_count:
+        site.fill_with(python, replies_count)
 
     async def main() -> None:
-        old = site.spawn(first, FIRST, [])
-        await until(lambda: any(entry.is_alive for entry in list_entries()))
-        with TemporaryDirectory(dir="/tmp") as other_host:
-            peers, env = ([first], {"ZMQCLUSTER_RUN_DIR": other_host}) if found_by == "topology" else ([], {})
-            new = site.spawn(
-                "" if "name" in found_by else second, NEW, peers, env=env, stderr=subprocess.PIPE, text=True
-            )
-            _, errors = await asyncio.to_thread(new.communicate, timeout=WITHIN_S)
-        assert new.returncode != 0 and f"{first} runs zmqcluster 0.1.0" in errors.splitlines()[-1], errors
+        old = await site.spawn_old(python)
+        await site.check_refusal()
         refused = await site.upgrade("--cookie", COOKIE)
-        assert refused.returncode == 1 and f"{first} runs 0.1.0" in refused.stderr, refused.stderr
-        assert old.poll() is None and site.open_with(FIRST).returncode != 2 and await site.schema() != MIGRATED
+        assert refused.returncode == 1 and f"{first} {TOO_OLD}" in refused.stderr, refused.stderr
+        unchecked = await site.upgrade("--cookie", COOKIE[::-1])
+        assert unchecked.returncode == 1 and "cannot be checked" in unchecked.stderr, unchecked.stderr
+        _, applied_count = await site.schema()
+        assert old.poll() is None and applied_count == 2  # opening a store adds the tables for rows and mail
         old.terminate()
         await asyncio.to_thread(old.wait, WITHIN_S)
         site.spawn(second, NEW, [first])
         await site.wait_for_migration()
-        assert "later" in site.open_with(FIRST).stderr
+
+    asyncio.run(main())
+
+
+@needs_second_release
+@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
+def test_a_rolling_upgrade_from_0_2_stops_before_it_loses_the_copies(site: Site) -> None:
+    site.store = "copies"
+
+    async def main() -> None:
+        await site.spawn_old(SECOND)
+        await site.check_refusal()
 
     asyncio.run(main())
 

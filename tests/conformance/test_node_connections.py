@@ -21,7 +21,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import HIDDEN, INDEXES, MESH, WATCH, Terms
+from zmqcluster.protocol.session.handshake import HIDDEN, MESH, WATCH, Terms
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN
 from zmqcluster.runtime.current_node import monitor_node, monitor_nodes, nodes
 from zmqcluster.runtime.lifecycle.first_process import start_first_process
@@ -32,7 +32,7 @@ D = "d@10.0.0.4:7100"
 SETTLED_MS = 100  # more than any handshake on this network
 CAPABILITIES = (  # nodes of the last release look for these
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
-    *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards"),
+    *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
 )
 
 
@@ -206,7 +206,7 @@ def test_connect_to_one_of_two_connected_nodes_then_connected_to_both(cluster: M
         ["NodeUp a", "NodeUp c"],
         ["NodeUp a", "NodeUp b"],
     ]
-    assert b.terms(C) == Terms(1, tuple(sorted((MESH, *CAPABILITIES, WATCH, INDEXES))))
+    assert b.terms(C) == Terms(1, tuple(sorted((MESH, *CAPABILITIES, WATCH))))
 
 
 def test_connect_two_pairs_then_one_mesh_of_four(cluster: MemoryCluster) -> None:
@@ -631,7 +631,7 @@ def test_session_up_and_down_then_structured_log_records(
         "node_type": "visible",
         "incarnation": 2,
         "version": 1,
-        "capabilities": (MESH, *CAPABILITIES, WATCH, INDEXES),
+        "capabilities": (MESH, *CAPABILITIES, WATCH),
         "links": ("tcp://10.0.0.2:7100",),
     }
     assert down.items() >= {"event": "node.down", "node": A, "peer": B, "reason": "left"}.items()

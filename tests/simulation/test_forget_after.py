@@ -13,7 +13,6 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.otp.durable.agenda import Feature
-from zmqcluster.otp.durable.retention import retention
 from zmqcluster.otp.durable.retention.retained_kind import retained_kind
 from zmqcluster.otp.state_machine import Next, Timeout
 from zmqcluster.stores.row_store import Letter
@@ -181,16 +180,6 @@ def test_any_feature_can_keep_the_state(site: Site) -> None:
     site.begin()
     site.run(60)
     assert site.is_saved and site.store.rows[KEY][1].revision <= 3  # each check is a commit
-
-
-def test_nothing_is_forgotten_beside_a_node_of_0_2(site: Site, monkeypatch, caplog) -> None:
-    old = ["old@host"]
-    monkeypatch.setattr(retention, "members_of_0_2", lambda _: old)
-    site.begin()
-    site.run(50)
-    assert site.is_saved and "0.2 are members: old@host" in caplog.text
-    old.clear()
-    site.expect_forgotten(0.5, 30)
 
 
 def test_a_state_machine_is_forgotten_after_its_timeout(site: Site) -> None:

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.cluster.workers import waker
 from zmqcluster.otp.durable.forgetting import delete_state
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation, check_faults
@@ -150,18 +149,6 @@ def test_schedule_in_copies_survives_a_kill(program: Program) -> None:
         program.check_schedule(cluster)
         cluster.crash("a")
         program.check_schedule(cluster)
-
-
-def test_start_waits_for_nodes_of_0_2(
-    program: Program, cluster: Simulation, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    old = ["old@host"]
-    monkeypatch.setattr(waker, "members_of_0_2", lambda _: old)
-    start(cluster, "ab", program.release())
-    cluster.run_ms(12_000)
-    assert not program.inits and "from release 0.2: old@host" in caplog.text
-    old.clear()
-    program.check_schedule(cluster)
 
 
 @pytest.mark.zmqcluster(within_s=math.inf)

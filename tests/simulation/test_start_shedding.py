@@ -9,9 +9,8 @@ from collections.abc import Iterator
 import pytest
 
 import zmqcluster as zc
-from tests.support.layouts import both_layouts, only_without_shards
+from tests.support.layouts import both_layouts
 from tests.support.start_rush import HOST, OTHER, WEB, Rush, orders, rush
-from zmqcluster.cluster.workers import remote_start
 
 pytestmark = both_layouts
 
@@ -70,13 +69,6 @@ def test_two_hosts_of_unequal_speed_are_both_kept_busy(caller: str) -> None:
         world.limit_init(0.05, slots=1)
         world.limit_init(0.05, slots=4, host="b")
         check_goodput(world, caller, 4, 2.0)
-
-
-@only_without_shards
-def test_a_client_sheds_for_a_host_of_the_last_release(world: Rush, monkeypatch) -> None:
-    monkeypatch.setattr(remote_start, "START_FOR_CALL", "a function that it lacks")
-    world.limit_init(0.05, slots=5)
-    check_goodput(world, WEB, 4, 2.0)
 
 
 def test_refusals_are_counted_and_end_with_the_load(world: Rush) -> None:

@@ -1,4 +1,4 @@
-"""What nodes do to an older store: the step to format 2, the refusal beside release 0.1.0, and stalled alarms."""
+"""What nodes do to an older store: the step to format 2, the refusal beside old nodes, and stalled alarms."""
 
 from __future__ import annotations
 
@@ -61,21 +61,28 @@ def test_the_first_reply_is_only_a_row_whatever_stage_the_store_had(stage: Stage
     assert "zc.replies" not in decode_entries(store.rows[Key(KIND, "a")][1].state)
 
 
-def test_a_node_that_has_refused_a_peer_of_the_first_release_changes_nothing(monkeypatch) -> None:
-    store, describe = MemoryStore(), zc.Node._describe
-    store.present_stage = Stage.SHARED
+@pytest.fixture
+def old_b(monkeypatch) -> None:
+    """The node "b" announces the capabilities of release 0.2."""
+    describe = zc.Node._describe
 
-    def as_first_release(node: zc.Node, endpoints):
+    def as_old_release(node: zc.Node, endpoints):
         if node.name.startswith("b@"):
-            node.capabilities = tuple(each for each in node.capabilities if each != "receipts")
+            node.capabilities = tuple(each for each in node.capabilities if each != "indexes")
         return describe(node, endpoints)
+
+    monkeypatch.setattr(zc.Node, "_describe", as_old_release)
+
+
+def test_a_node_that_has_refused_an_old_peer_changes_nothing(old_b) -> None:
+    store = MemoryStore()
+    store.present_stage = Stage.SHARED
 
     async def start() -> None:
         assert not await zc.node().connect(cluster.node("b").name)
-        with pytest.raises(zc.ClusterError, match=r"b@\S+ runs zmqcluster 0\.1\.0.*Stop all nodes"):
+        with pytest.raises(zc.ClusterError, match=r"b@\S+ runs a release before 0\.3\.0.*stop all nodes"):
             await Meter.start(name="a")
 
-    monkeypatch.setattr(zc.Node, "_describe", as_first_release)
     with Simulation(seed=1, nodes=2, store=store) as cluster:
         for name in cluster.names:
             cluster.start(name)

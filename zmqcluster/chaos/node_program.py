@@ -121,7 +121,7 @@ async def serve(load_path: str) -> None:
             scheduler.spawn(callers.run(load(load_path), NodeJournal(f"{letter}-{number}")))
     reader = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    say("ready", endpoints=node().endpoints, floods=True)  # a campaign of 0.2 floods only nodes that say so
+    say("ready", endpoints=node().endpoints, floods=True)  # a campaign floods only nodes that say so
     async for line in reader:
         try:
             say("done", **await obey(json.loads(line), callers, transport, flood))

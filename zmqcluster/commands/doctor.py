@@ -26,7 +26,7 @@ from zmqcluster.runtime.node_identity import is_client_name
 __all__ = ["DOCTOR", "EXIT_CODES"]
 
 EXIT_CODES: Mapping[str, int] = {cause: code for code, cause in enumerate(CAUSES, 10)}
-SETUP_MS = 12_000  # longer than the set-up time of a peer of 0.2, so that it can report that it cannot dial back
+SETUP_MS = 12_000  # longer than the set-up time of a peer, so that over ipc it can report that it cannot dial back
 ANSWER_S_MAX = 30.0
 
 

@@ -34,7 +34,7 @@ from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.readable_state import is_internal, readable_state
-from zmqcluster.otp.durable.due_times import ALARMS, TIMEOUTS, next_wake_ms
+from zmqcluster.otp.durable.due_times import ALARMS, JOBS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.reply_generations import GENERATIONS
 from zmqcluster.otp.durable.state_entries import with_entries
 from zmqcluster.stores.row_store import Letter
@@ -275,8 +275,8 @@ def _state_of(line: Line) -> bytes:
     state = readable_state(encoded)
     try:
         int(next_wake_ms(state) or 0)
-    except (AttributeError, TypeError, ValueError):
-        raise ValueError(f"{ALARMS} or {TIMEOUTS} is not as it was exported") from None
+    except (AttributeError, LookupError, TypeError, ValueError):
+        raise ValueError(f"{ALARMS}, {TIMEOUTS} or {JOBS} is not as it was exported") from None
     if "encoded" in line and "state" in line:
         return with_edits(encoded, line["state"])
     return encoded

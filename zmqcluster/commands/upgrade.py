@@ -3,7 +3,8 @@
 $ python -m zmqcluster upgrade --store state.db --check
 $ python -m zmqcluster upgrade --store postgresql://app@db/shop --sql
 
-Before the step from format 1 it asks the nodes of this host, or ``--node``, and their peers for their releases.
+Before it migrates a store of 0.1 or 0.2, it checks the releases of the nodes of this host, or ``--node``, and of their
+peers.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from zmqcluster.commands.command import (
 from zmqcluster.errors import ClusterError, ConfigError, NoProcessError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
-from zmqcluster.otp.durable.store_upgrade import change_to_upgraded
-from zmqcluster.protocol.session.handshake import is_too_old
+from zmqcluster.otp.durable.store_upgrade import change_to_upgraded, is_of_old_release
+from zmqcluster.protocol.session.handshake import TOO_OLD, is_too_old
 from zmqcluster.stores.open_store import COPIES
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.sql_store import MayNotMigrate, NotMigrated, SqlStore
@@ -55,11 +56,11 @@ def _perform(options: Options) -> int:
         raise ConfigError(NO_SCHEMA)
     if options.sql:
         return run_with_store(_print_sql, of_store, only_reads=True)
-    stages: list[Stage] = []
+    are_old: list[bool] = []
     if options.check or not options.force:
-        if run_with_store(partial(_show, stages), of_store, only_reads=options.check) != DONE:
+        if run_with_store(partial(_show, are_old), of_store, only_reads=options.check) != DONE:
             return FAILED
-        if stages != [Stage.UPGRADED] and not options.force and (obstacles := _check_nodes(options)):
+        if any(are_old) and not options.force and (obstacles := _check_nodes(options)):
             print_remark("\n".join(["zmqcluster: the store is not upgraded:", *obstacles]))
             return FAILED
     return DONE if options.check else run_with_store(_migrate, of_store)
@@ -72,8 +73,10 @@ async def _print_sql(store: Store, _: Options) -> int:
     return DONE
 
 
-async def _show(stages: list[Stage], store: Store, _: Options) -> int:
-    stages.append(await _print_stage(store))
+async def _show(are_old: list[bool], store: Store, _: Options) -> int:
+    """Print the stage, and append whether nodes that are too old may use the store."""
+    is_format_1 = await _print_stage(store) is not Stage.UPGRADED
+    are_old.append(is_format_1 or await is_of_old_release(store))
     return DONE
 
 
@@ -88,7 +91,7 @@ async def _print_stage(store: Store) -> Stage:
 
 
 async def _migrate(store: Store, _: Options) -> int:
-    """A role that may not migrate may still have the right to set the format, which is all that 0.2.0 did here."""
+    """A role that may not migrate may still have the right to set the format."""
     if not isinstance(store, RowStore):
         raise ConfigError(NO_SCHEMA)
     stage = await store.stage()  # which fails at once if the store is unreachable
@@ -105,7 +108,7 @@ async def _migrate(store: Store, _: Options) -> int:
 
 
 def _check_nodes(options: Options) -> list[str]:
-    """Print the nodes that run a later release than 0.1.0; return a sentence for each other one."""
+    """Print the nodes that can join this release; return a sentence for each other one."""
     target = None if options.node is None else full_name_of(options.node)
     names = [target] if target else [entry.name for entry in list_entries() if entry.is_alive]
     if not names:
@@ -137,7 +140,7 @@ async def _ask(name: str, known_to: str | None) -> tuple[str, list[str]]:
         return "", []
     except ClusterError as error:
         if is_too_old(str(error)):
-            return f"{name} runs 0.1.0: stop it first, or upgrade it to 0.2.0", []
+            return f"{name} {TOO_OLD}", []
         return f"{name} cannot be checked; give its cookie, name another cluster with --node, or --force: {error}", []
     return "", [peer.node for peer in overview.peers if peer.node_type == "visible"]
 

@@ -38,7 +38,7 @@ class OpenWork:
     async def _ask(self, request: str, kind: str, timeout_s: float) -> Fields:
         hosts = {name: each for name, each in self._nodes.items() if kind in each.get("surveyed", ())}
         if not hosts:
-            return {"kind": kind, "problem": "its nodes run zmqcluster 0.2, or have no store"}
+            return {"kind": kind, "problem": "its nodes have no store"}
         host = min(hosts, key=lambda name: (bool(hosts[name]["trouble"]), not hosts[name]["allows_values"], name))
         incidents = sum(each["surveyed"][kind] for each in hosts.values())
         try:

@@ -42,8 +42,7 @@ FORGET_STEP = 1 << 32  # more changes than a server makes while its state is bei
 SMALL_STATE_BYTES = 2_048  # states up to this size are all loaded with one query
 PART_ROWS_MAX = 128
 PART_BYTES_MAX = 1024 * 1024  # larger states loaded per query; the event loop is blocked for a few milliseconds
-# The name in the row of a kind's catalog, see index_store.py. The row sweep of 0.2 deletes life 0 in the order of the
-# names, and must delete the catalog before the entries. On SQLite it skips the empty name, and PostgreSQL has no NUL.
+# The name in the row of a kind's catalog, see index_store.py. It is part of the stored format.
 CATALOG_NAME = "\x01"
 STATE_KINDS = """
 WITH RECURSIVE found (latest) AS (

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shlex
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -52,9 +53,10 @@ def scrape(cluster):
     return found
 
 
-@pytest.mark.parametrize("old_nodes", [[], ["old@host"]])
-def test_the_headline_names_what_needs_a_person(cluster, monkeypatch, old_nodes):
-    monkeypatch.setattr(survey, "members_of_0_2", lambda _: old_nodes)
+@pytest.mark.parametrize("has_index", [True, False])
+def test_the_headline_names_what_needs_a_person(cluster, monkeypatch, has_index):
+    if not has_index:
+        monkeypatch.setattr(survey.JobIndex, "check", AsyncMock(side_effect=zc.IndexNotReady("kind", "jobs", "a test")))
     cluster.run_on("a", lambda: start("suspended"))
     assert headline(cluster) == ["All is well:"]
     fill(cluster)

@@ -21,7 +21,6 @@ from zmqcluster.errors import ConfigError, NotInProcess
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, key_of_limit
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.stores.row_store import RowStore
 
 __all__ = ["Limit"]
@@ -115,8 +114,6 @@ def _check_node(name: str) -> None:
         raise ConfigError(f"the limit {name!r} needs a store with rows: pass SQLite or PostgreSQL as store= to zc.run")
     if waker_of(key_of_limit(name).kind).starter is not None:
         raise ConfigError(f"a limit named {name!r} already runs on this node: share that Limit, or choose another name")
-    if old := members_of_0_2(node()):
-        raise ConfigError(f"the limit {name!r} needs zmqcluster 0.3 on all nodes: upgrade {', '.join(old)}")
 
 
 @cache

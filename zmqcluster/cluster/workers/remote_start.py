@@ -24,7 +24,7 @@ from zmqcluster.runtime.current_node import node
 __all__ = ["START_FOR_CALL", "START_FOR_CLIENT", "start_remotely"]
 
 START_FOR_CLIENT = "zmqcluster.workers:start_for_client"  # see supervisor.py
-START_FOR_CALL = "zmqcluster.workers:start_for_call"  # release 0.2.0 does not have it
+START_FOR_CALL = "zmqcluster.workers:start_for_call"
 
 
 async def start_remotely(name: RegistryVia, key: str, timeout_s: float, *, is_for_call: bool = False) -> None:
@@ -65,13 +65,10 @@ async def start_remotely(name: RegistryVia, key: str, timeout_s: float, *, is_fo
 async def _ask(peer: str, worker: RegistryVia, timeout_s: float, is_for_call: bool) -> tuple[Any, Pid | None]:
     """Return what ``start_for_client`` returns."""
     if is_for_call:
-        with suppress(NotExported):
-            in_use, found = await erpc.call(
-                peer, START_FOR_CALL, worker.scope, worker.key, timeout_s, timeout_s=timeout_s
-            )
-            if type(found) is tuple:
-                raise Overloaded(worker, timeout_s, *found)
-            return in_use, found
+        in_use, found = await erpc.call(peer, START_FOR_CALL, worker.scope, worker.key, timeout_s, timeout_s=timeout_s)
+        if type(found) is tuple:
+            raise Overloaded(worker, timeout_s, *found)
+        return in_use, found
     in_use, found = await erpc.call(peer, START_FOR_CLIENT, worker.scope, worker.key, timeout_s=timeout_s)
     return in_use, found
 

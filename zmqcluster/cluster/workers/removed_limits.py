@@ -22,7 +22,6 @@ from zmqcluster.otp.durable.jobs.stored_format import NEVER_MS
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
-from zmqcluster.runtime.old_nodes import members_of_0_2
 
 __all__ = ["SETTLE_S", "wake_stranded_jobs"]
 
@@ -40,7 +39,7 @@ async def wake_stranded_jobs(starter: WorkerStarter) -> None:
     """The first host of a kind does it. If that one is lost, the next one searches again."""
     while True:
         try:
-            if not members_of_0_2(node()) and _is_first(starter.supervisor.members()):
+            if _is_first(starter.supervisor.members()):
                 for name in await _stored_limits():
                     if await _is_removed(name):
                         await _wake_all(starter.kind, name)

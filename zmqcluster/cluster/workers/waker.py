@@ -32,7 +32,6 @@ from zmqcluster.otp.durable.letters.inbox import AT_EXIT, Inbox, MailHint
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange
@@ -51,7 +50,6 @@ DETOUR_PAUSE_S = 0.01  # before a hint follows a worker that has left: the regis
 ROOM_PAUSE_S = 0.005
 NO_HINT = -1  # in place of the time of a hint: the worker is started for its agenda
 NOT_STARTED = "Workers of %r: alarms ring late and letters wait in the store, because %r does not start: %s"
-OLD_MEMBERS = "Workers of %r: start= starts no worker until these nodes are upgraded from release 0.2: %s"
 
 
 def waker_of(kind: str) -> Waker:
@@ -137,10 +135,6 @@ class Waker:
 
     def _start_listed(self, keys: tuple[str, ...]) -> None:
         """Each node asks for a key that has no node, because the release of the others may not list it."""
-        if old := members_of_0_2(node()):
-            if current_writer().may_log((self.kind, OLD_MEMBERS)):
-                log.warning(OLD_MEMBERS, self.kind, ", ".join(old))
-            return
         for name in filter(self._backoff.allows, keys):
             home, pid = self._whereis(name)
             if pid is None and home in (None, self._scheduler.node):

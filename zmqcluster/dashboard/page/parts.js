@@ -30,7 +30,6 @@ export const letterEntry = (letter, when) => [
   repairs(letter.commands),
 ]
 
-// A node of release 0.2 sends none.
 const repairs = list => list?.length > 0 && element("details", { class: "repairs" }, element("summary", { class: "note" }, [...new Set(list.map(([label]) => label))].join(", ")), commands(list))
 
 export const commands = list => element("div", { class: "commands" }, ...list.flatMap(([label, text]) => {

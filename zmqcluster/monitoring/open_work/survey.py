@@ -17,8 +17,6 @@ from zmqcluster.otp.durable.job_search.search import JobSearch
 from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.row_sweep import row_store_of
-from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.store import Store
@@ -52,7 +50,7 @@ class Survey:
         if JOBS not in wanted_here(self.kind, catalog):
             return
         with suppress(IndexNotReady):
-            if isinstance(store, IndexStore) and not members_of_0_2(node()):
+            if isinstance(store, IndexStore):
                 await self._read_index(store)
                 return
         await self._scan(store)

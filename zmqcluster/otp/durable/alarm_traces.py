@@ -1,6 +1,6 @@
 """Traces of alarms, in the entry TRACES of a state: ``{name: [the first time for which it was set, trace]}``.
 
-Release 0.2 sets, rings and cancels alarms without changing this table. The time shows whether an entry still applies.
+A store may have alarms that release 0.2 has moved without changing this table. The time shows if an entry applies.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Stored format of the times at which a state is due. Each release takes its ``wake_ms`` from the first two tables.
+"""Stored format of the times at which a state is due. Its ``wake_ms`` is the first of the first three tables.
 
     ALARMS                     {name: when it rings next}
     TIMEOUTS                   {name: (when it is due, content)}
+    JOBS                       {id: JobRecord}: see jobs/stored_format.py
     REPEATS                    {name: [the time of the schedule that rings next, *Schedule]}
     RETRIES[ALARMS], ...       {name: [when it is retried, the time for which it was set, attempts that have failed]}
     MARKS[ALARMS], ...         {name: [when it is due, attempts that were lost, whether one has begun]}
@@ -10,16 +11,18 @@
 Times are Unix times in ms. An older release writes the tables that it does not know back unchanged. An entry of RETRIES
 or MARKS is therefore valid only if the alarm still has its time, and an entry of REPEATS may have lost its alarm.
 
-A state without alarms and timeouts is due at its DEADLINE. Release 0.2 would start it again and again, because it finds
-nothing to do. Such a state therefore has ROLLBACK_ALARM in REPEATS: 0.2 removes it, and that commit clears ``wake_ms``.
+A state for which nothing else is due is due at its DEADLINE. Release 0.3 writes ROLLBACK_ALARM into the REPEATS of a
+state with a deadline. It is no alarm, and is ignored.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
+from zmqcluster.otp.durable.jobs.stored_format import JOBS, NEVER_MS, JobRecord
+
 __all__ = [
-    "ALARMS", "DEADLINE", "MARKS", "REPEATS", "RETRIES", "ROLLBACK_ALARM", "TIMEOUTS",
+    "ALARMS", "DEADLINE", "JOBS", "MARKS", "REPEATS", "RETRIES", "ROLLBACK_ALARM", "TIMEOUTS",
     "attempts_of", "next_wake_ms", "stalled_repeats",
 ]
 
@@ -27,6 +30,7 @@ ALARMS, TIMEOUTS, REPEATS = "zc.alarms", "zc.timeouts", "zc.alarms.repeats"
 DEADLINE, ROLLBACK_ALARM = "zc.forget", "zc.forget_after_s"
 RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
 MARKS = {ALARMS: "zc.alarms.marks", TIMEOUTS: "zc.timeouts.marks"}
+JOB_WAKE_MS = JobRecord._fields.index("wake_ms")
 
 
 def next_wake_ms(state: dict[str, Any]) -> int | None:
@@ -35,6 +39,11 @@ def next_wake_ms(state: dict[str, Any]) -> int | None:
     if TIMEOUTS in state:
         for due_ms, _ in state[TIMEOUTS].values():
             if first_ms is None or due_ms < first_ms:
+                first_ms = due_ms
+    if JOBS in state:
+        for job in state[JOBS].values():
+            due_ms = job[JOB_WAKE_MS]
+            if due_ms < (NEVER_MS if first_ms is None else first_ms):
                 first_ms = due_ms
     if first_ms is None and DEADLINE in state:
         first_ms = state[DEADLINE][0]

@@ -13,7 +13,7 @@ from uuid import uuid4
 
 from zmqcluster.core import current_scheduler, dictionary
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import CallTimeout, ClusterError, ConfigError, NotInProcess, ProcessExit, UsageError
+from zmqcluster.errors import CallTimeout, ClusterError, NotInProcess, ProcessExit, UsageError
 from zmqcluster.exits import Kill, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
@@ -30,7 +30,6 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.stores.row_store import RowChange, RowWrites, Stage
 from zmqcluster.stores.store import Change, Key, Saved, Store
@@ -63,7 +62,6 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
     Raises:
         ConfigError: this node has no store. OSError: the store is unreachable; the state may have been deleted.
         UsageError: a server forgets itself in the handler of a letter, or the state is that of a Limit in use.
-        ConfigError: ``mail=True``, and a node of release 0.2 is a member.
     """
     writer, key = current_writer(), Key(kind, name)
     if is_limit(key):
@@ -96,8 +94,6 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
 
 async def _begin_removal(writer: StateWriter, key: Key) -> InboxRemoval | None:
     """Return None if the store has no mail."""
-    if old := members_of_0_2(node()):
-        raise ConfigError(f"forget(mail=True) has deleted nothing: first upgrade {', '.join(old)} from release 0.2")
     if writer.instance_of(key) is None and key not in writer.refused:
         rows = await row_store_of(writer.store)
     else:  # the stage is known, so an outage raises no error in the instance

@@ -15,7 +15,7 @@ from zmqcluster.core import CommitTracker, UndroppableMessage, current_scheduler
 from zmqcluster.errors import ProcessExit, ServerExited, UsageError
 from zmqcluster.otp.durable.agenda import Agenda, Feature
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.due_times import ALARMS, TIMEOUTS, next_wake_ms
+from zmqcluster.otp.durable.due_times import ALARMS, JOBS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.pending_rows import PendingRows
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.stores.store import Key
@@ -110,7 +110,7 @@ class SavedState(CommitTracker):
     def next_wake_ms(self) -> int | None:
         """Return when a server that sleeps must be started again."""
         entries = self.extra_fields  # this is called at each change of a server with rows or mail
-        return next_wake_ms(entries) if ALARMS in entries or TIMEOUTS in entries else None
+        return next_wake_ms(entries) if ALARMS in entries or TIMEOUTS in entries or JOBS in entries else None
 
     # --- waiting for the store
 

@@ -230,6 +230,6 @@ class StateWriter(Committer):
         forgetting.reply(None)
 
     def check_stores(self) -> None:
-        """Raise ConfigError if a connected node has another store, or a node of release 0.1.0 may use this one."""
+        """Raise ConfigError if a connected node has another store, or a node that is too old may use this one."""
         self._other_stores.check()
         self._upgrade.check()

@@ -1,7 +1,10 @@
 """StoreUpgrade: what a node does to an older store when it has opened it, before its first load.
 
-    format 1? ──> look for nodes of 0.1.0 ── none ──> migrate ──> repair the alarms that 0.1.0 has stalled
-                      └── found: the program fails        └── not allowed: a warning
+    last used by 0.1 or 0.2? ──> a node of these? ── no ──> migrate ──> repair the alarms that 0.1.0 has stalled
+                                   └── yes: the program fails   └── not allowed: a warning
+
+Such nodes cannot join this one, so both sides would run the same workers. With ``store="copies"`` the program fails
+too: the states are in the memory of the old nodes, and a rolling upgrade that went on would lose them.
 
 The node serves after START_S at the latest, with the schema that the store has then. Clients and the hidden nodes of
 commands change nothing.
@@ -22,16 +25,16 @@ from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, stalled_repeats
 from zmqcluster.otp.durable.state_entries import entry_of
-from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN
+from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN, TOO_OLD
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import fail_program
 from zmqcluster.runtime.old_nodes import find_old_nodes
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.sql_store import SqlStore
-from zmqcluster.stores.store import Change, Key
+from zmqcluster.stores.store import Change, Key, Store
 
-__all__ = ["StoreUpgrade", "change_to_upgraded"]
+__all__ = ["StoreUpgrade", "change_to_upgraded", "is_of_old_release"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -40,10 +43,9 @@ RETRY_S = 5.0
 MARKER = "zc.repeats"  # the kind of the markers, whose names are kinds of servers
 SEARCHED = encode({"searched": True})
 AT_ONCE_MS = 1
-BESIDE_OLD_NODES = (
-    "{0} runs zmqcluster 0.1.0, and would be locked out of {1!r} if this node migrated it. Stop all nodes of 0.1.0 "
-    "first, or upgrade them to 0.2.0. If they use another store, run: python -m zmqcluster upgrade --force"
-)
+OLDEST_RELEASE_COUNT = 6  # the migrations of release 0.3.0
+BESIDE_OLD_NODES = "this node does not use {store!r}, because {old} {too_old}"
+OTHER_STORE = ". If they use another store, run: python -m zmqcluster upgrade --force"
 NOT_MIGRATED = "%r works, but is not migrated; the next node that starts tries again: %s"
 LATER_RELEASE = "%r has %d migrations, of a later release of zmqcluster. This one knows %d, and ignores the others"
 
@@ -57,20 +59,23 @@ class StoreUpgrade:
         self._refusal = ""
 
     def check(self) -> None:
-        """Raise ConfigError if a node of 0.1.0 was found."""
+        """Raise ConfigError if a node of an older release was found."""
         if self._refusal:
             raise ConfigError(self._refusal)
 
     async def begin(self) -> None:
         """Call it once, when the stage has been read."""
         store, stages = self._store, self._stages
-        if getattr(store, "is_in_cluster", False) or {CLIENT, HIDDEN} & set(node().capabilities):
+        if {CLIENT, HIDDEN} & set(node().capabilities):
+            return
+        if getattr(store, "is_in_cluster", False):
+            spawn(self._refuse_old_nodes, "")  # there is nothing to migrate, so no load waits for it
             return
         is_format_1 = stages.may_have_rows and stages.present is not Stage.UPGRADED
-        if is_format_1 and (old := await find_old_nodes(node())):
-            self._refusal = BESIDE_OLD_NODES.format(", ".join(old), store)
-            log.error("%s", self._refusal)
-            fail_program(ConfigError(self._refusal))
+        is_old = is_format_1
+        if not is_old and isinstance(store, SqlStore):
+            is_old = await self._requests.ask(_read_ages, [store]) == [True]
+        if is_old and await self._refuse_old_nodes(OTHER_STORE):
             return
         if isinstance(store, SqlStore):
             migrated = asyncio.get_running_loop().create_future()
@@ -82,6 +87,14 @@ class StoreUpgrade:
             spawn(self._repair)
         if is_format_1:
             await self._requests.ask(stages.update, [None])
+
+    async def _refuse_old_nodes(self, advice: str) -> bool:
+        """Fail the program if the node finds one that is too old to join it; return whether it has."""
+        if old := await find_old_nodes(node()):
+            self._refusal = BESIDE_OLD_NODES.format(store=self._store, old=", ".join(old), too_old=TOO_OLD) + advice
+            log.error("%s", self._refusal)
+            fail_program(ConfigError(self._refusal))
+        return bool(old)
 
     async def _migrate(self, store: SqlStore, migrated: asyncio.Future[None]) -> None:
         try:
@@ -107,8 +120,18 @@ class StoreUpgrade:
                 return None
 
 
+async def is_of_old_release(store: Store) -> bool:
+    """Return whether a SQL store lacks migrations of the oldest release that may join, so older nodes may use it."""
+    return isinstance(store, SqlStore) and (await store.schema()).applied_count < OLDEST_RELEASE_COUNT
+
+
+async def _read_ages(stores: list[Store]) -> list[bool]:
+    """``is_of_old_release`` as a request, which is retried during an outage."""
+    return [await is_of_old_release(each) for each in stores]
+
+
 async def change_to_upgraded(stores: list[RowStore]) -> list[Stage]:
-    """Take a store to UPGRADED, as a request. A node of 0.2 may take it from NEW to SHARED meanwhile."""
+    """Take a store to UPGRADED, as a request."""
     (store,) = stores
     if (stage := await store.change_stage(Stage.NEW, Stage.UPGRADED)) is Stage.SHARED:
         stage = await store.change_stage(Stage.SHARED, Stage.UPGRADED)

@@ -37,6 +37,7 @@ __all__ = [
     "Terms",
     "Welcome",
     "common_version",
+    "has_required",
     "is_too_old",
     "local_endpoints",
     "terms",
@@ -47,10 +48,10 @@ VERSION_MAX = 1
 
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
-OLDEST_RELEASE = "0.2.0"
+OLDEST_RELEASE = "0.3.0"
 REQUIRED = (  # see docs/internals/wire-format.md
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
-    *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards"),
+    *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
 )
 TOO_OLD = (
     f"runs a release before {OLDEST_RELEASE}: upgrade the cluster to zmqcluster {OLDEST_RELEASE} first, "
@@ -64,7 +65,6 @@ COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and
 VIEWS = "views"  # has ``store="copies"``, and reads the message ``copies.view``
 SPREAD = "spread"  # has ``store="copies"``, and puts the two copies of a state on different hosts if all holders do
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
-INDEXES = "indexes"  # runs a release after 0.2, and so withdraws the indexes that it lacks: see otp/durable/indexes/
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp
@@ -196,6 +196,12 @@ def terms(ours: NodeDescription, theirs: NodeDescription) -> Terms | None:
 
 def local_endpoints(endpoints: Iterable[str]) -> tuple[str, ...]:
     return tuple(each for each in endpoints if each.startswith("ipc://"))
+
+
+def has_required(node: NodeDescription) -> bool:
+    """Return whether a node has the capabilities of OLDEST_RELEASE, whose hidden nodes do not announce "indexes"."""
+    excused = {"indexes"} if HIDDEN in node.capabilities else set()
+    return set(REQUIRED) - excused <= set(node.capabilities)
 
 
 def is_too_old(problem: str) -> bool:

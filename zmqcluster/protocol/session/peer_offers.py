@@ -6,7 +6,6 @@ from zmqcluster.protocol.session.handshake import (
     EARLIER_INCARNATION,
     NO_COMMON_VERSION,
     OWN_NAME,
-    REQUIRED,
     TOO_OLD,
     WRONG_CLUSTER,
     WRONG_NAME,
@@ -14,6 +13,7 @@ from zmqcluster.protocol.session.handshake import (
     NodeDescription,
     Welcome,
     common_version,
+    has_required,
 )
 
 __all__ = ["PeerOffers", "other_address"]
@@ -48,7 +48,7 @@ class PeerOffers:
                 common_version(own.versions, their.versions) is not None,
                 f"this node speaks versions {own.versions}, not {their.versions}",
             ),
-            (NO_COMMON_VERSION, set(REQUIRED) <= set(their.capabilities), f"{their.name} {TOO_OLD}"),
+            (NO_COMMON_VERSION, has_required(their), f"{their.name} {TOO_OLD}"),
             (EARLIER_INCARNATION, not is_replaced, f"another {their.name} has taken over the name"),
         )
         return next(((reason, detail) for reason, is_fine, detail in checks if not is_fine), None)

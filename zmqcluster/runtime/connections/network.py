@@ -225,9 +225,6 @@ class Network:
             if len(self.dialled_neighbours) + len(self._waiting_neighbours) < NEIGHBOUR_DIALS_MAX:
                 self._waiting_neighbours[each.name] = each
         self._dial_neighbours()
-        for each in neighbours:
-            if peer := self.connections.peers.get(each.name):
-                peer.introduced = each
 
     def _dial_neighbours(self) -> None:
         """Dial the neighbours that wait: all at once, or in a large cluster a few at a time."""

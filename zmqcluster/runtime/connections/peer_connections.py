@@ -208,7 +208,7 @@ class PeerConnections:
     def _start(self, peer: PeerRecord, endpoints: tuple[str, ...]) -> None:
         if not peer.is_idle:
             return
-        if (relayed := self.relay.endpoints_of(peer, endpoints)) is not None:
+        if (relayed := self.relay.endpoints_of(peer)) is not None:
             self._driver.handle(peer, ConnectRequested(relayed))
         elif endpoints:
             self._driver.handle(peer, ConnectRequested(endpoints))

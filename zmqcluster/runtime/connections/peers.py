@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Callable, Container
 
 from zmqcluster.core import PeerConnection
-from zmqcluster.protocol.session.handshake import RELAYED, Neighbour
+from zmqcluster.protocol.session.handshake import RELAYED
 from zmqcluster.protocol.session.session import Session, State
 from zmqcluster.runtime.connections.relay.outbox import Outbox
 from zmqcluster.transport.interface import Dial
@@ -36,7 +36,6 @@ class PeerRecord:
         self.source = b""  # the inbound connection of its frames
         self.unsent: list[bytes] = []  # control frames that the full connection did not take
         self.outbox: Outbox | None = None  # while its session is up
-        self.introduced: Neighbour | None = None  # as a node last named it; those of 0.2 name the port of a client
         self.waiters: list[asyncio.Future[bool]] = []
         self.resolving: asyncio.Task[None] | None = None
         self.is_transient = False  # whether its last session was with a tool or a client, whose name does not return

@@ -3,8 +3,8 @@
     <shop@host 11.1> 4603631                 the column ``writer``, until that process has saved a RowChange
     <shop@host 11.1> 4603631#00000000002a    from then on, with the number of its last one
 
-Release 0.2 has that number in the table ``zmqcluster_numbers``. Neither release needs the numbers of the other, because
-only the process that has sent a change repeats it.
+Release 0.2 had that number in the table ``zmqcluster_numbers``. Nobody reads it, because only the process that has sent
+a change repeats it. The table stays, because release 0.3 deletes from it.
 """
 
 from __future__ import annotations

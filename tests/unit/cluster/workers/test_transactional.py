@@ -348,9 +348,6 @@ async def test_mistakes_send_nothing(node, monkeypatch):
             welcome.using(engine)(1)
         with pytest.raises(zc.ConfigError, match="does not report its commit"):
             welcome.using(session.connection())(1)
-        monkeypatch.setattr(outbox, "members_of_0_2", lambda _: ["old@host"])
-        with pytest.raises(zc.ConfigError, match="old@host"):
-            welcome.using(session)(1)
     await asyncio.sleep(1)
     assert await ada.get() == []
 

@@ -17,7 +17,6 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
 from zmqcluster.otp import erpc
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.remote.exported_functions import remote
 
 __all__ = ["UNDECLARED_S_MAX", "DeclaredLogs"]
@@ -62,8 +61,6 @@ class DeclaredLogs:
 
     async def _ask_nodes(self) -> dict[str, list[str]]:
         """Return the Logs of all hosts, or nothing if those of one are unknown."""
-        if members_of_0_2(node()):
-            return {}
         found = {current_scheduler().node: logs_of(self._kind)}
         try:
             for peer in node().nodes_without_clients():

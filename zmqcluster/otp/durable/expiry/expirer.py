@@ -3,7 +3,7 @@
     an edit is due ──> ask all nodes ──> the server runs on one ──> that node edits it: host.py
                                    └───> all hold its key ──> commit, if the revision is the same ──> release
 
-Nothing is edited while a node is missing, or is of release 0.2, because it may run the server and cannot be asked.
+Nothing is edited while a node is missing, because it may run the server and cannot be asked.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.state_entries import IMPORTING
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Key, Saved
@@ -73,8 +72,6 @@ class Expirer:
         Raises:
             OSError, ClusterError: a node or the store has not answered.
         """
-        if members_of_0_2(node()):
-            return []
         pid = self._writer.pid
         step_id = f"expiry {pid!r} {pid.incarnation} {time.running_ms} {next(self._numbers)}"
         planned = await asyncio.gather(*[self._plan(key, saved, time, step_id) for key, saved in found.items()])

@@ -1,8 +1,8 @@
 """Rules of expiry. Each looks at one state, and returns its next edit, or None if nothing is due.
 
 Replies and outcomes are stored in generations, of which the current and the previous one are read. A rule ends the
-current generation, marks that moment, and deletes the rows when the mark is old enough. Only the entries and keys of
-release 0.2 decide what is read, so that release can continue from each step.
+current generation, marks that moment, and deletes the rows when the mark is old enough. Only the generations decide
+what is read, never the marks, so each step leaves a state from which its server can continue.
 """
 
 from __future__ import annotations

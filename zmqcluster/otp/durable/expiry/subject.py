@@ -2,7 +2,7 @@
 
     "zc.expiry"   {collection: [generation, the mark of a moment at which it had begun, what else its rule needs]}
 
-Release 0.2 writes that entry back unchanged, and may begin generations. A mark therefore holds only for its own.
+A mark holds only for its own generation: release 0.2 may have begun others, and left that entry unchanged.
 failed_jobs.py has another value.
 """
 

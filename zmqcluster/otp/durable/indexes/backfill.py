@@ -24,7 +24,6 @@ from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.index_store import IndexStore
 
@@ -41,8 +40,6 @@ FAILED = "%r: the backfill of %r is interrupted, and will continue: %r"
 
 def lacking(hosts: list[str]) -> str:
     """Return the reason for which an index waits."""
-    if old := members_of_0_2(node()):
-        return f"{', '.join(old)} must be upgraded from zmqcluster 0.2 first"
     return f"the class on {', '.join(hosts)} lacks it, or has other attributes, columns, defaults or version"
 
 

@@ -16,7 +16,6 @@ from zmqcluster.otp.durable.indexes.job_entries import JOBS_DEFINITION, job_entr
 from zmqcluster.otp.durable.indexes.server_entries import rewrite_entries
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.remote.exported_functions import remote
 
 __all__ = [
@@ -77,10 +76,8 @@ async def leave_to_instances(kind: str, names: list[str], dropped: list[str]) ->
 
 
 async def ask_hosts(kind: str) -> Hosts:
-    """A node of release 0.2 cannot say what it hosts, and counts as a host without indexes."""
     own = node()
     answers = await _ask_all(declared_here, kind)
-    answers.update((name, {}) for name in members_of_0_2(own))
     declared = {peer: answer for peer, answer in answers.items() if isinstance(answer, dict)}
     has_failed = any(isinstance(answer, ClusterError) for answer in answers.values())
     has_others = answers.keys() != set(own.nodes_without_clients())
@@ -92,11 +89,11 @@ async def ask_hosts(kind: str) -> Hosts:
 async def _ask_all(function: Callable[..., object], *arguments: object) -> dict[str, Any]:
     async def ask(peer: str) -> object:
         try:
-            return None if peer in old else await erpc.call(peer, function, *arguments, timeout_s=ANSWER_S)
+            return await erpc.call(peer, function, *arguments, timeout_s=ANSWER_S)
         except NotExported:  # its program has no servers
             return None
         except ClusterError as error:
             return error
 
-    peers, old = sorted(node().nodes_without_clients()), members_of_0_2(node())
+    peers = sorted(node().nodes_without_clients())
     return dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))

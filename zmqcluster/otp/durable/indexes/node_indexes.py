@@ -20,7 +20,6 @@ from zmqcluster.otp.durable.indexes.hosts import declared_here, hosted_classes, 
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Store
@@ -30,7 +29,6 @@ __all__ = ["NodeIndexes"]
 log = logging.getLogger("zmqcluster.durable")
 
 WITHDRAWN = "the index %s of %r is withdrawn, and find() raises until it is built again: %s"
-BESIDE_0_2 = "{} is an Index, which needs zmqcluster 0.3 on all nodes: upgrade {} first, with the program unchanged"
 
 
 class NodeIndexes:
@@ -53,8 +51,6 @@ class NodeIndexes:
             return
         for index in fields.indexes:
             self.store_for(index.place)
-            if old := members_of_0_2(node()):
-                raise ConfigError(BESIDE_0_2.format(index.place, ", ".join(old)))
         self.classes.add(fields)
         self._hosted.setdefault(fields.kind, []).append(fields)
         self.expire()
@@ -120,10 +116,9 @@ class NodeIndexes:
             self._backfills[kind].start()
 
     def _withdrawn(self, kind: str, catalog: Catalog) -> Catalog:
-        old, reason = members_of_0_2(node()), lacking([str(node().name)])
-        withdrawn = catalog.for_writer({} if old else declared_here(kind) or {}, reason)
+        withdrawn = catalog.for_writer(declared_here(kind) or {}, lacking([str(node().name)]))
         # If an index was built behind this node's back, the others cannot ask it, and must wait for its lease.
-        is_overlooked = withdrawn != catalog and not old and self._announced.issuperset(self._hosted[kind])
+        is_overlooked = withdrawn != catalog and self._announced.issuperset(self._hosted[kind])
         return replace(withdrawn, has_outside_writer=True) if is_overlooked else withdrawn
 
     def _drop_unused_classes(self) -> None:

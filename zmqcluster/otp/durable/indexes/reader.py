@@ -11,7 +11,6 @@ from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import IndexNotReady, NoConnectionError, NoProcessError, NotExported, RemoteExit, UsageError
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
-from zmqcluster.otp.durable.indexes.backfill import lacking
 from zmqcluster.otp.durable.indexes.definition import IndexDefinition
 from zmqcluster.otp.durable.indexes.hosts import ask_hosts, hosted_classes
 from zmqcluster.otp.durable.indexes.query import Query
@@ -23,7 +22,6 @@ from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.otp.durable.state_format import decode_state, encode_state
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange
 from zmqcluster.stores.store import Key
@@ -113,10 +111,7 @@ class IndexReader:
         return int(count)
 
     async def _check(self, catalog: str | None) -> None:
-        own = node()
-        if own.links is not None and members_of_0_2(own):
-            raise IndexNotReady(self._kind, self._index.name, lacking([]))
-        if own.store is not None:
+        if node().store is not None:
             current_writer().check_stores()
             if catalog is None and await self._has_never_run():
                 return

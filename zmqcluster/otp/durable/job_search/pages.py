@@ -13,7 +13,6 @@ from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.remote.exported_functions import remote
 
 __all__ = ["find_jobs"]
@@ -36,7 +35,7 @@ async def find_jobs(kind: str, wanted: JobFilter) -> AsyncIterator[tuple[str, Jo
 async def _page(kind: str, wanted: JobFilter, after: Position) -> JobPage:
     writer = current_writer()
     writer.check_stores()
-    search = JobSearch(writer.store, kind, wanted, writer.clock.unix_ms(), may_use_index=not members_of_0_2(node()))
+    search = JobSearch(writer.store, kind, wanted, writer.clock.unix_ms())
     try:
         return await _read(search, after)
     except TimeoutError:

@@ -32,7 +32,7 @@ LOADED_MAX = 100
 
 
 class JobSearch:
-    """Its methods raise OSError. ``may_use_index`` is False while a node of 0.2 is a member."""
+    """Its methods raise OSError. Without ``may_use_index`` it reads all states."""
 
     def __init__(self, store: Store, kind: str, wanted: JobFilter, now_ms: int, *, may_use_index: bool = True) -> None:
         self._store, self._kind, self._wanted = store, kind, wanted

@@ -72,7 +72,7 @@ class Done:
 
 
 class CancelCall:
-    """``cancel`` on a handle. The plain call keeps the message of release 0.2, and is retried through a failover."""
+    """``cancel`` on a handle. The plain call keeps the message of release 0.3, and is retried through a failover."""
 
     def __init__(self, name: str, bind: Callable[[str], Any]) -> None:
         self._name, self._bind = name, bind

@@ -27,8 +27,6 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     row_name,
 )
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 
 __all__ = ["accept", "cancel", "check_id", "discard", "is_named", "retry", "signal"]
 
@@ -114,8 +112,6 @@ async def retry(
     """Continue a failed job; return whether there was one. Raises ConfigError, UsageError and TooManyJobs."""
     if not isinstance(from_step, str | None) or not isinstance(force, bool):
         raise ConfigError(f"from_step is the name of a step, and force a bool, not {from_step!r:.80} and {force!r:.80}")
-    if old := members_of_0_2(node()):
-        raise ConfigError(f"retry needs zmqcluster 0.3 on all nodes; the job stays failed: upgrade {', '.join(old)}")
     if (job := await _failed(state, method, job_id)) is None:
         return False
     jobs = state.feature(ServerJobs)

@@ -1,7 +1,7 @@
 """JobInfo, and the form in which it is sent and stored.
 
-A program may return one from a call, or keep it in its state, and release 0.2 decodes exactly its first eight fields.
-The later ones therefore travel as JSON in the name of a further step, which that release passes on.
+A program may return one from a call, or keep it in its state. Stores and nodes of release 0.3 have this format: eight
+fields, and the later ones as JSON in the name of a further step.
 """
 
 from __future__ import annotations

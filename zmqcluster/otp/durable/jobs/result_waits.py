@@ -29,8 +29,6 @@ from zmqcluster.otp.durable.jobs.steps import Steps
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord
 from zmqcluster.otp.durable.jobs.waiters import WATCH
 from zmqcluster.otp.durable.rows.server_rows import reader_of
-from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import spawn
 
 __all__ = ["waiting_for_result"]
@@ -96,7 +94,7 @@ class ResultWaits:
         if self._attempt.is_over or not isinstance(order, Sequencer):
             return
         is_idle = self._is_resumable and order.idle_until_ms(self._awaited) is not None
-        if is_idle and not self._has_step_permit() and not members_of_0_2(node()):
+        if is_idle and not self._has_step_permit():
             self._is_suspending, self.has_changed = True, False
             spawn(self._suspend, order, list(self._awaited.values()))
         self._check_later()

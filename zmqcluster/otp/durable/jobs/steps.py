@@ -36,8 +36,6 @@ from zmqcluster.otp.durable.jobs.stored_format import (
     encode_name,
     wait_name,
 )
-from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 
 __all__ = ["STEPS", "Steps", "raised_by"]
 
@@ -89,8 +87,6 @@ class Steps:
         count = self._waits.get(signal, 0)
         if wait_name(signal, count) in self.order.open:
             raise UsageError(f"another task of this job waits for the signal {signal!r} already")
-        if old := members_of_0_2(node()):
-            await self.hold(f"zc.wait needs zmqcluster 0.3 on all nodes: upgrade {', '.join(old)}")
         step = self._open(wait_name(signal, count + 1), WAIT)
         self._waits[signal], step.status = count + 1, "suspended"
         await run_rest(self.order, step, "wait", timeout_s)

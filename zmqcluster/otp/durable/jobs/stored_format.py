@@ -15,11 +15,10 @@
 The first rows of a job are stored inline, in its record, while they fit INLINE_BYTES_MAX. So a small job writes,
 reads and deletes no rows but its outcome.
 
-Release 0.2 keeps the fields that it does not know. It takes the rows with a NUL for steps that its job never asks for,
-and deletes them with the job.
+A release keeps the fields that it does not know.
 
-The entry in "zc.timeouts" is no timeout, and never fires. It is the time of the first job, in a table from which 0.2
-also takes the time to start a sleeping server.
+The entry in "zc.timeouts" is no timeout, and never fires. It is the time of the first job. Release 0.3 does not read
+"zc.jobs" for the time to start a sleeping server, so without that entry its edits of a state would lose the time.
 """
 
 from __future__ import annotations

@@ -17,15 +17,14 @@ from typing import Any
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.notes import Undecoded
-from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, REPEATS, TIMEOUTS
+from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS
 from zmqcluster.otp.durable.fields import DurableFields
+from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.retention.deadline import Deadline, period_ms_of
 from zmqcluster.otp.durable.retention.retained_kind import retained_kind
 from zmqcluster.otp.durable.state_entries import IMPORTING, entry_of
 from zmqcluster.otp.durable.state_format import split_entries
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import spawn_link
 from zmqcluster.stores.store import Change, Key, Saved
 
@@ -52,7 +51,7 @@ class DeadlineBackfill:
     async def on_scan(self) -> None:
         """The first periodic scan comes when the node knows its peers."""
         await self._kind.clock.tick_if_due()
-        if self._writer.now_s() >= self._due_s and not members_of_0_2(node()):
+        if self._writer.now_s() >= self._due_s:
             self._due_s = math.inf
             spawn_link(self._run)
 
@@ -78,10 +77,10 @@ class DeadlineBackfill:
     async def _visit_state(self, key: Key, saved: Saved) -> None:
         try:
             contents = split_entries(saved.state or b"")
-            old, repeats = Deadline.of(entry_of(saved.state, DEADLINE)), entry_of(saved.state, REPEATS)
+            old = Deadline.of(entry_of(saved.state, DEADLINE))
         except DecodeError:
             return  # the state may be repaired; starting its server reports the problem
-        if ALARMS in contents or TIMEOUTS in contents or IMPORTING in contents:
+        if any(entry in contents for entry in (ALARMS, TIMEOUTS, JOBS, IMPORTING)):
             return  # it will change
         writer, period_ms = self._writer, period_ms_of(self._fields, contents)
         if old is not None and await self._holds(key, old, period_ms):
@@ -90,7 +89,7 @@ class DeadlineBackfill:
             return  # the page may be old, and a store accepts any change of a row that was removed
         name = f"deadline {writer.pid!r} {writer.pid.incarnation} {writer.clock.unix_ms()} {next(self._numbers)}"
         new = self._kind.new_deadline(name, period_ms)
-        entries: dict[str, Any] = {REPEATS: repeats or {}}
+        entries: dict[str, Any] = {}
         new.save(entries)  # before the attributes, as a server encodes it: its next start must find no change
         entries |= {entry: Undecoded(content) for entry, content in contents.items() if entry not in entries}
         await writer.submit(Change(key, name, saved.revision, saved.version, encode_noted(entries)[0], new.wake_ms))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Any, NamedTuple
 
-from zmqcluster.otp.durable.due_times import DEADLINE, REPEATS, ROLLBACK_ALARM
+from zmqcluster.otp.durable.due_times import DEADLINE
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.reply_generations import GENERATIONS
 from zmqcluster.otp.durable.reply_rows import window_s_of
@@ -21,7 +21,6 @@ from zmqcluster.stores.store import Change, Key
 __all__ = ["Deadline", "period_ms_of"]
 
 NO_REVISION = -1
-NEVER_MS = 1 << 49
 
 
 class Deadline(NamedTuple):
@@ -42,7 +41,6 @@ class Deadline(NamedTuple):
 
     def save(self, entries: dict[str, Any]) -> None:
         entries[DEADLINE] = list(self)
-        entries.setdefault(REPEATS, {})[ROLLBACK_ALARM] = [NEVER_MS]
 
     def probe(self, key: Key) -> Change:
         """Return a change that ``Store.check`` accepts only if nobody else has written the state since."""

@@ -25,8 +25,6 @@ from zmqcluster.otp.durable.letters.posting import CLOCK
 from zmqcluster.otp.durable.retention.deadline import Deadline, period_ms_of
 from zmqcluster.otp.durable.retention.retained_kind import retained_kind
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change
@@ -37,7 +35,6 @@ log = logging.getLogger("zmqcluster.durable")
 
 EXPIRED = Shutdown("expired")  # the exit reason of a worker
 RECHECK_MS_MIN, RECHECK_MS_MAX = 1_000, 86_400_000  # between these, the pause is half the age of the state
-OLD_MEMBERS = "%s: forget_after_s forgets nothing while nodes of release 0.2 are members: %s"
 NOT_CHECKED = "%s %r is kept beyond forget_after_s, and is checked again later: %r"
 
 
@@ -122,7 +119,7 @@ class Retention(Feature):
             self.begin_period()
         elif age_ms < deadline.period_ms:
             self._postpone(server, deadline, deadline.period_ms - age_ms)
-        elif answer is Answer.KEEP or self._is_in_use(server) or self._has_old_members():
+        elif answer is Answer.KEEP or self._is_in_use(server):
             self._postpone(server, deadline, min(age_ms // 2, RECHECK_MS_MAX))
         else:
             return self._forget()
@@ -163,12 +160,6 @@ class Retention(Feature):
     def _is_in_use(self, server: Any) -> bool:
         is_kept = any(each.keeps_state for each in self._state.agenda.features.values())
         return is_kept or not server._may_sleep() or runs_task(self._state.pid)
-
-    def _has_old_members(self) -> bool:
-        kind = self._state.store_key.kind
-        if (old := members_of_0_2(node())) and self._state.writer.may_log((kind, OLD_MEMBERS)):
-            log.warning(OLD_MEMBERS, kind, ", ".join(old))
-        return bool(old)
 
     # --- the deletion
 

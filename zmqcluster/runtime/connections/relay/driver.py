@@ -42,17 +42,16 @@ class RelayDriver:
     ) -> None:
         self._peers, self._driver, self._up = peers, driver, driver.up
         self._observer, self._timing, self._counters, self._dial = observer, timing, counters, dial
-        self._loop = asyncio.get_running_loop()
         self._switchboard = Switchboard(own, driver.up, self._send_packet)
         tunnels = Tunnels(own, self._send_packet, scheduler.feed_bytes, observer.on_gossip, self._on_routes_lost)
         self.tunnels = driver.tunnels = tunnels if DIALS in own.capabilities else None
         self._mesh_ms = 0
 
-    def endpoints_of(self, peer: PeerRecord, given: tuple[str, ...]) -> tuple[str, ...] | None:
+    def endpoints_of(self, peer: PeerRecord) -> tuple[str, ...] | None:
         """Return the ways to a peer that only dials, and set its refusal if there are none. None: dial it as usual."""
         if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and RELAYED in known.endpoints:
             return known.endpoints
-        if peer.only_dials and not (self.tunnels and given):  # a node of 0.2 names those of a client
+        if peer.only_dials:
             peer.refusal = NO_ROUTE if self.tunnels else ONLY_DIALS
             return ()
         return None
@@ -95,15 +94,9 @@ class RelayDriver:
         self._observer.on_neighbours([each for each in named if RELAYED not in each.endpoints])
 
     def _on_routes_lost(self, peer: str) -> None:
-        """End a session of which only the peer's half is a tunnel, as when both have dialled at once.
-
-        After a rollback only nodes of 0.2 have the peer. Dial the port that they have named, with one retry.
-        """
+        """End a session of which only the peer's half is a tunnel, as when both have dialled at once."""
         if peer in self._up and RELAYED in self._up[peer].endpoints:
             self._driver.handle(self._peers.get_or_add(peer), EndRequested(nodedown_reasons.CONNECTION_CLOSED))
-        if (record := self._peers.get(peer)) and record.only_dials and record.introduced:
-            for delay_ms in (0, self._timing.retry_ms_max):
-                self._loop.call_later(delay_ms / 1000, self._mesh, [record.introduced])
 
     def is_repaired_by_mesh(self, peer: PeerRecord) -> bool:
         """Whether the peer dials again if it loses this session, which therefore needs no READY through the nodes."""

@@ -46,13 +46,11 @@ def withdraw(store):
     return change_catalog(store, KIND, lambda catalog: catalog.for_writer({}, "a test"))
 
 
-@pytest.mark.parametrize("source", ["index", "withdrawn", "beside 0.2"])
+@pytest.mark.parametrize("source", ["index", "withdrawn"])
 async def test_jobs_are_found_by_status_method_and_signal(store, source, monkeypatch):
     await start("two signals", "two signals", "failed", "failed", key="many")
     if source == "withdrawn":
         await withdraw(store)
-    elif source == "beside 0.2":
-        monkeypatch.setattr(pages, "members_of_0_2", lambda _: ["old@host"])
     monkeypatch.setattr(store, "states" if source == "index" else "read_index", None)
     waiting, failed = [("many", "suspended")] * 2, [("many", "failed")] * 2
     assert await listed() == await listed(method="former_pay") == sorted(EACH + waiting + failed)

@@ -23,7 +23,6 @@ from zmqcluster.otp.durable.letters.body import Body
 from zmqcluster.otp.durable.letters.posting import new_letter
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.stores.mail_insert import MailLocation
 from zmqcluster.stores.row_store import InboxRange, Letter
 from zmqcluster.stores.store import Key
@@ -37,7 +36,6 @@ OUTBOX: NodeKey[Outbox] = NodeKey("workers.outbox")
 POLLED_MAX = 1_000  # letters; further ones are left to the scan
 POLL_PAUSES_S = (0.001, 0.002, 0.005, 0.02, 0.05, 0.2, 0.5, 1.0)
 NO_STORE = "enqueue.using() needs the store of the nodes: set store= or ZMQCLUSTER_STORE here too. Nothing was sent"
-OLD_MEMBERS = "enqueue.using() sends nothing until these nodes are upgraded from release 0.2: {}"
 WEAKER = (
     "%r cannot join your transaction, so enqueue.using() sends after the commit. A process that is killed between the "
     "two loses the message. In production, keep the store in the PostgreSQL database of your tables"
@@ -101,8 +99,6 @@ class Outbox:
 
     def new_letter(self, to: Key, body: Body, delay_s: float) -> Letter:
         """Raises ConfigError and InboxFull."""
-        if old := members_of_0_2(node()):
-            raise ConfigError(OLD_MEMBERS.format(", ".join(old)))
         self._writer.check_stores()
         waker_of(to.kind).inboxes.admit(to.name)
         clock, sender = self._writer.clock, Key(SENDER_KIND, self._scheduler.node)

@@ -10,13 +10,12 @@ from zmqcluster.otp.durable.due_times import ALARMS
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, key_of_limit
 from zmqcluster.otp.durable.state_entries import entry_of
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.store import Key, Store
 
 __all__ = [
     "ANSWER_S", "STALLED_MS",
-    "check_not_active", "check_unused", "is_limit", "peers_with_limits", "runs_anywhere", "runs_limit",
+    "check_not_active", "check_unused", "is_limit", "runs_anywhere", "runs_limit",
 ]
 
 STALLED_MS = 30_000  # longer than a failover and the next scan for alarms and mail
@@ -44,14 +43,9 @@ async def check_not_active(store: Store, key: Key, now_ms: int) -> None:
         raise UsageError(IN_USE.format(key.name))
 
 
-def peers_with_limits() -> list[str]:
-    """Return the other members whose release has limits."""
-    return [each for each in node().nodes_without_clients() if each not in members_of_0_2(node())]
-
-
 async def runs_anywhere(name: str) -> bool:
     """Raises ClusterError if a member does not answer."""
-    peers = peers_with_limits()
+    peers = node().nodes_without_clients()
     return runs_limit(name) or any([await erpc.call(each, runs_limit, name, timeout_s=ANSWER_S) for each in peers])
 
 

@@ -9,8 +9,6 @@ from zmqcluster.errors import UsageError
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.jobs.permits.terms import Pace, key_of_limit
-from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.old_nodes import members_of_0_2
 
 __all__ = ["NodeLimits", "node_limits", "time_of_ticket", "why_unusable"]
 
@@ -34,8 +32,6 @@ def why_unusable(limit: str, kind: str) -> str:
         return f"the limit {limit!r} does not run on this node: add the Limit to the children of its supervisor"
     if not awake_servers(kind).has_workers:
         return f"the limit {limit!r} can only wake the jobs of workers: run the class with zc.Workers(...)"
-    if old := members_of_0_2(node()):
-        return f"the limit {limit!r} needs zmqcluster 0.3 on all nodes: upgrade {', '.join(old)}"
     return ""
 
 

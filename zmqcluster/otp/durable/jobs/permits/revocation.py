@@ -18,12 +18,13 @@ from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
 from zmqcluster.otp.durable.jobs.entry import DETAILS, STATUS, WAKE_MS
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
-from zmqcluster.otp.durable.jobs.permits.limit_use import ANSWER_S, peers_with_limits
+from zmqcluster.otp.durable.jobs.permits.limit_use import ANSWER_S
 from zmqcluster.otp.durable.jobs.permits.records import awaited_limits
 from zmqcluster.otp.durable.jobs.permits.server_permits import has_permits
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, PERMITS
 from zmqcluster.otp.durable.state_entries import entry_of, with_entries
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import IndexedChange
 from zmqcluster.stores.store import Key, Saved
@@ -65,7 +66,8 @@ def _without_permits(state: bytes, now_ms: int) -> tuple[bytes, int | None]:
 async def presence_of(workers: list[Key]) -> list[Presence]:
     """Ask all members. Raises ClusterError if one does not answer."""
     keys = [(each.kind, each.name) for each in workers]
-    answers = [await erpc.call(peer, local_presence, keys, timeout_s=ANSWER_S) for peer in peers_with_limits()]
+    peers = node().nodes_without_clients()
+    answers = [await erpc.call(peer, local_presence, keys, timeout_s=ANSWER_S) for peer in peers]
     return [Presence(max(each)) for each in zip(local_presence(keys), *answers, strict=True)]
 
 

@@ -147,7 +147,7 @@ def _unknown(value: object) -> Part:
 
 
 def _encoded(part: Part) -> tuple[bool, bytes]:
-    """Return whether it is a plain value, which release 0.2 reads too, and its bytes."""
+    """Return whether it is a plain value, which needs no class to be read, and its bytes."""
     try:
         return part[0] == "value", encode_value(part[1] if part[0] == "value" else part)
     except EncodeError:

@@ -1,0 +1,37 @@
+"""The time at which a sleeping server is started, as it follows from the entries of its state."""
+
+from __future__ import annotations
+
+import pytest
+
+from zmqcluster.otp.durable.due_times import (
+    ALARMS,
+    DEADLINE,
+    REPEATS,
+    ROLLBACK_ALARM,
+    next_wake_ms,
+    stalled_repeats,
+)
+from zmqcluster.otp.durable.jobs.stored_format import JOBS, NEVER_MS, JobRecord
+
+
+def jobs(*wake_times_ms: int) -> dict[str, list[object]]:
+    return {str(wake_ms): list(JobRecord("pay", "sleeping", 1, 100, wake_ms)) for wake_ms in wake_times_ms}
+
+
+@pytest.mark.parametrize(
+    ("state", "wake_ms"),
+    [
+        ({JOBS: jobs(900, 700, NEVER_MS)}, 700),
+        ({JOBS: jobs(700), ALARMS: {"fee": 800}}, 700),
+        ({JOBS: jobs(700), ALARMS: {"fee": 600}}, 600),
+        ({JOBS: jobs(700), DEADLINE: [200]}, 700),
+        ({JOBS: jobs(NEVER_MS)}, None),
+    ],
+)
+def test_a_job_is_due_without_an_entry_in_the_timeouts(state: dict[str, object], wake_ms: int | None) -> None:
+    assert next_wake_ms(state) == wake_ms
+
+
+def test_the_schedule_that_0_3_saves_with_a_deadline_is_no_stalled_alarm() -> None:
+    assert stalled_repeats({REPEATS: {ROLLBACK_ALARM: [NEVER_MS], "fee": [500]}}) == ["fee"]
