@@ -1,4 +1,4 @@
-"""Baseline of ``client_ours``: the node answers on a connection of its own, as it does for a client of 0.2."""
+"""Baseline of ``client_ours``: the node answers on a connection of its own, as it does for another node."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ from unittest.mock import patch
 from benchmarks.client_ours import main
 
 if __name__ == "__main__":
-    with patch("zmqcluster.runtime.node_identity.DIALS", "unused"):
+    with patch("zmqcluster.runtime.node_identity.DIALS", "unused"), patch("zmqcluster.Static.any_port", True):
         main(is_duplex=False)

@@ -122,7 +122,7 @@ def test_settings_of_a_node_on_the_same_host_do_not_collide(monkeypatch: pytest.
         monkeypatch.setenv(f"ZMQCLUSTER_{name}", value)
     first, second = client_options({})[0], client_options({})[0]
     assert first["name"] != second["name"]
-    assert (str(first["name"]).partition("@")[2], first["listen"], first["store"]) == ("[::1]", "127.0.0.1", None)
+    assert (str(first["name"]).partition("@")[2], first["store"]) == ("[::1]", None)
 
 
 @pytest.mark.parametrize("part", [zc.Supervisor, zc.ClusterSupervisor("hosts"), [baskets], "baskets"])

@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.chat_site import ChatSite, chat_site
 from tests.support.netlab.nat import FRAME_PORTS, NODES_ADDRESS, Nat, masquerading
+from tests.support.open_ports import open_ports
+from tests.support.releases import OLD, needs_release
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.commands.doctor import EXIT_CODES
 
@@ -57,3 +59,19 @@ def test_the_dashboard_reaches_all_members(site: ChatSite) -> None:
     reader = site.spawn("dashboard", WEB, "tests.support.dashboard_reader", A)
     assert reader.stdout
     assert reader.stdout.readline().startswith("All is well: 3 nodes see each other")
+    assert open_ports(reader.pid) == open_ports(site.processes["ada"].pid) == []
+
+
+@needs_release
+def test_a_node_a_client_and_a_command_of_the_last_release_reach_a_client_without_ports(site: ChatSite) -> None:
+    old = (*Nat().prefix("nodes"), OLD)
+    site.stop(B)
+    site.start(B, old)
+    site.start("bob", old)
+    members = site.wait_for_mesh(["ada", "bob"])
+    site.expect("bob", "room", ["ada", "bob"])
+    site.ask("bob", "say hello")
+    site.expect("ada", "heard", ["hello"])
+    assert site.answering(old, A) == site.answering(WEB, B) == members
+    assert open_ports(site.processes["ada"].pid) == []
+    site.stop("bob")

@@ -1,4 +1,4 @@
-"""OS processes of ``chat_program``, and commands. Each has a run directory of its own, so they connect over tcp."""
+"""OS processes of ``chat_program``, and commands. They connect over tcp, unless they share a run directory."""
 
 from __future__ import annotations
 
@@ -21,12 +21,14 @@ WITHIN_S = 60.0
 class ChatSite:
     """``python`` is always the command that starts an interpreter, of some release or on some host."""
 
-    def __init__(self, folder: str, nodes: Sequence[str]) -> None:
+    def __init__(self, folder: str, nodes: Sequence[str], over_ipc: bool) -> None:
         self.folder, self.nodes = folder, nodes
+        self._shared_run_dir = mkdtemp(dir=folder) if over_ipc else None
         self.processes: dict[str, subprocess.Popen[str]] = {}
 
     def spawn(self, name: str, python: Sequence[str], *arguments: str) -> subprocess.Popen[str]:
-        environment = os.environ | {"ZMQCLUSTER_RUN_DIR": mkdtemp(dir=self.folder), "ZMQCLUSTER_COOKIE": COOKIE}
+        run_dir = self._shared_run_dir or mkdtemp(dir=self.folder)
+        environment = os.environ | {"ZMQCLUSTER_RUN_DIR": run_dir, "ZMQCLUSTER_COOKIE": COOKIE}
         pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         command = [*python, "-u", "-m", *arguments]
         self.processes[name] = subprocess.Popen(command, cwd=self.folder, env=environment, text=True, **pipes)
@@ -79,10 +81,10 @@ class ChatSite:
 
 
 @contextmanager
-def chat_site(nodes: Sequence[str]) -> Iterator[ChatSite]:
+def chat_site(nodes: Sequence[str], *, over_ipc: bool = False) -> Iterator[ChatSite]:
     with TemporaryDirectory(dir="/tmp") as folder:  # a short path, as sockets need
         Path(folder, "tests").symlink_to(ROOT / "tests")  # in ROOT, an earlier release would import this one
-        site = ChatSite(folder, nodes)
+        site = ChatSite(folder, nodes, over_ipc)
         try:
             yield site
         finally:

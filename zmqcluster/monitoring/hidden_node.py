@@ -3,7 +3,7 @@
     run_hidden_node(main, target, cookie=...)  ──>  hidden node  ──>  main(target) as its first process  ──>  result
 
 As in Erlang, its peers do not list a hidden node and do not announce it to others. Like a client, this one only
-dials, and reaches clients through the nodes. It listens at a free port only because peers of 0.2 dial back.
+dials, and reaches clients through the nodes. It listens at no port.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from zmqcluster.runtime.node_identity import unique_name
 from zmqcluster.transport.addresses import is_loopback, source_address
 from zmqcluster.transport.run_directory import RunDirectories
 
-__all__ = ["PATIENT_TIMING", "TIMEOUT_S", "AnyPort", "connect_to", "full_name_of", "own_address", "run_hidden_node"]
+__all__ = ["PATIENT_TIMING", "TIMEOUT_S", "connect_to", "full_name_of", "own_address", "run_hidden_node"]
 
 T = TypeVar("T")
 
@@ -35,18 +35,6 @@ DISCARD_PORT = 9  # any port will do: no datagram is sent
 # The peer may have any timing, so this sends heartbeats as often as the fastest preset and waits like the slowest.
 PATIENT_TIMING = Timing.of(Timing.local().beat_ms, beats_lost=100, delay_ms=2_000)
 TIMEOUT_S = 10 * PATIENT_TIMING.round_trip_ms / 1000  # a connection to a distant region takes seven round trips
-
-
-class AnyPort:
-    """Topology without discovery, for a node that may listen at any port."""
-
-    any_port = True
-
-    async def start(self, node: Any) -> None:
-        """Do nothing."""
-
-    async def stop(self) -> None:
-        """Do nothing."""
 
 
 def run_hidden_node(
@@ -68,7 +56,7 @@ def run_hidden_node(
         KeyboardInterrupt: SIGINT or SIGTERM arrived, and the node has stopped.
     """
     host = "127.0.0.1" if peer is None else own_address(peer.host)
-    options = {"timing": PATIENT_TIMING, "hidden": True, "topologies": [AnyPort()], **options}
+    options = {"timing": PATIENT_TIMING, "hidden": True, **options}
     options.update(name=unique_name(purpose, host), cookie=cookie)
     result: T = run_in_new_loop(main, *arguments, raises_on_signal=True, node_factory=_dialling_node, **options)
     return result

@@ -410,7 +410,7 @@ class Inspector(SystemServer):
 
     @call
     def port_of(self, peer: str) -> int | None:
-        """Return the TCP port at which a connected node listens, also of a client, which commands of 0.2 dial."""
+        """Return the TCP port at which a connected node listens. Only clients of release 0.3 have one."""
         links = own_node().links
         record = links.peers.get(peer) if links and peer in links.up else None
         endpoints = record.session.offer.node.endpoints if record and record.session.offer else ()

@@ -1,4 +1,4 @@
-"""Endpoints of a node that listens at a free port, as clients do: from another host, only its peers know that port.
+"""Endpoints of a node that listens at a free port: from another host, only its peers know that port.
 
 A member of a cluster is told the endpoints of all others. A hidden node is not, so it asks. It does not
 use the answer for a client to which a node offers a tunnel.

@@ -1,6 +1,6 @@
 """The options of a client's node. It may share its settings with a node of this host, and with other clients.
 
-It therefore takes a unique name and a free port, answers no health probes, and holds no ``"copies"``.
+It therefore takes a unique name, listens at no port, answers no health probes, and holds no ``"copies"``.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import replace
 from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.static import Static
 from zmqcluster.ids import NodeName
-from zmqcluster.monitoring.hidden_node import AnyPort, own_address
+from zmqcluster.monitoring.hidden_node import own_address
 from zmqcluster.program.run import SERVICES
 from zmqcluster.program.settings import complete
 from zmqcluster.protocol.timing import Timing
@@ -21,7 +21,6 @@ from zmqcluster.runtime.node_identity import unique_name
 from zmqcluster.runtime.node_options import NodeOptions, checked_options
 from zmqcluster.runtime.topologies import Topology
 from zmqcluster.stores.open_store import COPIES
-from zmqcluster.transport.addresses import parse_listen_address
 
 __all__ = ["client_options"]
 
@@ -34,10 +33,8 @@ def client_options(given: NodeOptions) -> tuple[NodeOptions, float]:
     name = found.pop("name", None)
     topologies = checked_options(name or "client", found).get("topologies") or [Local()]
     host = _own_host(topologies) if name is None else _bracketed(NodeName.parse(name).host)
-    options: NodeOptions = {"services": SERVICES, **found, "topologies": [*topologies, AnyPort()], "hidden": False}
+    options: NodeOptions = {"services": SERVICES, **found, "topologies": topologies, "hidden": False}
     options["name"] = unique_name("client", host)
-    if "listen" not in given and (listen := found.get("listen")):
-        options["listen"] = _bracketed(parse_listen_address(listen)[0])
     if not all(isinstance(each, Local) for each in topologies):  # a node that restarts does not find its clients
         options["timing"] = replace(found.get("timing") or Timing.lan(), rejoin_ms=0)
     if found.get("store") == COPIES:
@@ -46,7 +43,7 @@ def client_options(given: NodeOptions) -> tuple[NodeOptions, float]:
 
 
 def _own_host(topologies: Sequence[Topology]) -> str:
-    """Return the address at which the nodes that these topologies find can reach this one."""
+    """Return the address from which this host reaches the nodes that these topologies find."""
     if listed := [name for each in topologies if isinstance(each, Static) for name in each.names]:
         addresses = [own_address(name.host) for name in listed]
         return next((each for each in addresses if not each.startswith("127.")), addresses[0])

@@ -31,6 +31,7 @@ from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import (
     CLIENT,
     COPIES,
+    DIALS,
     SPREAD,
     VERSION_MAX,
     VERSION_MIN,
@@ -274,6 +275,8 @@ class Node:
                 await self.stop()
 
     async def _open(self, transport: Transport) -> None:
+        if DIALS in self.capabilities and isinstance(transport, ZmqTransport):
+            transport.has_ports = False
         network = Network(
             self.scheduler,
             transport,

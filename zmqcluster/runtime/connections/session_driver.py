@@ -296,7 +296,7 @@ class SessionDriver:
         self._scheduler.connection_up(peer.connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation)
         self.up[peer.name] = up.node
         self.all_down.clear()
-        self._forget_problem(peer.name)
+        self.forget_problem(peer.name)
         peer.is_transient = HIDDEN in up.node.capabilities or CLIENT in up.node.capabilities
         peer.refusal = None
         peer.unanswered_until_ms = 0
@@ -325,15 +325,15 @@ class SessionDriver:
         problem, is_logged = peer.refusal or failed.problem, peer.refusal is not None
         peer.refusal = None
         since_ms = self._failing_ms.get(peer.name, self.now_ms())
-        self._forget_problem(peer.name)
+        self.forget_problem(peer.name)
         self.problems[peer.name], self._failing_ms[peer.name] = problem, since_ms
         if len(self.problems) > PROBLEMS_MAX:
-            self._forget_problem(next(iter(self.problems)))
+            self.forget_problem(next(iter(self.problems)))
         if not is_logged:
             self._log_unreachable(peer.name, problem, self.now_ms() - since_ms)
         self.fail_attempt(peer, problem)
 
-    def _forget_problem(self, peer: str) -> None:
+    def forget_problem(self, peer: str) -> None:
         self.problems.pop(peer, None)
         self._failing_ms.pop(peer, None)
 

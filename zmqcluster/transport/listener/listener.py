@@ -3,6 +3,8 @@
     Listener ──> TcpPort ────────its listening socket──> libzmq       tcp
         └──────> run directories ──a path in each──────> libzmq       ipc
 
+A client or a command has no tcp port.
+
 ``renew`` binds all again, because a new key of the socket applies only to endpoints that are bound after it is set.
 ``keep`` binds a path again that a cleanup job removed. libzmq keeps the old descriptor for its open connections.
 """
@@ -64,17 +66,23 @@ class Listener:
         self._is_hidden = False
         self.port = 0  # its number, once it is open
 
-    def open(self, ports: Iterable[int]) -> tuple[str, str]:
+    def open(self, ports: Iterable[int] | None) -> tuple[str, ...]:
         """Listen at the first free port and in the run directories; return an ipc and the advertised tcp endpoint.
+
+        If ``ports`` is None, it listens only in the run directories.
 
         Raises:
             NameInUse: another process has the only port, or the path.
             ConfigError: the address does not belong to this machine, or may not be used.
         """
+        ipc_endpoint = f"ipc://{self._paths[0]}"
+        if ports is None:
+            self._bind_all()
+            return (ipc_endpoint,)
         self.port, self._tcp_port = self._open_port(ports)
         self._tcp_endpoint = tcp_endpoint(self._address.bound, self.port)
         self._bind_all()
-        return f"ipc://{self._paths[0]}", tcp_endpoint(self._address.advertised, self.port)
+        return ipc_endpoint, tcp_endpoint(self._address.advertised, self.port)
 
     def _open_port(self, ports: Iterable[int]) -> tuple[int, TcpPort]:
         problem = "no port to listen at"
@@ -96,13 +104,13 @@ class Listener:
         Raises:
             ConfigError: this system cannot do it; nothing has changed.
         """
-        assert self._tcp_port is not None
-        self._tcp_port.renew()
+        if self._tcp_port is not None:
+            self._tcp_port.renew()
         self._bind_all()
 
     def _bind_all(self) -> None:
-        assert self._tcp_port is not None
-        self._bind(self._tcp_endpoint, os.dup(self._tcp_port.socket.fileno()))
+        if self._tcp_port is not None:
+            self._bind(self._tcp_endpoint, os.dup(self._tcp_port.socket.fileno()))
         for path in self._paths:
             self._bind_path(path)
         self._is_hidden = False
@@ -110,6 +118,11 @@ class Listener:
     def _bind_path(self, path: Path) -> None:
         self._bind(f"ipc://{path}", -1)
         path.chmod(0o600)  # else the umask decides who may connect, if others may enter the directory
+
+    @property
+    def has_path(self) -> bool:
+        """Whether a peer of this host can connect now: no cleanup job has removed the paths, nor are they hidden."""
+        return any(path.exists() for path in self._paths)
 
     def keep(self, run_dirs: Sequence[Path]) -> None:
         """Listen in the run directories where there is no path of this node: the directory is new, or was cleaned."""

@@ -93,7 +93,7 @@ class TransportParts:
     gossip: GossipSockets
     acks: HeartbeatAcks
     listening: tuple[ListeningSocket, ListeningSocket]  # for frames, for gossip
-    udp: UdpSocket
+    udp: UdpSocket | None  # None: there are no ports
     resources: contextlib.ExitStack
 
     @property

@@ -94,6 +94,8 @@ class ZmqTransport:
         allow: the networks that may connect; empty: all.
         incarnation: the node's incarnation; peers verify it if the connection is not encrypted.
         direct_ipc: exchange frames with nodes of this host without libzmq, see ``direct_ipc``.
+    Attributes:
+        has_ports: set it to False before ``open``, and the transport listens at no TCP or UDP port, only over ipc.
     Raises:
         ConfigError: the cookie is empty, or ``encryption`` or ``allow`` is malformed.
     """
@@ -116,6 +118,7 @@ class ZmqTransport:
     ) -> None:
         keyring = cookie if cookie is None or isinstance(cookie, Keyring) else Keyring(cookie)
         self.name = name
+        self.has_ports = True
         self.is_raw = raw and can_call_libzmq()
         self._security = SecurityPolicy(Identity(name, incarnation), keyring, encryption, allow)
         self._listen = listen
@@ -151,7 +154,8 @@ class ZmqTransport:
             bound = listen_address(self.name, bound, port, has_cookie=has_cookie)
         if not has_cookie and not is_loopback(bound):
             advice = "give one with cookie= or ZMQCLUSTER_COOKIE, or use 127.0.0.1"
-            raise ConfigError(f"{self.name} would listen at {bound} without a cookie: {advice}")
+            action = "listen at" if self.has_ports else "connect from"
+            raise ConfigError(f"{self.name} would {action} {bound} without a cookie: {advice}")
         raise_fd_limit()
         with contextlib.ExitStack() as resources:
             names = NameLocks(self.name, self._run_dirs.open, self._own_files)
@@ -168,14 +172,14 @@ class ZmqTransport:
                 dial_ms_max=self._dial_ms_max,
             )
             ports = free_ports(self.name, "links") if port is None else (port,)
-            self._parts, endpoints = self._build(builder, ports)
+            self._parts, endpoints = self._build(builder, ports if self.has_ports else None)
         return endpoints
 
     def _own_files(self, run_dir: Path) -> list[Path]:
         """Return the files of this node, whoever wrote them."""
         return list(run_dir.glob(f"{socket_path(run_dir, self.name, '').name}*"))
 
-    def _build(self, builder: TransportBuilder, ports: Iterable[int]) -> tuple[TransportParts, Endpoints]:
+    def _build(self, builder: TransportBuilder, ports: Iterable[int] | None) -> tuple[TransportParts, Endpoints]:
         """Open all parts. If this raises, the caller closes ``builder.resources``."""
         zap_socket = builder.open_zap_socket()  # before a peer can connect
         token_handler = builder.open_token_handler(zap_socket)
@@ -186,12 +190,14 @@ class ZmqTransport:
         if self._unacked_ms_max is not None:
             limit_unacked(frames.socket, self._unacked_ms_max)
         frame_endpoints = frames.listener.open(ports)
-        gossip_endpoints = gossip.listener.open(gossip_ports(self.name, frames.listener.port))
+        ports_of_gossip = None if ports is None else gossip_ports(self.name, frames.listener.port)
+        gossip_endpoints = gossip.listener.open(ports_of_gossip)
         endpoints = Endpoints(frame_endpoints, gossip_endpoints, builder.address.bound in ALL_ADDRESSES)
         builder.names.write_holder(" ".join(frame_endpoints), has_cookie=self._security.keyring is not None)
         gossip_sockets, acks = builder.open_gossip(gossip.socket, None if token_handler else zap_socket)
         gossip.server.exclusive = gossip_sockets.paused
-        router, udp = builder.open_router(frames.socket), builder.open_udp_socket(frame_endpoints)
+        router = builder.open_router(frames.socket)
+        udp = None if ports is None else builder.open_udp_socket(frame_endpoints)
         if keyring := self._security.keyring:
             self._server_credentials = self._security.server_credentials()
             builder.resources.callback(keyring.watch(self._on_keyring_changed))
@@ -257,7 +263,13 @@ class ZmqTransport:
     # --- frames
 
     def usable_endpoint(self, endpoints: tuple[str, ...]) -> str | None:
+        if not self.has_ports and not self._can_be_dialled_back():  # over tcp the peer answers on this connection
+            endpoints = tuple(each for each in endpoints if not each.startswith("ipc://"))
         return usable_endpoint(endpoints, self._run_dirs.paths)
+
+    def _can_be_dialled_back(self) -> bool:
+        """Return whether the peers of this host find this transport's own sockets."""
+        return self._parts is not None and all(each.listener.has_path for each in self._parts.listening)
 
     def _check(self, endpoint: str) -> None:
         self._opened()
@@ -393,11 +405,11 @@ class ZmqTransport:
             self._parts.gossip.publish(frame)
 
     def send_udp_probe(self, endpoint: str, datagram: bytes) -> None:
-        if self._parts is not None:
+        if self._parts is not None and self._parts.udp is not None:
             self._parts.udp.send(endpoint, datagram)
 
     def answer_udp_probes(self) -> None:
-        if self._parts is not None:
+        if self._parts is not None and self._parts.udp is not None:
             self._parts.udp.read_threadsafe()
 
     def start_heartbeats(self, prefix: bytes, interval_ms: int) -> None:

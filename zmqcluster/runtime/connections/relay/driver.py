@@ -117,6 +117,8 @@ class RelayDriver:
         elif packet.kind == UP and sender.dial:
             body = [packet.body[0], moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
             self.tunnels.on_packet(sender.name, packet._replace(body=body))
+            if DIALS in packet.body[0]:  # a topology may have named it, and a dial has failed for lack of a tunnel
+                self._driver.forget_problem(packet.peer)
             self._mesh(self.tunnels.mesh(packet.peer))
         else:
             self.tunnels.on_packet(sender.name, packet)
