@@ -84,6 +84,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         flow_control.pxi        the order and the speed of sending
         peer_pressure.pxi       reports full mailboxes to peers
         internal_traffic.pxi    the messages of the package's own processes, which no full connection refuses
+        broadcast_queues.pxi    lets other messages pass the broadcasts that wait
         deferred_encoding.pxi   saves memory when many long messages wait
         incoming_frames.pxi     reads the frames of peers
         busy_polling.pxi        keeps the event loop awake while calls follow each other
@@ -279,6 +280,7 @@ include "native/connection/connection_lifecycle.pxi"
 include "native/connection/flow_control.pxi"
 include "native/connection/peer_pressure.pxi"
 include "native/connection/internal_traffic.pxi"
+include "native/connection/broadcast_queues.pxi"
 include "native/connection/deferred_encoding.pxi"
 include "native/connection/incoming_frames.pxi"
 include "native/connection/busy_polling.pxi"

@@ -15,6 +15,7 @@ except ImportError as error:
 from zmqcluster._core import *  # noqa: F403
 from zmqcluster.native.codec import decode as decode
 from zmqcluster.native.codec import encode as encode
+from zmqcluster.native.codec import encode_noted as encode_noted
 from zmqcluster.native.codec import message as message
 from zmqcluster.native.codec import register_message as register_message
 from zmqcluster.native.codec import register_str as register_str

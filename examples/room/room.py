@@ -46,7 +46,7 @@ async def visit(socket: WebSocket, room: Name, name: Name) -> None:
 
 async def forward(messages, socket: WebSocket, room: str) -> None:
     async for message in messages:
-        if isinstance(message, zc.Lagged):  # this browser reads too slowly
+        if isinstance(message, zc.Lagged):  # this browser reads too slowly, or a node was lost
             await socket.send_json({"lost": message.count})
         if isinstance(message, zc.Lagged | zc.PresenceDiff):
             message = {"online": {name: len(tabs) for name, tabs in online.list(room).items()}}

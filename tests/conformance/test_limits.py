@@ -54,6 +54,17 @@ def figures() -> dict[str, list[float]]:
             of("constants.BUFFER_BYTES_MAX") / MIB,
             of("constants.UNACKED_MESSAGES_MAX"),
         ],
+        "broadcasts of one publisher": [
+            of("constants.BUSY_BYTES") / MIB,
+            of("runtime.broadcasts.link.PUBLISHER_BYTES_MAX") / MIB,
+        ],
+        "the same, of all publishers": [
+            of("constants.WINDOW_BYTES_MAX") / MIB,
+            of("runtime.broadcasts.link.PACING_BYTES_MAX") / MIB,
+            of("runtime.broadcasts.link.EXCUSED_BYTES_MAX") / MIB,
+        ],
+        "broadcasts of a client": [of("runtime.broadcasts.joining.WAITING_BYTES_MAX") / KIB],
+        "lost nodes of which": [of("runtime.broadcasts.outbound.LOST_NODES_MAX")],
         "waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
         "gossip": [of("transport.zeromq.sockets.GOSSIP_FRAMES_MAX")],
         "known nodes": [of("runtime.connections.peers.PEERS_MAX")],

@@ -277,6 +277,7 @@ def envelopes() -> dict[str, bytes]:
         _traced_requests(envelope_log)
         _pressure(envelope_log)
         _timeout_and_error_copy(envelope_log)
+        _broadcast(envelope_log)
         return envelope_log.samples
 
 
@@ -386,6 +387,13 @@ def _timeout_and_error_copy(envelope_log: EnvelopeLog) -> None:
     envelope_log.record("CALL with a timeout", lambda: a.call(server, "hold", 5.0))
     held = envelope_log.echo.held[-1]
     envelope_log.record_reply("FAIL raised", lambda: held.fail(ValueError("not today")))
+
+
+def _broadcast(envelope_log: EnvelopeLog) -> None:
+    connection = envelope_log.network["a"].connection_to("b")
+    envelope_log.network["b"].hooks.on_broadcast = lambda *_: None
+    head = core.encode(("zmqcluster.pubsub:events", "prices", None))
+    envelope_log.record("BROADCAST", lambda: connection.send_broadcast(head, core.encode("hello")))
 
 
 if __name__ == "__main__":

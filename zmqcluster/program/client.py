@@ -22,11 +22,12 @@ from zmqcluster.cluster.limits.handle import Limit
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.workers import Workers
-from zmqcluster.errors import ClusterError, ConfigError, UsageError
+from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import running_node
+from zmqcluster.runtime.broadcasts.outbound import OUTBOUND
 from zmqcluster.runtime.current_test import CurrentTest
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node import Node
@@ -57,12 +58,22 @@ class Client(Background):
     def _reset(self) -> None:
         super()._reset()
         self._block: tuple[asyncio.AbstractEventLoop, AsyncExitStack] | None = None  # of ``async with``
+        self._unreached: list[str] = []  # the nodes that may have missed a broadcast of the node that stopped last
 
     @asynccontextmanager
     async def __call__(self, app: object = None) -> AsyncIterator[None]:
         """Run the node during the lifespan of an ASGI application."""
-        async with self:
+        async with self._during_lifespan():
             yield
+
+    @asynccontextmanager
+    async def _during_lifespan(self) -> AsyncIterator[None]:
+        """As ``async with``, but unsent broadcasts are only logged: nobody could act on an error of the shutdown."""
+        await self.__aenter__()
+        try:
+            yield
+        finally:
+            await self._end_block()
 
     def wrap(self, application: Application) -> Application:
         """Return the ASGI application with this client as its lifespan, for a framework that has none, such as Django.
@@ -76,7 +87,7 @@ class Client(Background):
                 return
             phase = (await receive())["type"]
             try:
-                async with self:
+                async with self._during_lifespan():
                     await send({"type": f"{phase}.complete"})
                     phase = (await receive())["type"]
             except Exception:
@@ -99,9 +110,23 @@ class Client(Background):
             raise
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, error_type: object = None, *_: object) -> None:
+        await self._end_block()
+        self._raise_if_unsent(error_type)
+
+    def __exit__(self, error_type: object = None, *_: object) -> None:
+        self.stop()
+        self._raise_if_unsent(error_type)
+
+    async def _end_block(self) -> None:
         if self._block is not None:
             await self._block[1].aclose()
+
+    def _raise_if_unsent(self, error_type: object) -> None:
+        """At the end of a block, raise if a broadcast may have been lost, unless the block has raised itself."""
+        unreached, self._unreached = self._unreached, []
+        if unreached and error_type is None:
+            raise NoConnectionError(", ".join(unreached), "the client has ended before its broadcasts were confirmed")
 
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         return block[0] if (block := self._block) else super()._running_loop()
@@ -123,12 +148,15 @@ class Client(Background):
     @asynccontextmanager
     async def _joined(self, node: Node, shutdown_s: float) -> AsyncIterator[Node]:
         specs = [part.client_spec() if isinstance(part, Workers | Limit) else part.child_spec() for part in self._parts]
+        self._unreached = []
         async with running_node(node, Supervisor, (specs,), shutdown_s):
+            outbound = node.scheduler.node_local[OUTBOUND]
             await wait_until(lambda: bool(node.nodes_without_clients()), JOIN_S_MAX)
             with suppress(TimeoutError):
                 async with asyncio.timeout(JOIN_S_MAX):
                     await asyncio.gather(*(_catch_up(node, each.name) for each in specs if isinstance(each.name, str)))
             yield node
+        self._unreached = outbound.unreached
 
 
 async def _catch_up(node: Node, replica: str) -> None:
@@ -150,7 +178,8 @@ def client(*parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOpt
     """Return a client, which calls the workers of other nodes and runs none: ``FastAPI(lifespan=zc.client(chats))``.
 
     Its node starts with the lifespan, with ``async with``, or at the first ``run``, so a server may fork before that.
-    It also starts while no other node is up; calls then raise NoMember.
+    It also starts while no other node is up; calls then raise NoMember. The end of a ``with`` or ``async with`` block
+    waits for its broadcasts, and raises NoConnectionError if a node may have missed one.
 
     Args:
         parts: the ``Workers``, limits, ``PubSub``, ``Presence``, ``Groups`` and registries that this process uses.

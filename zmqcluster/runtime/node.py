@@ -286,6 +286,7 @@ class Node:
             counters=self.counters,
             subscriptions=self._subscriptions,
             monitors=self._monitors,
+            is_searching=self._is_searching,
         )
         try:
             await network.open(self.name, self._describe)
@@ -523,7 +524,10 @@ class Node:
 
     def _may_find_nodes(self) -> bool:
         """Whether a topology has not answered yet, or expects a node that is not connected."""
-        return not all(getattr(each, "has_searched", True) for each in self.topologies) or bool(self.unreached_nodes())
+        return self._is_searching() or bool(self.unreached_nodes())
+
+    def _is_searching(self) -> bool:
+        return not all(getattr(each, "has_searched", True) for each in self.topologies)
 
     def watch(self, callback: Callable[[NodeEvent], None]) -> Callable[[], None]:
         """Call ``callback`` with each NodeUp and NodeDown of a visible node, for code outside of processes.

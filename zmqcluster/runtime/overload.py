@@ -69,6 +69,11 @@ REASONS = {
         "dropped for a subscriber that is behind",
         "Make the subscriber read faster, or publish less",
     ),
+    "broadcast_dropped": Wording(
+        "broadcast",
+        "dropped for a node that is behind",
+        "Look for a blocked event loop on that node or a slow network, or publish less",
+    ),
     "store_backlog": Wording(
         "call",
         "refused, too much waits for the store",

@@ -21,7 +21,7 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.overload import report_overload
 
-__all__ = ["Kind", "Lagged", "Subscription", "publish_locally"]
+__all__ = ["Kind", "Lagged", "Subscription", "publish_locally", "report_lost"]
 
 SUBSCRIBER_PERCENT = 60  # 200,000 messages of 350 bytes with the default budget
 NODE_PERCENT = 65  # the rest is reserved for messages that must not be lost
@@ -36,12 +36,13 @@ Subscription = tuple[Kind, str, Hashable]  # the first three fields of Lagged
 
 @dataclass(frozen=True, slots=True)
 class Lagged(UndroppableMessage):
-    """Stands in for ``count`` messages of one subscription, which were dropped because the mailbox was full.
+    """Stands in for lost messages of one subscription: a mailbox or a connection was full, or a node was lost.
 
     Attributes:
         kind: who published them. The diffs of a Presence come from its PubSub.
         scope: the scope of the PubSub, the Groups or the registry; empty for node events and gossip.
         topic: the topic, the group, or the ref of a monitor of groups; else None.
+        count: how many were lost. It is a lower bound, and may be 0, if the node of the publisher was not connected.
     """
 
     kind: Kind
@@ -64,6 +65,13 @@ def publish_locally(scheduler: Scheduler, pids: Iterable[Pid], message: Any, sub
     scheduler.deliver_to_all(pids if alias is None else (alias for _ in pids), message)
 
 
+def report_lost(scheduler: Scheduler, pids: Iterable[Pid], subscription: Subscription, count: int) -> None:
+    """Tell subscribers of ``count`` messages that never reached this node. For one that lags, they add to its gap."""
+    gaps = scheduler.node_local.get(GAPS) or Gaps(scheduler)
+    readers = (pid for pid in pids if gaps.admit(pid, subscription, count))
+    scheduler.deliver_to_all(readers, Lagged(*subscription, count))
+
+
 def _alias_of(subscription: Subscription) -> Ref | None:
     kind, _, topic = subscription
     return cast(Ref, topic) if kind == "group_monitor" else None
@@ -76,8 +84,8 @@ class Gaps:
         self._scheduler = scheduler
         self._lost: dict[Pid, dict[Subscription, int]] = {}
 
-    def admit(self, pid: Pid, subscription: Subscription) -> bool:
-        """Return whether ``pid`` gets the next message of ``subscription``; else count it as lost."""
+    def admit(self, pid: Pid, subscription: Subscription, count: int = 1) -> bool:
+        """Return whether ``pid`` gets the next message of ``subscription``; else count it as ``count`` lost ones."""
         if pid in self._lost:
             if self._close_gap(pid):
                 return True
@@ -87,8 +95,8 @@ class Gaps:
             self._scheduler.node_local[GAPS] = self
             self._look_later()
         lost = self._lost.setdefault(pid, {})
-        lost[subscription] = lost.get(subscription, 0) + 1
-        report_overload(self._scheduler, "subscriber_lagged", subscription[1] or subscription[0])
+        lost[subscription] = lost.get(subscription, 0) + count
+        report_overload(self._scheduler, "subscriber_lagged", subscription[1] or subscription[0], count)
         return False
 
     def _is_full(self, pid: Pid, counts_others: bool, times: int = 1) -> bool:

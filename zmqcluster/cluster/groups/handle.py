@@ -20,7 +20,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, cast
 
-from zmqcluster.cluster.groups.broadcast import Fanout, broadcast, deliver_locally, receiver_lookup
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.cluster.map_replica import MapReplica, pause_writer
@@ -35,6 +34,8 @@ from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.protocol.replication.keys import Key, encode_key
+from zmqcluster.runtime.broadcasts.delivery import Fanout, deliver_locally, register_receivers
+from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, broadcast
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import alias, is_alive, receive, unalias
 from zmqcluster.runtime.subscribers import Lagged, publish_locally
@@ -67,12 +68,29 @@ def deliver_event(core: Memberships, scope: str, event: Joined | Left) -> None:
         publish_locally(current_scheduler(), (pid,), event, ("group_monitor", scope, event.ref))
 
 
-@receiver_lookup(KIND)
 def local_members(name: str, group: Key) -> list[Pid]:
     """Return the members of ``group`` on this node, from the replica ``name``; none if it does not run here."""
     core = current_scheduler().node_local.get(cast("NodeKey[Memberships]", name))
     members = None if core is None else core.view.get(group, {}).get(core.me.node)
     return [] if members is None else members.listed()
+
+
+def local_groups(name: str) -> list[Key]:
+    """Return the groups of the replica ``name`` that have members on this node."""
+    core = current_scheduler().node_local.get(cast("NodeKey[Memberships]", name))
+    return [] if core is None else [group for group, nodes in core.view.items() if core.me.node in nodes]
+
+
+register_receivers(KIND, local_members, local_groups)
+
+
+def nodes_with_unknown_members(core: Memberships) -> list[str]:
+    """Return the nodes that may have members which ``core`` does not know yet, although they joined long before."""
+    outbound = current_scheduler().node_local.get(OUTBOUND)
+    late = {} if outbound is None else outbound.late_nodes()
+    is_merging = bool(core.backlog)  # a large snapshot enters the view in steps
+    unknown = [peer for peer in late if is_merging or not core.has_copy_of(peer)]
+    return [peer for peer in unknown if late[peer] or peer in core.readers()]
 
 
 class Groups:
@@ -151,16 +169,15 @@ class Groups:
 
         Raises:
             EncodeError, FrameTooLarge: the message cannot be sent; nobody gets it.
-            LinkBusy: the members on that node do not get it; all others do.
+            LinkBusy: all receivers are too far behind, and this code cannot be paused; nobody gets it.
         """
         core, name = self._core(), group if type(group) is str else encode_key(group)
-        nodes = core.view.get(name)
-        if nodes is None:
-            return 0
+        nodes = core.view.get(name, {})
         count = sum([members.total for members in nodes.values()])
         here = nodes.get(core.me.node)
         others = [node for node in nodes if node != core.me.node]
-        broadcast(others, here.listed() if here else (), Fanout((self._name, name), message))
+        others += [node for node in nodes_with_unknown_members(core) if node not in nodes]
+        broadcast(Fanout((self._name, name), message), here.listed() if here else (), others)
         return count
 
     def local_broadcast(self, group: Any, message: Any) -> int:

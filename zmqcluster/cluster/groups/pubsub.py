@@ -12,8 +12,8 @@ A broadcast goes to all connected nodes, whether they have subscribers or not. A
 once for broadcasts from any node, and costs the other nodes nothing.
 A process that subscribes twice gets everything twice; its subscriptions are removed when it exits.
 Order: each subscriber receives the messages of one sender in the order of sending, broadcasts and direct messages
-alike. Delivery is at most once, like every message. A subscriber that does not read pauses no publisher: above a bound
-it loses messages, and gets ``Lagged`` in their place.
+alike. Delivery is at most once, like every message. A subscriber gets ``Lagged`` in place of what it has missed,
+whether it reads too slowly, its node does, or its node was not connected. See runtime/broadcasts.
 Source: Phoenix.PubSub. ``Groups`` list their members, and send only to nodes that have some.
 """
 
@@ -22,7 +22,6 @@ from __future__ import annotations
 from functools import lru_cache, partial
 from typing import Any
 
-from zmqcluster.cluster.groups.broadcast import Fanout, broadcast, deliver_locally, receiver_lookup
 from zmqcluster.cluster.groups.listener import Listener
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import current_scheduler
@@ -31,7 +30,8 @@ from zmqcluster.errors import ConfigError, NotInProcess, UsageError
 from zmqcluster.ids import NodeName, Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry import Registry
-from zmqcluster.runtime.current_node import nodes
+from zmqcluster.runtime.broadcasts.delivery import Fanout, deliver_locally, register_receivers
+from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, broadcast
 from zmqcluster.runtime.overload import report_overload
 
 __all__ = ["PubSub"]
@@ -41,13 +41,23 @@ KIND = "zmqcluster.pubsub"  # before the colon in the names of the registries
 registry_of = lru_cache(256)(partial(Registry, keys="duplicate"))  # creating a handle is slow, keeping it is cheap
 
 
-@receiver_lookup(KIND)
 def subscribers(name: str, topic: str) -> list[Pid]:
     """Return the subscribers on this node, once per subscription; none while the registry does not run."""
     try:
         return [pid for pid, _ in registry_of(name).lookup(topic)]
     except UsageError:
         return []
+
+
+def subscribed_topics(name: str) -> list[str]:
+    """Return the topics that have subscribers on this node."""
+    try:
+        return list(dict.fromkeys(row.key for row in registry_of(name).select()))
+    except UsageError:
+        return []
+
+
+register_receivers(KIND, subscribers, subscribed_topics)
 
 
 class PubSub:
@@ -81,6 +91,8 @@ class PubSub:
         except NotInProcess as error:
             error.add_note("In a plain asyncio task write `async with pubsub.listen(topic) as messages:`")
             raise
+        if (outbound := current_scheduler().node_local.get(OUTBOUND)) is not None:
+            outbound.on_subscribed()
 
     def listen(self, topic: str) -> Listener:
         """Subscribe in any asyncio task: ``async with pubsub.listen(topic) as messages: async for … in messages``.
@@ -104,7 +116,7 @@ class PubSub:
 
         Raises:
             EncodeError, FrameTooLarge: the message cannot be sent; nobody gets it.
-            LinkBusy: the subscribers on that node do not get it; all others do.
+            LinkBusy: all receivers are too far behind, and this code cannot be paused; nobody gets it.
         """
         self._broadcast(topic, message, None)
 
@@ -127,16 +139,17 @@ class PubSub:
         Raises:
             ConfigError: ``node`` is not a node name.
         """
-        if NodeName.parse(node) == current_scheduler().node:
+        scheduler = current_scheduler()
+        if NodeName.parse(node) == scheduler.node:
             self.local_broadcast(topic, message)
-        elif node in nodes():
-            broadcast([node], (), Fanout((self._name, _checked_topic(topic)), message))
+        elif (outbound := scheduler.node_local.get(OUTBOUND)) is not None:
+            outbound.publish_to(str(node), Fanout((self._name, _checked_topic(topic)), message))
         else:
-            report_overload(current_scheduler(), "node_unreachable", node)
+            report_overload(scheduler, "node_unreachable", node)
 
     def _broadcast(self, topic: str, message: Any, sender: Pid | None) -> None:
         here = self.subscribers(_checked_topic(topic))
-        broadcast(nodes(), here, Fanout((self._name, topic), message, sender))
+        broadcast(Fanout((self._name, topic), message, sender), here)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, PubSub) and self.scope == other.scope

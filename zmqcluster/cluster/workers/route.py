@@ -334,7 +334,7 @@ class WorkerRoute:
         """Keep a long queue from filling the connection, which all senders share, or blocking the event loop."""
         scheduler = current_scheduler()
         connection = scheduler.connection_to(node_at(pid))
-        if connection is not None and connection.buffered_bytes > BUSY_BYTES // 2:
+        if connection is not None and connection.direct_bytes > BUSY_BYTES // 2:
             await asyncio.sleep(BUSY_PAUSE_S)
         else:
             await let_others_run(scheduler)

@@ -16,6 +16,7 @@ cdef PeerConnection open_connection(Scheduler scheduler, str node):
     connection.ready_queues = collections.deque()
     connection.deferred_queues = collections.deque()
     connection.paused_senders = {}
+    connection.paused_publishers = {}
     connection.partial_envelopes = {}
     connection.partial_bytes_max = PARTIAL_BYTES_MAX
     connection.window_bytes = WINDOW_BYTES_MIN
@@ -119,12 +120,14 @@ cdef int connection_down(Scheduler scheduler, PeerConnection connection, object 
     connection.deferred_queues.clear()
     connection.partial_envelopes = {}
     connection.shared_bytes = connection.queued_bytes = connection.deferred_bytes = connection.partial_bytes = 0
+    connection.broadcast_bytes = 0
     if not connection.writing:
         connection.out.used = 0
         release_out(connection)
     connection.frame_sender = connection.pressures = None
     connection.internal = connection.pacer = None
     resume_senders(connection)
+    resume_publishers(connection)
 
 
 cdef int report_pending(PeerConnection connection) except -1:

@@ -12,7 +12,8 @@
 #
 # An envelope above LONG_ENVELOPE_BYTES goes into a queue of its sender, and is sent in parts between the frames of
 # others, so it does not delay them. The order of its sender holds: the queue begins when the shared frames that were
-# written before it are sent, and takes the sender's later envelopes too.
+# written before it are sent, and takes the sender's later envelopes too. Broadcasts that have to wait use the same
+# queues: see broadcast_queues.pxi.
 #
 # The window is the number of bytes that may be sent without an acknowledgement. It grows while acknowledgements take
 # about as long as the fastest one: it doubles, or grows by an eighth after it was too large once. It shrinks when they
@@ -40,15 +41,17 @@ cdef uint64_t RTT_PROBE_NS = constants.RTT_PROBE_NS
 
 cdef enum:
     PART_HEAD_BYTES_MAX = HEADER_BYTES + 4 + 1 + 10 + 1     # of a frame with a part: length, kind, queue number, last
+    QUEUES_TURN_BYTES = 16 * 1024       # the queues send this much between two shared frames: each may have very little
 
 
 @cython.final
 cdef class SenderQueue:
-    """A long envelope, and the later envelopes of the same sender."""
+    """A long envelope or a broadcast that has to wait, and the later envelopes of the same sender."""
     cdef uint64_t sender
     cdef object envelopes               # a deque: of each its Frame, or a DeferredEnvelope
     cdef size_t first_sent_bytes        # of the first envelope, without its length: sent in parts already
-    cdef uint64_t size_bytes
+    cdef uint64_t size_bytes            # without broadcast_bytes
+    cdef uint64_t broadcast_bytes       # see broadcast_queues.pxi
     cdef uint64_t after_shared_count    # it waits until the connection has sent so many shared frames
 
 
@@ -90,7 +93,8 @@ cdef Frame split_out(PeerConnection connection, size_t mark):
     return frame
 
 
-cdef int add_to_sender_queue(PeerConnection connection, uint64_t sender, object envelope) except -1:
+cdef SenderQueue append_to_queue(PeerConnection connection, uint64_t sender, object envelope):
+    """Return the queue of ``sender``, with ``envelope`` at its end. The caller counts the bytes."""
     cdef SenderQueue queue
     if connection.sender_queues is None:
         connection.sender_queues = {}
@@ -104,6 +108,11 @@ cdef int add_to_sender_queue(PeerConnection connection, uint64_t sender, object 
         schedule_queue(connection, queue)
     else:
         queue.envelopes.append(envelope)
+    return queue
+
+
+cdef int add_to_sender_queue(PeerConnection connection, uint64_t sender, object envelope) except -1:
+    cdef SenderQueue queue = append_to_queue(connection, sender, envelope)
     if type(envelope) is DeferredEnvelope:
         queue.size_bytes += (<DeferredEnvelope>envelope).size_bytes
         connection.deferred_bytes += (<DeferredEnvelope>envelope).size_bytes
@@ -197,6 +206,8 @@ cdef int flush_connection(PeerConnection connection) except -1:
         resume_senders(connection)
     if connection.internal is not None:
         report_sent(connection)
+    if connection.paused_publishers:
+        resume_publishers(connection)
     return 0
 
 
@@ -206,17 +217,16 @@ cdef int send_frames(PeerConnection connection) except -1:
         is_shared = connection.out.used > HEADER_BYTES or len(connection.shared_frames) > 0
         if connection.sender_queues is not None and (not is_shared or is_turn_of_queue(connection)):
             send_from_queue(connection)
-            connection.is_queue_next = 0
         elif is_shared:
             send_shared(connection)
-            connection.is_queue_next = 1
+            connection.queues_turn_end_bytes = connection.sent_bytes + QUEUES_TURN_BYTES
         else:
             break
     return 0
 
 
 cdef inline bint is_turn_of_queue(PeerConnection connection) except -1:
-    return connection.is_queue_next \
+    return connection.sent_bytes < connection.queues_turn_end_bytes \
         and (<SenderQueue>connection.ready_queues[0]).after_shared_count <= connection.shared_count
 
 
@@ -247,7 +257,7 @@ cdef int send_from_queue(PeerConnection connection) except -1:
     cdef Frame first = <Frame>queue.envelopes[0]
     cdef size_t left_bytes = first.size_bytes - HEADER_BYTES - 4 - queue.first_sent_bytes
     cdef size_t part_bytes = min(connection.frame_sender.part_bytes_max, connection.window_bytes // 4)
-    if queue.first_sent_bytes == 0 and left_bytes + 4 <= part_bytes:
+    if queue.first_sent_bytes == 0 and (left_bytes + 4 <= part_bytes or is_batch(first)):
         return send_whole_envelopes(connection, queue, part_bytes)
     if queue.first_sent_bytes == 0 and connection.begun_bytes + left_bytes > connection.partial_bytes_max:
         return next_queue(connection, queue)        # until one of the others is complete
@@ -260,12 +270,12 @@ cdef int send_from_queue(PeerConnection connection) except -1:
     if queue.first_sent_bytes == 0:
         connection.begun_bytes += left_bytes
     queue.first_sent_bytes += part_bytes
-    subtract_sent(connection, queue, part_bytes)
+    subtract_sent(connection, queue, first, part_bytes)
     if part_bytes == left_bytes:
         queue.envelopes.popleft()
         connection.begun_bytes -= queue.first_sent_bytes
         queue.first_sent_bytes = 0
-        subtract_sent(connection, queue, 4)
+        subtract_sent(connection, queue, first, 4)
     return next_queue(connection, queue)
 
 
@@ -301,8 +311,8 @@ cdef int send_whole_envelopes(PeerConnection connection, SenderQueue queue, size
     if not push_frame(connection, frame) or connection.sender_queues is None:
         return 0
     for _ in range(max(len(short), 1)):
-        queue.envelopes.popleft()
-    subtract_sent(connection, queue, frame.size_bytes - HEADER_BYTES)
+        frame = <Frame>queue.envelopes.popleft()
+        subtract_sent(connection, queue, frame, frame.size_bytes - HEADER_BYTES)
     return next_queue(connection, queue)
 
 
@@ -316,7 +326,9 @@ cdef Frame join_frames(list frames, size_t envelopes_bytes):
     return joined
 
 
-cdef inline int subtract_sent(PeerConnection connection, SenderQueue queue, size_t size_bytes) except -1:
+cdef inline int subtract_sent(PeerConnection connection, SenderQueue queue, Frame frame, size_t size_bytes) except -1:
+    if type(frame) is BroadcastFrame:
+        return subtract_broadcast(connection, queue, size_bytes)
     queue.size_bytes -= size_bytes
     connection.queued_bytes -= size_bytes
     return 0

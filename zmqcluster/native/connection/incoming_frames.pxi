@@ -209,6 +209,8 @@ cdef int open_envelope(Scheduler scheduler, PeerConnection connection, const cha
         return receive_for_alias(connection, &cursor, new_ref(scheduler.node, scheduler.incarnation, id))
     if kind == PRESSURE:
         return receive_pressure(connection, &cursor)
+    if kind == BROADCAST:
+        return receive_broadcast(scheduler, connection, &cursor)
     if by_name:
         name = get_text(&cursor)
         process = scheduler.names.get(name)

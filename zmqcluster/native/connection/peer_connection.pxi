@@ -47,6 +47,7 @@ cdef enum Kind:
     DOWN = 14           # ref, reason
     PART = 15           # number of the sender queue, is last, some bytes of an envelope: no destination
     UNLINKED = 16       # + id of the sender, number: the answer to UNLINK
+    BROADCAST = 17      # head, payload: no destination, see broadcast_queues.pxi
     PRESSURE = 24       # key of a mailbox, level, length: no destination, see peer_pressure.pxi
     TRACE = 32
     BY_NAME = 64
@@ -85,7 +86,10 @@ cdef class PeerConnection:
     cdef uint64_t queued_bytes              # of encoded envelopes in sender_queues, and of long pending ones
     cdef uint64_t deferred_bytes            # of deferred envelopes
     cdef public uint64_t encoded_bytes_max  # while queued_bytes is above it, long envelopes are deferred
-    cdef uint8_t is_queue_next              # a sender queue sends next, not shared_frames
+    cdef uint64_t queues_turn_end_bytes     # until sent_bytes reaches it, the sender queues send before shared_frames
+    cdef readonly uint64_t broadcast_bytes  # in sender_queues, and not counted in queued_bytes
+    cdef readonly bint paces_publishers     # a process is paused while too many of its broadcasts wait
+    cdef dict paused_publishers             # Process -> None
     cdef dict paused_senders                # Process -> None: they have filled the connection, and run when it has room
     cdef dict partial_envelopes             # number of the peer's sender queue -> PartialEnvelope
     cdef uint64_t partial_bytes
@@ -132,12 +136,21 @@ cdef class PeerConnection:
     @property
     def paused_count(self):
         """Processes that wait because they have filled this connection."""
-        return len(self.paused_senders)
+        return len(self.paused_senders.keys() | self.paused_publishers.keys())
+
+    @property
+    def direct_bytes(self):
+        """Bytes that are not sent yet, without the broadcasts that other messages pass."""
+        return self.buffered_bytes - self.broadcast_bytes
+
+    @property
+    def has_paused_publishers(self):
+        return len(self.paused_publishers) > 0
 
     @property
     def buffered_bytes(self):
         """Bytes that are not sent yet."""
-        return self.out.used + self.shared_bytes + self.queued_bytes + self.deferred_bytes
+        return self.out.used + self.shared_bytes + self.queued_bytes + self.deferred_bytes + self.broadcast_bytes
 
     cdef inline bint is_full(self, int kind) except -1:
         """Whether the running process must not send another envelope of this kind."""
@@ -480,6 +493,24 @@ cdef class PeerConnection:
         It replaces an earlier callback.
         """
         call_when_sent(self, senders, callback)
+
+    # --- broadcasts, see broadcast_queues.pxi
+    def send_broadcast(self, bytes head not None, bytes payload not None):
+        """Send a broadcast of the running code. Return whether it has to wait in a queue."""
+        return send_broadcast(self, head, payload)
+
+    def send_broadcast_notice(self, bytes head not None, sender=None):
+        """Send a head alone, in order with the envelopes of ``sender``, if one is given."""
+        send_broadcast_notice(self, head, NO_SENDER if sender is None else sender)
+
+    def broadcast_bytes_of(self, uint64_t sender):
+        """The bytes of the broadcasts of one publisher that wait."""
+        return broadcast_bytes_of(self, sender)
+
+    def pace_publishers(self, bint paces):
+        """Set whether publishers are paused for their waiting broadcasts. False resumes them."""
+        self.paces_publishers = paces
+        resume_publishers(self)
 
     def writable(self):
         """Called when frame_sender has room again."""

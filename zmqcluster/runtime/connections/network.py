@@ -29,6 +29,8 @@ from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.node_events import NodeDown, NodeType, NodeUp
 from zmqcluster.protocol.session.handshake import HIDDEN, WATCH, Neighbour, NodeDescription
 from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.broadcasts.inbound import Inbound
+from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, Outbound
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel, paces_digests
 from zmqcluster.runtime.connections.gossip_reader import GossipReader
@@ -58,11 +60,14 @@ class Network:
         run_dirs: where nodes of this host have their sockets; None if the transport has no sockets.
         counters: the node's counters, for refused and malformed input.
         subscriptions, monitors: receive NodeUp and NodeDown.
+        is_searching: returns whether a topology has yet to give its first answer.
     """
 
     connections: PeerConnections
     detector: DetectorDriver
     gossip: GossipChannel
+    _outbound: Outbound
+    _inbound: Inbound
 
     def __init__(
         self,
@@ -75,6 +80,7 @@ class Network:
         counters: Counter[str],
         subscriptions: NodeSubscriptions,
         monitors: NodeMonitors,
+        is_searching: Callable[[], bool],
     ) -> None:
         self._scheduler = scheduler
         self.hidden: set[str] = set()  # hidden peers with a session
@@ -88,6 +94,7 @@ class Network:
         self._counters = counters
         self._subscriptions = subscriptions
         self._monitors = monitors
+        self._is_searching = is_searching
         self._refusal_warnings = RateLimit()
         self.on_gossip = GossipReader(scheduler.loop)
         self._ticker: Ticker | None = None
@@ -142,6 +149,10 @@ class Network:
             detector=self.detector,
             counters=self._counters,
         )
+        self._outbound = Outbound(self._scheduler, self.connections, self._timing, self._is_searching)
+        self._inbound = Inbound(self._scheduler, self._outbound)
+        self._scheduler.node_local[OUTBOUND] = self._outbound
+        self._scheduler.hooks.on_broadcast = self._inbound.on_envelope
         if self.connections.relay.tunnels:
             self.gossip.publishers.append(self.connections.relay.tunnels.publish)
         self._is_open = True
@@ -153,7 +164,7 @@ class Network:
     async def close(self) -> None:
         """End all sessions gracefully, and close the transport. Idempotent, also after an ``open`` that failed."""
         if self._is_open:
-            await self.connections.leave()
+            await self._outbound.leave()
         if self._ticker:
             self._ticker.cancel()
         if self._watchdog:
@@ -201,6 +212,8 @@ class Network:
     def on_up(self, peer: str, node: NodeDescription) -> None:
         self.gossip.on_up(peer, node, is_duplex=self.connections.is_duplex(peer))
         self.detector.on_up(peer, node, self.connections.now_ms())
+        self._inbound.on_up(peer, node.incarnation)
+        self._outbound.on_up(peer, node)
         is_hidden = HIDDEN in node.capabilities
         if is_hidden:
             self.hidden.add(peer)
@@ -210,6 +223,8 @@ class Network:
 
     def on_down(self, peer: str, reason: str) -> None:
         self.gossip.on_down(peer)
+        self._outbound.on_down(peer, reason)
+        self._inbound.on_down(peer, reason)
         self.detector.on_down(peer, reason, self.connections.now_ms())
         node_type: NodeType = "hidden" if peer in self.hidden else "visible"
         self.hidden.discard(peer)

@@ -17,6 +17,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from random import Random
@@ -142,6 +143,12 @@ class PeerConnections:
 
     def is_meshed(self) -> bool:
         return self.relay.is_meshed()
+
+    def awaited_nodes(self) -> list[str]:
+        """Return the nodes to which a first attempt to connect is under way, or due because a peer has named them."""
+        dialled = [peer.name for peer in self.peers.all() if not peer.is_idle]
+        candidates = sorted({*dialled, *self.relay.named_nodes()} - self.up.keys() - self.problems.keys())
+        return [node for node in candidates if not (peer := self.peers.get(node)) or not peer.left_ms]
 
     # --- connect and disconnect
 
@@ -301,31 +308,42 @@ class PeerConnections:
 
     # --- leaving
 
-    async def leave(self) -> None:
-        """Send all waiting messages and a goodbye to each peer; wait for the answers for at most ``goodbye_ms``."""
+    async def leave(self) -> list[str]:
+        """Send all waiting messages and a goodbye to each peer. Return the peers that have not acknowledged it.
+
+        This takes at most ``goodbye_ms``. A peer that does not take its messages in that time gets no goodbye, and the
+        others get theirs in one more round trip.
+        """
         self._is_leaving = True
-        try:
-            async with asyncio.timeout(self._timing.goodbye_ms / 1000):
+        deadline_s = self._loop.time() + self._timing.goodbye_ms / 1000
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline_s):
                 await self._flush()
+        stuck = self._with_unsent_messages()
+        for name in stuck:
+            self.disconnect(name, nodedown_reasons.STOPPED)
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(max(deadline_s, self._loop.time() + self._timing.round_trip_ms / 1000)):
                 await self._say_goodbye()
-        except TimeoutError:
-            log.info("%s shuts down; its goodbye was not acknowledged by %s", self.own.name, ", ".join(self.up))
+        if unanswered := [*stuck, *self.up]:
+            log.info("%s shuts down; its goodbye was not acknowledged by %s", self.own.name, ", ".join(unanswered))
         for peer in self.peers.all():
             self._driver.handle(peer, EndRequested(nodedown_reasons.STOPPED))
             if peer.resolving:
                 peer.resolving.cancel()
                 self._driver.fail_attempt(peer, "this node is shutting down")
         await self._driver.close_lingering()
+        return unanswered
 
     async def _flush(self) -> None:
         pause_s = 0.0  # the core sends the messages of this turn at its end
-        while self._has_unsent_messages():
+        while self._with_unsent_messages():
             await asyncio.sleep(pause_s)
             pause_s = self._timing.tick_ms / 1000
 
-    def _has_unsent_messages(self) -> bool:
+    def _with_unsent_messages(self) -> list[str]:
         connections = [peer.connection for peer in self.peers.all() if peer.name in self.up]
-        return any(connection and connection.buffered_bytes for connection in connections)
+        return [connection.node for connection in connections if connection and connection.buffered_bytes]
 
     async def _say_goodbye(self) -> None:
         await self.relay.say_goodbye()

@@ -22,7 +22,13 @@ from typing import Any, Unpack
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.lifecycle.collector import frozen_objects, paced_collections
 from zmqcluster.runtime.lifecycle.first_process import Main, start_first_process, stop_remaining
-from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, end_processes, end_tasks_and_threads
+from zmqcluster.runtime.lifecycle.shutdown import (
+    SHUTDOWN_S,
+    ShutdownTime,
+    end_processes,
+    end_tasks_and_threads,
+    send_broadcasts,
+)
 from zmqcluster.runtime.lifecycle.stop_signals import StopSignals
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
@@ -140,5 +146,6 @@ async def stop_node(node: Node, time: ShutdownTime) -> None:
     """Stop the processes of a node within ``time``, then leave the cluster."""
     try:
         await end_processes(node.scheduler, time)
+        await send_broadcasts(node.scheduler, time)
     finally:
         await node.stop()

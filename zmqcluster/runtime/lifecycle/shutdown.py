@@ -23,6 +23,7 @@ from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import log_fields
+from zmqcluster.runtime.broadcasts.outbound import OUTBOUND
 from zmqcluster.runtime.lifecycle.phase import phase_of, set_phase
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.runtime.thread_pool import ThreadPool
@@ -30,13 +31,14 @@ from zmqcluster.runtime.thread_stack import calls_of
 
 __all__ = [
     "DRAIN", "REPORT_S", "SHUTDOWN_S", "ShutdownTime",
-    "begin_to_stop", "drain", "end_processes", "end_tasks_and_threads", "stop_program",
+    "begin_to_stop", "drain", "end_processes", "end_tasks_and_threads", "send_broadcasts", "stop_program",
 ]
 
 log = logging.getLogger("zmqcluster.node")
 
 SHUTDOWN_S = 60.0  # a program that takes longer to stop is killed
 REST_S_MAX = 10.0  # after a signal, for tasks and threads. Kubernetes kills after 30 s in all, Docker after 10
+BROADCASTS_S_MAX = 3.0  # after a signal, for the broadcasts to a slow node; the goodbye to the others waits as long
 REPORT_S = 2.0  # interval between log lines about what the shutdown waits for
 NAMES_SHOWN = 5
 PAUSE_S_MAX = 0.05
@@ -151,6 +153,17 @@ async def end_processes(scheduler: Scheduler, time: ShutdownTime) -> None:
     if time.left_s > 0 and not await time.wait_until(lambda: scheduler.process_count == 0, left, time.limit_s):
         _log_left_behind(_processes(scheduler, scheduler.busy_pids()), "ended by force")
     scheduler.context.copy().run(scheduler.close)  # end callbacks look their node up, and the loop may have several
+
+
+async def send_broadcasts(scheduler: Scheduler, time: ShutdownTime) -> None:
+    """Wait while broadcasts wait for nodes that make progress, or that a client is still connecting to."""
+    outbound = scheduler.node_local.get(OUTBOUND)
+    if outbound is not None:
+        await time.wait_until(
+            lambda: not outbound.unsent_nodes(),
+            lambda: [f"the broadcasts to {node}" for node in outbound.unsent_nodes()],
+            BROADCASTS_S_MAX if time.was_told else time.limit_s,
+        )
 
 
 def _named_or_counted(scheduler: Scheduler, names: list[str]) -> list[str]:

@@ -161,7 +161,7 @@ class Publisher(GenServer):
         pushes, self._pushes = self._pushes, {}
         for follower, whole in () if self._scheduler.has_left else pushes.items():
             connection = self._scheduler.connection_to(follower.node)
-            left_bytes = 0 if connection is not None and connection.buffered_bytes > BUSY_BYTES // 2 else PUSH_BYTES_MAX
+            left_bytes = 0 if connection is not None and connection.direct_bytes > BUSY_BYTES // 2 else PUSH_BYTES_MAX
             sent: list[Push] = []
             for address, instance, life, first, values in whole:
                 if (size_bytes := bytes_of(values)) <= left_bytes:

@@ -83,8 +83,11 @@ class RelayDriver:
 
     def is_meshed(self) -> bool:
         """Return whether each peer that the nodes have named has a session, or a failed attempt at one."""
-        named = self.tunnels.mesh() if self.tunnels else ()
-        return all(each.name in self._up or each.name in self._driver.problems for each in named)
+        return all(name in self._up or name in self._driver.problems for name in self.named_nodes())
+
+    def named_nodes(self) -> list[str]:
+        """Return the peers with which the nodes say that this client should have a session."""
+        return [each.name for each in self.tunnels.mesh()] if self.tunnels else []
 
     def _mesh(self, named: list[Neighbour]) -> None:
         """Connect to peers that the nodes have named. Tunnels are cheap, and do not queue behind other dials."""

@@ -1,16 +1,11 @@
-"""Broadcasts, also with full mailboxes, full send buffers and nodes without a replica."""
+"""Delivery of broadcasts on one node, also with full mailboxes and without a replica."""
 
 from __future__ import annotations
-
-from typing import Any
 
 import pytest
 
 from tests.support.running import arriving, run
-from zmqcluster.cluster.groups import broadcast
-from zmqcluster.cluster.groups.broadcast import Fanout, deliver_locally
-from zmqcluster.errors import LinkBusy
-from zmqcluster.ids import Pid
+from zmqcluster.runtime.broadcasts.delivery import Fanout, deliver_locally
 from zmqcluster.runtime.process import forever, self, spawn
 
 KEY = ("zmqcluster.groups:s", "g")
@@ -31,27 +26,6 @@ def test_deliver_locally_skips_one_and_repeats_per_occurrence() -> None:
         deliver_locally([self(), self()], Fanout(KEY, "twice", spawn(forever)))
         assert await arriving() == ["twice", "twice"]
 
-    run(main)
-
-
-def test_broadcast_reaches_other_nodes_before_it_raises_link_busy(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    sent: list[Any] = []
-
-    def send_unless_b(dest: Pid, message: Fanout) -> None:
-        if dest.node == "b":
-            raise LinkBusy("b", "full")
-        sent.append((dest.node, message))
-
-    async def main() -> None:
-        fanout = Fanout(("zmqcluster.groups:s", "g"), "message")
-        with pytest.raises(LinkBusy):
-            broadcast.broadcast(["a", "b", "c"], [self()], fanout)
-        assert sent == [("a", fanout), ("c", fanout)]
-        assert await arriving() == ["message"]
-
-    monkeypatch.setattr(broadcast, "send", send_unless_b)
     run(main)
 
 

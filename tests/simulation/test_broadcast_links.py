@@ -1,0 +1,413 @@
+"""Broadcasts to nodes that are slow, blocked, lost or still connecting: who is paused, and who is told of a loss."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from itertools import count, pairwise
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.slow_links import SlowLinks
+from zmqcluster.protocol.session.handshake import BROADCASTS
+from zmqcluster.runtime import node as node_module
+from zmqcluster.runtime.broadcasts import inbound, link
+from zmqcluster.runtime.broadcasts.outbound import OUTBOUND
+from zmqcluster.runtime.node_identity import capabilities_of
+from zmqcluster.testing import Simulation
+
+PADDING = b"x" * 100_000
+BURST = 800  # more than twice what a queue holds
+
+bus, groups = zc.PubSub("bus"), zc.Groups("groups")
+
+
+class Bus:
+    """Nodes a, b, c and the client web. ``got`` has the numbers and the Lagged of the subscriber on each."""
+
+    def __init__(self, cluster, links):
+        self.cluster, self.links = cluster, links
+        self.got = defaultdict(list)
+        self.times_s = defaultdict(list)
+        self.numbers = count()
+
+    def start(self, *names, subscribers=""):
+        for name in names:
+            self.cluster.start(name, self.program)
+        self.cluster.run_ms(3_000)
+        for name in subscribers:
+            self.subscribe(name)
+
+    async def program(self):
+        await zc.Supervisor.start_link([bus, groups])
+        await zc.forever()
+
+    def subscribe(self, name, topic="t", label=None):
+        async def subscriber():
+            groups.join(topic) if topic.startswith("group") else bus.subscribe(topic)
+            while True:
+                message = await zc.receive()
+                self.got[label or name].append(message[0] if type(message) is tuple else message)
+                self.times_s[label or name].append(self.cluster.loop.time())
+
+        self.cluster.spawn(name, subscriber)
+        self.cluster.run_ms(500)
+
+    def publish(self, name="a", topic="t", padding=b""):
+        scope = groups if topic.startswith("group") else bus
+        self.cluster.at(name, lambda: scope.broadcast(topic, (next(self.numbers), padding)))
+
+    async def burst(self, topic="t", size=BURST, pause_s=0):
+        for number in range(size):
+            bus.broadcast(topic, (number, PADDING))
+            await asyncio.sleep(pause_s)
+
+    def longest_wait_s(self, name):
+        return max(later - earlier for earlier, later in pairwise(self.times_s[name]))
+
+    def lagged(self, name):
+        return [each for each in self.got[name] if type(each) is zc.Lagged]
+
+
+@pytest.fixture
+def world(monkeypatch):
+    with Simulation(1, ["a", "b", "c"], clients=["web"], timing=zc.Timing.lan()) as cluster:
+        yield Bus(cluster, SlowLinks(monkeypatch))
+
+
+def start_with(world, name, monkeypatch, change):
+    """Start a node with other capabilities."""
+    with monkeypatch.context() as patch:
+        patch.setattr(node_module, "capabilities_of", lambda **options: change(capabilities_of(**options)))
+        world.start(name)
+
+
+def as_of_release_0_3(capabilities):
+    return tuple(each for each in capabilities if each != BROADCASTS)
+
+
+# --- back pressure
+
+
+@pytest.mark.parametrize("subscribers", ["b", "bc"])
+def test_burst_to_receivers_that_are_all_slower_loses_nothing(world, subscribers):
+    """The client takes everything at once, but has no subscriber."""
+    world.start("a", "b", "c", "web", subscribers=subscribers)
+    world.links.bytes_per_s.update(b=10e6, c=10e6)
+    world.cluster.run_on("a", world.burst, 60_000)
+    world.cluster.run_ms(5_000)
+    assert all(world.got[name] == list(range(BURST)) for name in subscribers)
+
+
+def test_plain_task_that_outruns_all_receivers_gets_link_busy_and_may_retry(world):
+    world.start("a", "b", "c", subscribers="bc")
+    world.links.bytes_per_s.update(b=10e6, c=11e6)
+    refused_count = number = 0
+    while number < BURST:
+        try:
+            world.cluster.at("a", lambda number=number: bus.broadcast("t", (number, PADDING)))
+            number += 1
+        except zc.LinkBusy:
+            refused_count += 1
+            world.cluster.run_ms(100)
+    world.cluster.run_ms(5_000)
+    assert refused_count > 0 and world.got["b"] == world.got["c"] == list(range(BURST))
+
+
+@pytest.mark.parametrize("healthy", ["a", "b"])
+def test_slow_node_delays_the_others_once_and_is_told_exactly_what_it_lost(world, healthy):
+    world.start("a", "b", "c", subscribers=[healthy, "c"])
+    world.links.bytes_per_s["c"] = 2e6
+    world.cluster.run_on("a", lambda: world.burst(size=2_000, pause_s=0.01), 21_000)
+    world.cluster.run_ms(30_000)
+    assert world.got[healthy] == list(range(2_000))
+    expected = 0
+    for each in world.got["c"]:
+        assert type(each) is zc.Lagged or each == expected
+        expected += each.count if type(each) is zc.Lagged else 1
+    assert world.lagged("c") and expected == 2_000
+
+
+def test_node_that_has_recovered_sets_the_pace_when_another_is_slower(world):
+    world.start("a", "b", "c", subscribers="bc")
+    world.cluster.spawn("a", world.burst, "t", 3_000)
+    world.links.bytes_per_s.update(b=1e6, c=10e6)
+    world.cluster.run_ms(2_000)
+    world.links.bytes_per_s.update(b=30e6, c=1e6)
+    world.cluster.run_ms(22_000)
+    assert world.got["b"][-1] == 2_999
+
+
+def test_slow_sole_member_of_one_group_does_not_delay_another_group(world):
+    async def router():
+        for number in range(400):
+            groups.broadcast("group.slow", (number, PADDING))
+            groups.broadcast("group.fast", (number,))
+            await asyncio.sleep(0.01)
+
+    world.start("a", "b", "c")
+    world.subscribe("b", "group.fast")
+    world.subscribe("c", "group.slow")
+    world.links.bytes_per_s["c"] = 200e3
+    world.cluster.run_on("a", router, 5_000)
+    assert world.longest_wait_s("b") <= 1
+
+
+def test_blocked_sole_receiver_pauses_a_publisher_for_at_most_a_second(world):
+    world.start("a", "b", subscribers="b")
+    world.cluster.block("b")
+    world.cluster.run_on("a", world.burst, 1_000)
+    world.cluster.resume("b")
+    world.cluster.run_ms(2_000)
+    *numbers, lagged = world.got["b"]
+    assert numbers == list(range(len(numbers))) and lagged == zc.Lagged("pubsub", "bus", "t", BURST - len(numbers))
+
+
+def test_others_pass_the_broadcasts_of_a_flooding_publisher(world):
+    """Its own direct message stays behind them."""
+
+    async def flood(pid):
+        await world.burst()
+        zc.send(pid, ("direct",))
+
+    async def bystander():
+        for number in range(10):
+            bus.broadcast("quiet", (number,))
+            assert await zc.erpc.call(world.cluster.full_name("b"), pong, timeout_s=0.5) == "pong"
+            await asyncio.sleep(0.5)
+
+    world.start("a", "b", subscribers="ab")
+    world.subscribe("b", "quiet", label="quiet")
+    world.links.bytes_per_s["b"] = 3e6
+    world.cluster.spawn("a", flood, world.cluster.at("b", lambda: bus.subscribers("t")[0]))
+    world.cluster.run_on("a", bystander)
+    assert world.got["quiet"] == list(range(10)) and "direct" not in world.got["b"]
+    world.cluster.run_ms(15_000)
+    assert [each for each in world.got["b"] if type(each) is not zc.Lagged][-1] == "direct" and world.lagged("b")
+
+
+@zc.remote
+def pong():
+    return "pong"
+
+
+def test_direct_messages_have_room_of_their_own(world):
+    world.start("a", "b", subscribers="ab")
+    pid = world.cluster.at("b", lambda: bus.subscribers("t")[0])
+    world.cluster.block("b")
+    for _ in range(BURST):
+        world.publish(padding=PADDING)
+    for _ in range(300):
+        world.cluster.at("a", lambda: zc.send(pid, ("direct", PADDING)))
+    with pytest.raises(zc.LinkBusy):
+        for _ in range(100):
+            world.cluster.at("a", lambda: zc.send(pid, ("direct", PADDING)))
+    assert world.cluster.node("a").scheduler.connection_to(pid.node).buffered_bytes < 70e6
+
+
+def test_many_publishers_share_one_bound(world, monkeypatch):
+    monkeypatch.setattr(link, "EXCUSED_BYTES_MAX", 4_000_000)
+    world.start("a", "b", subscribers="b")
+    world.cluster.block("b")
+    for _ in range(20):
+        world.cluster.spawn("a", world.burst, "t", 20, 1)
+    world.cluster.run_ms(21_000)
+    assert world.cluster.node("a").scheduler.connection_to(world.cluster.full_name("b")).buffered_bytes < 5e6
+    world.cluster.resume("b")
+    world.cluster.run_ms(2_000)
+    assert [each.count for each in world.lagged("b")] == [400 - len(world.got["b"]) + 1]
+
+
+def test_node_of_0_3_keeps_its_back_pressure_and_loses_nothing(world, monkeypatch):
+    world.start("a", "b")
+    start_with(world, "c", monkeypatch, as_of_release_0_3)
+    world.subscribe("b")
+    world.subscribe("c")
+    world.links.bytes_per_s["c"] = 10e6
+    world.cluster.run_on("a", world.burst, 60_000)
+    world.cluster.run_ms(5_000)
+    assert world.got["b"] == world.got["c"] == list(range(BURST))
+
+
+def test_full_node_of_0_3_raises_link_busy_after_the_others_have_got_it(world, monkeypatch):
+    world.start("a", "b")
+    start_with(world, "c", monkeypatch, as_of_release_0_3)
+    world.subscribe("a")
+    world.subscribe("b")
+    world.cluster.block("c")
+    with pytest.raises(zc.LinkBusy, match="c@"):
+        for _ in range(BURST):
+            world.publish(padding=PADDING)
+            world.cluster.run_ms(5)
+    world.cluster.run_ms(500)
+    assert world.got["a"] == world.got["b"] == list(range(next(world.numbers)))
+
+
+# --- lost sessions
+
+
+def cut_for(world, ms, during=lambda: None):
+    world.cluster.cut("a", "b")
+    world.cluster.run_ms(ms)
+    during()
+    world.cluster.heal()
+    world.cluster.run_ms(20_000)
+
+
+@pytest.mark.parametrize("topic", ["t", "group"])
+def test_first_broadcast_of_a_node_is_reported_if_a_cut_loses_it(world, topic):
+    world.start("a", "b")
+    world.subscribe("b", topic)
+    cut_for(world, 4_000, lambda: world.publish(topic=topic))
+    assert [(each.topic, each.count) for each in world.got["b"]] == [(topic, 0)]
+
+
+def test_cut_without_a_broadcast_in_the_scope_causes_no_lagged(world):
+    world.start("a", "b", subscribers="b")
+    world.publish()
+    world.cluster.run_ms(100)
+    cut_for(world, 4_000, lambda: world.publish(topic="group"))
+    assert world.got["b"] == [0]
+
+
+def test_direct_broadcast_to_a_lost_node_is_reported_when_it_returns(world):
+    world.start("a", "b", subscribers="b")
+    b = world.cluster.full_name("b")
+    cut_for(world, 4_000, lambda: world.cluster.at("a", lambda: bus.direct_broadcast(b, "t", (0,))))
+    assert world.got["b"] == world.lagged("b") != []
+
+
+def test_first_connection_graceful_restart_and_silent_client_cause_no_lagged(world):
+    world.start("a", "web")
+    world.publish()
+    world.start("b", subscribers="b")
+    world.publish()
+    world.cluster.stop("a")
+    world.cluster.restart("a")
+    world.cluster.crash("web")
+    world.cluster.run_ms(20_000)
+    assert world.got["b"] == [1]
+
+
+def test_publisher_that_is_killed_and_never_returns_is_reported(world):
+    world.start("a", "b", subscribers="b")
+    world.publish()
+    world.cluster.run_ms(100)
+    world.cluster.crash("a")
+    world.cluster.run_ms(inbound.RETURN_S * 1000 + 100)
+    assert world.got["b"] == [0, zc.Lagged("pubsub", "bus", "t", 0)]
+
+
+def test_blocked_node_does_not_take_the_goodbye_from_the_others(world):
+    world.start("a", "b", "c", subscribers="bc")
+    world.cluster.block("c")
+    world.cluster.run_on("a", lambda: world.burst(size=50))
+    world.cluster.stop("a")
+    world.cluster.resume("c")
+    world.cluster.run_ms(20_000)
+    assert world.got["b"] == list(range(50))
+    assert world.lagged("c") == world.got["c"][-1:]
+
+
+def test_graceful_stop_sends_what_waits_for_a_slow_node(world):
+    world.start("a", "b", subscribers="b")
+    world.links.bytes_per_s["b"] = 5e6
+    for _ in range(200):
+        world.publish(padding=PADDING)
+    world.cluster.stop("a")
+    world.cluster.run_ms(20_000)
+    assert world.got["b"] == list(range(200))
+
+
+# --- what a node does with a broadcast
+
+
+def test_node_without_a_subscriber_does_not_decode_it(world, monkeypatch):
+    decoded = []
+    monkeypatch.setattr(inbound, "decode", lambda payload: decoded.append(zc.node().name) or (0,))
+    world.start("a", "b", "c", "web", subscribers="b")
+    world.publish()
+    world.cluster.run_ms(100)
+    assert decoded == [world.cluster.full_name("b")]
+
+
+def test_broadcast_that_cannot_be_decoded_is_a_gap(world):
+    world.start("a", "b", subscribers="b")
+    connection = world.cluster.node("a").scheduler.connection_to(world.cluster.full_name("b"))
+    world.cluster.at("a", lambda: connection.send_broadcast(zc.encode(("zmqcluster.pubsub:bus", "t", None)), b"\xc1"))
+    world.cluster.run_ms(100)
+    assert world.got["b"] == [zc.Lagged("pubsub", "bus", "t", 1)]
+
+
+def test_hidden_node_gets_broadcasts_once_it_listens_and_never_paces(world, monkeypatch):
+    world.start("a")
+    start_with(world, "c", monkeypatch, lambda _: capabilities_of(hidden=True, connect_all=False))
+    world.publish(padding=PADDING)
+    world.cluster.run_ms(100)
+    assert world.links.sent_bytes["c"] < len(PADDING)
+    world.subscribe("c")
+    world.start("b")
+    world.publish("a")
+    world.cluster.run_ms(100)
+    world.publish("b")
+    world.cluster.run_ms(100)
+    assert world.got["c"] == [1, 2]
+    world.cluster.block("c")
+    world.cluster.run_on("a", world.burst, 100)
+
+
+# --- a client that has just started
+
+
+def script(world, work):
+    """Start the client, let it do ``work`` at once, and stop it. Return the nodes that it may not have reached."""
+
+    async def main():
+        await zc.Supervisor.start_link([bus, groups])
+        work()
+        await zc.forever()
+
+    outbound = world.cluster.start("web", main).scheduler.node_local[OUTBOUND]
+    world.cluster.run_ms(10)
+    world.cluster.stop("web")
+    world.cluster.run_ms(1_000)
+    return [name.partition("@")[0] for name in outbound.unreached]
+
+
+@pytest.mark.parametrize("topic", ["t", "group"])
+def test_script_reaches_nodes_whose_handshake_is_slow_in_order(world, topic):
+    def work():
+        (bus if topic == "t" else groups).broadcast(topic, (0,))
+        zc.send(pid, (1,))
+        (bus if topic == "t" else groups).broadcast(topic, (2,))
+
+    world.start("a", "b", "c")
+    world.subscribe("b", topic)
+    pid = world.cluster.at("b", lambda: [*bus.subscribers(topic), *groups.get_members(topic)][0])
+    world.cluster.weather(latency_ms=(100, 120))
+    assert script(world, work) == []
+    assert world.got["b"] == [0, 1, 2]
+
+
+def test_script_is_told_of_a_running_node_that_it_cannot_reach(world):
+    world.start("a", "b", subscribers="ab")
+    world.cluster.cut(["web"], ["b"])
+    assert script(world, lambda: bus.broadcast("t", (0,))) == ["b"]
+    assert world.got["a"] == [0]
+
+
+def test_script_that_reaches_no_node_is_told(world):
+    assert script(world, lambda: bus.broadcast("t", (0,))) == ["a", "b", "c"]
+
+
+def test_script_without_a_broadcast_is_told_nothing(world):
+    world.start("a", "b")
+    world.cluster.cut(["web"], ["b"])
+    assert script(world, lambda: None) == []
+
+
+def test_node_that_gets_only_the_start_of_a_large_early_burst_is_told(world):
+    world.start("a", "b", "c", subscribers="b")
+    assert script(world, lambda: [bus.broadcast("t", (number, PADDING)) for number in range(20)]) == []
+    assert world.got["b"][0] == 0 and world.lagged("b") == world.got["b"][-1:]

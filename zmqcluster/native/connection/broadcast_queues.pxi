@@ -1,0 +1,161 @@
+# Broadcasts on a PeerConnection: where they wait, and which publishers are paused for them.
+#
+#    BROADCAST | head | payload          runtime/broadcasts encodes both, once for all nodes, and decodes them
+#
+# While the connection keeps up, a broadcast shares its frame with all other envelopes. When it falls behind, the
+# broadcasts of each publisher wait in that publisher's SenderQueue (flow_control.pxi). The publisher's later messages
+# wait behind them, so its order holds, but the calls, replies and broadcasts of all other processes pass.
+#
+# The bytes of waiting broadcasts are counted apart from those of direct messages, so that neither takes the room of the
+# other. This file sets no bound on them, and pauses a publisher only while ``paces_publishers`` is set:
+# runtime/broadcasts decides both.
+
+# Broadcasts in shared frames count as direct messages. This is little enough never to keep a sender of those paused.
+cdef uint64_t SHARED_BROADCAST_BYTES_MAX = constants.BUSY_BYTES // 2 - constants.LONG_ENVELOPE_BYTES
+
+cdef enum:
+    BATCH_BYTES_MAX = 16 * 1024         # short broadcasts share a frame up to this size, which is never sent in parts
+
+
+@cython.final
+cdef class BroadcastFrame(Frame):
+    """In a SenderQueue: one broadcast, or a batch of short ones."""
+
+
+def running_sender():
+    """Return the id under which a connection keeps the order of what the running code sends; 0 outside a process."""
+    return running_id()
+
+
+cdef Py_ssize_t write_broadcast(PeerConnection connection, bytes head, bytes payload) except -1:
+    """Begin an envelope with these contents, and return its offset."""
+    cdef Py_ssize_t mark = connection.begin_envelope(BROADCAST, None)
+    cdef char* at
+    try:
+        at = reserve(&connection.out, len(head) + len(payload))
+    except BaseException:
+        connection.discard_envelope(mark)
+        raise
+    memcpy(at, <const char*>head, len(head))
+    memcpy(at + len(head), <const char*>payload, len(payload))
+    connection.out.used += len(head) + len(payload)
+    return mark
+
+
+cdef bint send_broadcast(PeerConnection connection, bytes head, bytes payload) except -1:
+    """Send a broadcast of the running code. Return whether it has to wait in a queue."""
+    cdef uint64_t sender = running_id()
+    cdef Py_ssize_t mark
+    if connection.status != UP:
+        return False
+    mark = write_broadcast(connection, head, payload)
+    if not must_queue(connection, sender, mark):
+        connection.end_envelope_of(sender, mark, None)
+        return False
+    queue_broadcast(connection, sender, mark)
+    if connection.paces_publishers and may_pause(None) and is_publisher_ahead(connection, sender, BUSY_BYTES):
+        pause_publisher(connection, running)
+    return True
+
+
+cdef int send_broadcast_notice(PeerConnection connection, bytes head, uint64_t sender) except -1:
+    """Send a short envelope without a payload, in order with the envelopes of ``sender``. It is always accepted."""
+    cdef Py_ssize_t mark
+    if connection.status != UP:
+        return 0
+    mark = write_broadcast(connection, head, b"")
+    return connection.end_envelope_of(sender, mark, None)
+
+
+cdef inline bint must_queue(PeerConnection connection, uint64_t sender, Py_ssize_t mark) except -1:
+    if connection.out.used - mark > LONG_ENVELOPE_BYTES:
+        return True
+    if queue_of(connection, sender) is not None:
+        return True
+    return connection.shared_bytes + mark > SHARED_BROADCAST_BYTES_MAX
+
+
+cdef int queue_broadcast(PeerConnection connection, uint64_t sender, Py_ssize_t mark) except -1:
+    """End the envelope that begins at ``mark``, and move it to the queue of its publisher."""
+    cdef size_t size_bytes = connection.out.used - mark
+    cdef const char* envelope = connection.out.bytes + mark
+    cdef SenderQueue queue = queue_of(connection, sender)
+    cdef BroadcastFrame frame
+    store32(connection.out.bytes + mark, <uint32_t>(size_bytes - 4))
+    connection.discard_envelope(mark if mark > HEADER_BYTES else 0)     # its bytes stay until the next one is written
+    last = None if queue is None else last_of(queue.envelopes)
+    if has_room_for(last, size_bytes) and not connection.flushing:      # the frame may be in the hands of frame_sender
+        append_envelope(<BroadcastFrame>last, envelope, size_bytes)
+    else:
+        frame = BroadcastFrame.__new__(BroadcastFrame)
+        frame.size_bytes = HEADER_BYTES
+        append_envelope(frame, envelope, size_bytes)
+        queue = append_to_queue(connection, sender, frame)
+    queue.broadcast_bytes += size_bytes
+    connection.broadcast_bytes += size_bytes
+    connection.sent_count += 1
+    return connection.mark_dirty()
+
+
+cdef inline bint is_batch(object frame) noexcept:
+    """Whether ``frame`` may hold several envelopes."""
+    return type(frame) is BroadcastFrame and (<Frame>frame).size_bytes <= BATCH_BYTES_MAX
+
+
+cdef inline bint has_room_for(object frame, size_t size_bytes) noexcept:
+    return type(frame) is BroadcastFrame and (<Frame>frame).size_bytes + size_bytes <= BATCH_BYTES_MAX
+
+
+cdef int append_envelope(BroadcastFrame frame, const char* envelope, size_t size_bytes) except -1:
+    cdef char* memory = <char*>realloc(frame.memory, frame.size_bytes + size_bytes)
+    if memory == NULL:
+        raise MemoryError
+    memcpy(memory + frame.size_bytes, envelope, size_bytes)
+    frame.memory = frame.at = memory
+    frame.size_bytes += size_bytes
+    return 0
+
+
+cdef inline int subtract_broadcast(PeerConnection connection, SenderQueue queue, size_t size_bytes) except -1:
+    queue.broadcast_bytes -= size_bytes
+    connection.broadcast_bytes -= size_bytes
+    return 0
+
+
+cdef uint64_t broadcast_bytes_of(PeerConnection connection, uint64_t sender) except? 0:
+    cdef SenderQueue queue = queue_of(connection, sender)
+    return 0 if queue is None else queue.broadcast_bytes
+
+
+cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Cursor* cursor) except -1:
+    """Hand the payload on undecoded, because nobody on this node may want it."""
+    head = decode_value(cursor, 0)
+    if not scheduler.closed:
+        scheduler.call_hook("on_broadcast", (connection.node, head, cursor.at[:cursor.end - cursor.at]))
+    return 0
+
+
+# --- pausing publishers
+cdef bint is_publisher_ahead(PeerConnection connection, uint64_t sender, uint64_t limit_bytes) except -1:
+    """Whether too many of its broadcasts wait. If those of many publishers do, each may have only one."""
+    cdef uint64_t own_bytes = broadcast_bytes_of(connection, sender)
+    return own_bytes > limit_bytes or (own_bytes > 0 and connection.broadcast_bytes > BUSY_SENDERS_MAX * limit_bytes)
+
+
+cdef int pause_publisher(PeerConnection connection, Process process) except -1:
+    if process not in connection.paused_publishers:
+        connection.paused_publishers[process] = None
+        process.pause_count += 1
+        connection.scheduler.call_hook("on_overload", ("sender_paused", connection.node, 1))
+    return 0
+
+
+cdef int resume_publishers(PeerConnection connection) except -1:
+    """Resume those whose broadcasts have been sent to the half of the limit; all if the connection paces none."""
+    cdef Process process
+    for process in list(connection.paused_publishers):
+        if process.exited or not connection.paces_publishers \
+                or not is_publisher_ahead(connection, process.id, BUSY_BYTES // 2):
+            del connection.paused_publishers[process]
+            resume_process(process)
+    return 0

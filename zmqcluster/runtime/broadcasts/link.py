@@ -1,0 +1,116 @@
+"""The publishing side of one session: it sends broadcasts, drops those that do not fit, and reports the gaps.
+
+    accepted ──> the publisher's queue is full ──> gap: dropped and counted ──> the queue is empty ──> Dropped, accepted
+
+A publisher that floods loses only its own broadcasts. If all queues together are full, all publishers lose theirs.
+Invariant: ``totals`` counts each broadcast that was meant for this incarnation of the node, in any session.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from math import inf
+
+from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
+from zmqcluster.core import PeerConnection, encode
+from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.protocol.session.handshake import BROADCASTS, HIDDEN, NodeDescription
+from zmqcluster.runtime.broadcasts.notices import Dropped, Listening, Total
+from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
+
+__all__ = ["Link"]
+
+PUBLISHER_BYTES_MAX = BUFFER_BYTES_MAX  # of one publisher; all plain tasks together are one
+EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node that paces none
+PACING_BYTES_MAX = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX  # the same otherwise: many may be paused after a long message
+GAP_KEYS_MAX = 1_000  # topics or groups that one gap counts; the broadcasts to further ones are counted by scope
+ALL_PUBLISHERS = None
+
+Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped broadcasts
+
+
+class Link:
+    """The broadcasts to one node. After its session it remains as the record of what that node has missed."""
+
+    def __init__(self, peer: NodeDescription, connection: PeerConnection) -> None:
+        self.node = connection.node
+        self.connection = connection
+        self.is_hidden = HIDDEN in peer.capabilities
+        self.reads_notices = BROADCASTS in peer.capabilities  # a node of 0.3 does not, so it must lose nothing
+        self.is_listening = not self.reads_notices and not self.is_hidden  # a node of 0.3 does not say
+        self.addressed_s = -inf  # when it was last sent a broadcast
+        self.last_count = 0  # the connection's ``sent_count`` after that broadcast
+        self.totals: Counter[str] = Counter()  # by scope
+        self.gaps: dict[int | None, Gap] = {}  # by publisher
+        self.down_number = 0  # how many broadcasts this node had made when the session ended
+        self.was_unconfirmed = False  # at that time
+
+    @property
+    def can_pace(self) -> bool:
+        """A hidden node is a tool, and never slows a publisher down."""
+        return not self.is_hidden
+
+    @property
+    def is_behind(self) -> bool:
+        return self.connection.broadcast_bytes > 0 or bool(self.gaps)
+
+    def sample(self, recent_s: float) -> Sample:
+        """Return the state for a review. The node counts as a receiver if it was addressed since ``recent_s``."""
+        connection = self.connection
+        in_flight_bytes = connection.sent_bytes - connection.acked_bytes
+        return Sample(
+            connection.acked_bytes,
+            is_behind=self.is_behind,
+            has_paused_publishers=connection.has_paused_publishers,
+            is_receiver=self.is_listening and self.can_pace and self.addressed_s >= recent_s,
+            is_idle=not self.is_behind and in_flight_bytes < connection.window_bytes // 2,
+        )
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether the node has neither acknowledged all broadcasts nor been told of their loss."""
+        connection = self.connection
+        is_in_flight = connection.acked_count < min(self.last_count, connection.sent_count)
+        return is_in_flight or self.is_behind
+
+    def is_full_for(self, publisher: int) -> bool:
+        return self._is_full_for_all() or self.connection.broadcast_bytes_of(publisher) > PUBLISHER_BYTES_MAX
+
+    def _is_full_for_all(self) -> bool:
+        limit_bytes = PACING_BYTES_MAX if self.connection.paces_publishers else EXCUSED_BYTES_MAX
+        return self.connection.broadcast_bytes > limit_bytes
+
+    def drops(self, publisher: int, scope: str, key: Key) -> bool:
+        """Return whether the next broadcast of ``publisher`` is dropped. If so, count it."""
+        self.close_gaps()
+        gap = self.gaps.get(publisher, self.gaps.get(ALL_PUBLISHERS))
+        if gap is None:
+            if not self.is_full_for(publisher):
+                return False
+            gap = self.gaps[ALL_PUBLISHERS if self._is_full_for_all() else publisher] = Counter()
+        is_counted_by_key = len(gap) < GAP_KEYS_MAX or (scope, key) in gap
+        gap[scope, key if is_counted_by_key else None] += 1
+        return True
+
+    def close_gaps(self, *, at_once: bool = False) -> None:
+        """Report the gaps before which all was sent. That puts each report at its place, and frees the whole queue."""
+        for publisher in list(self.gaps):
+            if at_once or self._waiting_bytes(publisher) == 0:
+                for (scope, key), count in self.gaps.pop(publisher).items():
+                    self.notify(Dropped(scope, key, count), publisher)
+                self.last_count = self.connection.sent_count
+
+    def _waiting_bytes(self, publisher: int | None) -> int:
+        if publisher is None:
+            return self.connection.broadcast_bytes
+        return self.connection.broadcast_bytes_of(publisher)
+
+    def send_totals(self) -> None:
+        for scope, count in self.totals.items():
+            self.notify(Total(scope, count))
+            self.last_count = self.connection.sent_count
+
+    def notify(self, notice: Dropped | Listening | Total, publisher: int | None = None) -> None:
+        """Send a notice, after the broadcasts of ``publisher``, if the node reads notices."""
+        if self.reads_notices:
+            self.connection.send_broadcast_notice(encode(notice), publisher)
