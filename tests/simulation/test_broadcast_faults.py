@@ -1,0 +1,89 @@
+"""Under random faults, subscribers get broadcasts in order, with a Lagged for each gap. See broadcast_faults.py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import pytest
+
+from tests.simulation.broadcast_faults import run_seed, run_seeds
+from tests.simulation.campaigns import every
+from zmqcluster.runtime.broadcasts.inbound import Inbound
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.notices import Dropped
+from zmqcluster.runtime.broadcasts.outbound import Outbound
+
+SEEDS_PER_BUG = 60  # at most
+SEEDS_STEP = 7  # a run moves hundreds of megabytes, so CI takes every seventh seed
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def test_faults_then_each_subscriber_has_the_order_and_knows_each_gap(seeds: Sequence[int]) -> None:
+    run_seeds(every(SEEDS_STEP, seeds))
+
+
+@pytest.mark.soak
+def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
+    run_seeds(soak_seeds)
+
+
+def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
+    run_seed(3, prints=True)
+    first = capsys.readouterr().out
+    run_seed(3, prints=True)
+    assert "node_up" in first and capsys.readouterr().out == first
+
+
+def drops_are_not_reported(patch):
+    notify = Link.notify
+    patch.setattr(Link, "notify", lambda link, notice, *rest: type(notice) is Dropped or notify(link, notice, *rest))
+
+
+def drops_are_counted_twice(patch):
+    notify = Link.notify
+
+    def notify_of_more(link, notice, *rest):
+        notify(link, Dropped(notice.scope, notice.key, notice.count * 2) if type(notice) is Dropped else notice, *rest)
+
+    patch.setattr(Link, "notify", notify_of_more)
+
+
+def report_passes_the_queue(patch):
+    close_gaps, notify = Link.close_gaps, Link.notify
+    patch.setattr(Link, "close_gaps", lambda link, at_once=False: close_gaps(link, at_once=True))
+    patch.setattr(Link, "notify", lambda link, notice, publisher=None: notify(link, notice))
+
+
+def gap_never_ends(patch):
+    patch.setattr(Link, "close_gaps", lambda link, at_once=False: None)
+
+
+def reconnect_is_not_reported(patch):
+    patch.setattr(Inbound, "_report_unknown_gap", lambda *_: None)
+
+
+def restart_is_taken_for_a_first_connection(patch):
+    patch.setattr(Inbound, "_end_doubt", lambda *_: None)
+
+
+def group_forgets_a_node_that_returns(patch):
+    patch.setattr(Outbound, "late_nodes", lambda _: {})
+
+
+@pytest.mark.parametrize(
+    ("plant", "problem"),
+    [
+        (drops_are_not_reported, "silent gap"),
+        (drops_are_counted_twice, "wrong count"),
+        (report_passes_the_queue, "silent gap"),
+        (gap_never_ends, "no recovery"),
+        (reconnect_is_not_reported, "silent gap"),
+        (restart_is_taken_for_a_first_connection, "silent gap"),
+        (group_forgets_a_node_that_returns, "silent gap.*screens"),
+    ],
+)
+def test_planted_bug_is_found_by_one_of_a_few_seeds(plant, problem, monkeypatch):
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match=problem):
+        run_seeds(range(SEEDS_PER_BUG))
