@@ -75,7 +75,7 @@ class MapReplica(Replica):
         self._digests = core.digests
         self._is_step_due = False
         self._holder_ended = self._on_holder_ended
-        self._readers = ReplicaReaders(super()._send_now)
+        self._readers = ReplicaReaders(name.partition(":")[2], super()._send_now)
         self._writers = PausedWriters(current_scheduler(), name.partition(":")[2])
         self.run_core(name, core)
         self.on_written()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Any
 
@@ -11,11 +12,14 @@ from zmqcluster.protocol.replication.replication_messages import MarkReached, St
 
 __all__ = ["ReplicaReaders"]
 
+log = logging.getLogger("zmqcluster.cluster")
+
 
 class ReplicaReaders:
-    """The replicas of other nodes, as the one of this node sends to them. ``send`` takes a node and a message."""
+    """The replicas of ``scope`` on other nodes, as that of this node sends to them, by ``send(node, message)``."""
 
-    def __init__(self, send: Callable[[str, Any], None]) -> None:
+    def __init__(self, scope: str, send: Callable[[str, Any], None]) -> None:
+        self._scope = scope
         self._send = send
         self._windows: dict[str, ReaderWindow] = {}
         self._absent: dict[str, Patience] = {}  # of nodes that were slow shortly before their session ended
@@ -32,11 +36,14 @@ class ReplicaReaders:
 
     def review(self, readers: tuple[str, ...], now_ms: int) -> int:
         """Return for how many ms writers must wait until the next review; 0 if none of ``readers`` is slow."""
-        windows = [window for peer in readers if (window := self._windows.get(peer)) is not None]
-        keeping_up_count = sum(window.keeps_up for window in windows)
-        for window in windows:
+        windows = {peer: window for peer in readers if (window := self._windows.get(peer)) is not None}
+        keeping_up_count = sum(window.keeps_up for window in windows.values())
+        for peer, window in windows.items():
+            was_left_behind = window.is_left_behind
             window.review(now_ms, do_others_keep_up=keeping_up_count > window.keeps_up)
-        return max([window.wait_left_ms(now_ms) for window in windows if window.is_slow], default=0)
+            if window.is_left_behind and not was_left_behind:
+                log.warning("%s: %s is too slow for the changes. Writers no longer wait for it", self._scope, peer)
+        return max([window.wait_left_ms(now_ms) for window in windows.values() if window.is_slow], default=0)
 
     def push(self, delta: StreamDelta, readers: tuple[str, ...], now_ms: int, *, are_few: bool) -> bool:
         """Send ``delta`` over the sessions if the readers ``are_few``; return False if it must go by gossip.

@@ -1,0 +1,197 @@
+"""The rows: what the nodes of a cluster share. Each produces numbered items on one node, and sees them on others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict, deque
+from contextlib import suppress
+
+import zmqcluster as zc
+
+PADDING = "x" * 60_000
+BATCH_COUNT = 25
+KEPT_COUNT = 100  # entries that a replica has at a time
+
+
+class OnFirstNode:
+    def choose(self, child_id, members):
+        return min(members)
+
+
+bus, groups = zc.PubSub("bus"), zc.Groups("groups")
+online = zc.Presence("online", pubsub=bus)
+names, children = zc.ClusterRegistry("names"), zc.ClusterSupervisor("children", distribution=OnFirstNode())
+
+
+def short(node):
+    return node.partition("@")[0]
+
+
+class Shared:
+    """``seen`` has, for each node, the time at which it saw each number. ``told`` are those that know of a loss."""
+
+    parts = ()  # started on each node
+    reaches_clients = True
+    waits_for_neighbours = True  # so the log has a culprit to name
+
+    def __init__(self):
+        self.seen = defaultdict(dict)
+        self.told = set()
+
+    async def produce(self, number):
+        """Run in a process on the node a."""
+        raise NotImplementedError
+
+    async def observe(self):
+        """Run as a process on each other node."""
+        raise NotImplementedError
+
+    def is_complete(self, node, count):
+        """Called on ``node`` at the end."""
+        return len(self.seen[node]) == count or node in self.told
+
+    def see(self, number):
+        self.seen[short(zc.node().name)].setdefault(number, asyncio.get_running_loop().time())
+
+    async def read_mailbox(self):
+        while True:
+            match await zc.receive():
+                case (int(number), _):
+                    self.see(number)
+                case zc.Lagged() | zc.NodeDown():
+                    self.told.add(short(zc.node().name))
+
+
+class Connection(Shared):
+    """Direct messages. Each process that sends over a busy connection is paused, so there is one for each receiver.
+
+    After a pause it sends what has accumulated.
+    """
+
+    def __init__(self):
+        super().__init__()
+        self.items = {}  # by node, those that are not sent yet
+
+    async def produce(self, number):
+        for node in zc.nodes() if number == 0 else ():
+            self.items[node] = deque()
+            zc.spawn(self.forward, node)
+        for items in self.items.values():
+            items.append(number)
+
+    async def forward(self, node):
+        while True:
+            items = self.items[node]
+            with suppress(zc.LinkBusy):
+                for _ in range(min(len(items), BATCH_COUNT)):
+                    zc.send(("observer", node), (items[0], PADDING))
+                    items.popleft()
+            await asyncio.sleep(0.01)
+
+    async def observe(self):
+        zc.register("observer")
+        zc.monitor_nodes()
+        await self.read_mailbox()
+
+
+class Topic(Shared):
+    parts = (bus,)
+
+    async def produce(self, number):
+        bus.broadcast("items", (number, PADDING))
+
+    async def observe(self):
+        bus.subscribe("items")
+        await self.read_mailbox()
+
+
+class TopicOfHandler(Topic):
+    """The server that broadcasts must keep answering."""
+
+    class Publisher(zc.GenServer):
+        @zc.call
+        def publish(self, number: int) -> None:
+            bus.broadcast("items", (number, PADDING))
+
+    async def produce(self, number):
+        if number == 0:
+            self.publisher = await self.Publisher.start()
+        await self.publisher.publish.within(1.1)(number)
+
+
+class TopicOfPlainTask(Topic):
+    async def produce(self, number):
+        await asyncio.create_task(super().produce(number))
+
+
+class Group(Shared):
+    parts = (groups,)
+
+    async def produce(self, number):
+        groups.broadcast("items", (number, PADDING))
+
+    async def observe(self):
+        groups.join("items")
+        await self.read_mailbox()
+
+
+class Replicated(Shared):
+    """Entries come and go. A node that was behind must end up with those that are left."""
+
+    def numbers(self):
+        raise NotImplementedError
+
+    async def observe(self):
+        while True:
+            for number in self.numbers() if short(zc.node().name) == "b" else ():
+                self.see(number)
+            await asyncio.sleep(0.05)
+
+    def is_complete(self, node, count):
+        return sorted(self.numbers()) == list(range(count - KEPT_COUNT, count))
+
+
+class Presence(Replicated):
+    parts = (bus, online)
+
+    async def produce(self, number):
+        online.track("room", str(number), PADDING)
+        online.untrack("room", str(number - KEPT_COUNT))
+
+    def numbers(self):
+        return [int(key) for key in online.list("room")]
+
+
+class Registry(Replicated):
+    parts = (names,)
+
+    async def produce(self, number):
+        await names.register(number, value=PADDING)
+        if number >= KEPT_COUNT:
+            await names.unregister(number - KEPT_COUNT)
+
+    def numbers(self):
+        return [row.key for row in names.select()]
+
+
+class Child(zc.GenServer):
+    def init(self, settings: str) -> None: ...
+
+
+class ClusterSupervisor(Replicated):
+    """Its children run on the node a, so that none waits for the neighbour to start it."""
+
+    parts = (children,)
+    reaches_clients = False
+    waits_for_neighbours = False
+
+    async def produce(self, number):
+        await children.ensure(str(number), Child, PADDING)
+        if number >= KEPT_COUNT:
+            await children.terminate(str(number - KEPT_COUNT))
+
+    def numbers(self):
+        return [int(child_id) for child_id, _, _ in children.which_children()]
+
+
+ROWS = [Connection, Topic, TopicOfHandler, TopicOfPlainTask, Group, Presence, Registry, ClusterSupervisor]
