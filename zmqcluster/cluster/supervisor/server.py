@@ -12,6 +12,7 @@ import time
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from zmqcluster import telemetry
@@ -73,7 +74,7 @@ from zmqcluster.otp.supervision.start_child import NotStarted, Started
 from zmqcluster.protocol.core_driver import Tick
 from zmqcluster.protocol.effects import Effect, ReplicaJoined
 from zmqcluster.protocol.node_events import Gossip
-from zmqcluster.protocol.transfer_pacer import is_transferring
+from zmqcluster.protocol.transfer_pacer import is_transferring, start_transfer
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, send, trap_exits
@@ -372,7 +373,7 @@ class SupervisorServer(Replica):
         elif type(inner) is LargeUpdate or not self._has_room(peer):
             report = Members(self._supervisor.members.report())
             unsent = self._unsent[peer] = UnsentMessages(inner, self._supervisor.table, report)
-            super()._send(peer, unsent)
+            start_transfer(self._scheduler, peer, unsent, self._me, partial(self._send_part, peer))
         else:
             self._send_now(peer, inner)
 
@@ -395,8 +396,8 @@ class SupervisorServer(Replica):
                 self._send_now(peer, unsent.next_part())
                 await asyncio.sleep(0)
 
-    def _send_now(self, peer: str, inner: Any) -> None:
-        super()._send_now(peer, inner)
+    def _send_part(self, peer: str, part: Any) -> None:
+        self._send_now(peer, part)
         if self._part_sent is not None:
             self._part_sent.set()
 
