@@ -74,7 +74,7 @@ class StoreUpgrade:
         is_format_1 = stages.may_have_rows and stages.present is not Stage.UPGRADED
         is_old = is_format_1
         if not is_old and isinstance(store, SqlStore):
-            is_old = await self._requests.ask(_read_ages, [store]) == [True]
+            is_old = await self._requests.ask(_read_ages, [self._store]) == [True]
         if is_old and await self._refuse_old_nodes(OTHER_STORE):
             return
         if isinstance(store, SqlStore):
