@@ -48,7 +48,9 @@ def _record(reports: list[pytest.TestReport], path: Path) -> None:
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     reports = [each for group in terminalreporter.stats.values() for each in group if hasattr(each, "cpu_s")]
-    if path := config.getoption("record_durations"):
+    path = config.getoption("record_durations")
+    is_worker = hasattr(config, "workerinput")  # the main process has the reports of all workers
+    if path and not is_worker:
         _record(reports, path)
     count = config.getoption("durations")
     if count is None:
