@@ -38,6 +38,7 @@ NODES, CLIENT = ("a", "b", "c"), "web"
 TOPICS = ("prices", "news")
 GROUP = "screens"
 FAULTS_COUNT = 4
+LATENCIES_MS = ((0.2, 2.0), (40.0, 60.0))
 PADDINGS = [b"x" * size for size in (0, 0, 0, 500, 20_000, 60_000)]
 LONG_PADDING = b"x" * 200_000  # sent in parts
 PUBLISHER_BYTES_MAX = 1_500_000  # in place of 32 MiB, so that a few seconds fill a queue
@@ -124,12 +125,13 @@ class Campaign:
         cluster = self.cluster
         for name in cluster.names:
             cluster.start(name, self.program)
-        cluster.run_ms(1_000)
+        cluster.weather(latency_ms=self.chance.choice(LATENCIES_MS))
+        cluster.run_ms(2_000)
         self.is_publishing = True
         cluster.run_ms(1_000)
         faults = [self.block, self.slow_down]
         if self.chance.random() < 0.7:
-            faults += [self.cut, self.cut, self.reset, self.kill, self.restart]
+            faults += [self.cut, self.cut, self.reset, self.kill, self.kill_while_cut_off, self.restart]
         for _ in range(FAULTS_COUNT):
             self.chance.choice(faults)(self.chance.choice(cluster.names))
             cluster.run_ms(self.chance.choice((0, 200, 2_000)))
@@ -165,6 +167,12 @@ class Campaign:
         self.cluster.crash(name)
         self.cluster.run_ms(self.chance.choice((100, 3_000)))
         self.cluster.restart(name)
+
+    def kill_while_cut_off(self, name: str) -> None:
+        self.cluster.cut([name], [each for each in self.cluster.names if each != name])
+        self.cluster.run_ms(1_500)
+        self.kill(name)
+        self.cluster.heal()
 
     def restart(self, name: str) -> None:
         self.cluster.stop(name)
