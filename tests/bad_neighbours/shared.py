@@ -31,6 +31,7 @@ class Shared:
     """``seen`` has, for each node, the time at which it saw each number. ``told`` are those that know of a loss."""
 
     parts = ()  # started on each node
+    start_ms = 1_000
     reaches_clients = True
     waits_for_neighbours = True  # so the log has a culprit to name
 
@@ -174,6 +175,25 @@ class Registry(Replicated):
         return [row.key for row in names.select()]
 
 
+class StrongRegistry(Replicated):
+    """The neighbour is one of three voters. A name that its holder loses ends the producer."""
+
+    names = zc.StrongRegistry("strong", voters=["a@10.0.0.1:7100", "b@10.0.0.2:7100", "x@10.0.0.3:7100"])
+    parts = (names,)
+    reaches_clients = False
+    start_ms = 10_000  # voters are silent at first
+    holder = None
+
+    async def produce(self, number):
+        self.holder = zc.self()
+        await self.names.register(number, value=PADDING)
+        if number >= KEPT_COUNT:
+            await self.names.unregister(number - KEPT_COUNT)
+
+    def numbers(self):
+        return [] if self.holder is None else self.names.keys(self.holder)
+
+
 class Child(zc.GenServer):
     def init(self, settings: str) -> None: ...
 
@@ -194,4 +214,4 @@ class ClusterSupervisor(Replicated):
         return [int(child_id) for child_id, _, _ in children.which_children()]
 
 
-ROWS = [Connection, Topic, TopicOfHandler, TopicOfPlainTask, Group, Presence, Registry, ClusterSupervisor]
+ROWS = [Connection, Topic, TopicOfHandler, TopicOfPlainTask, Group, Presence, Registry, StrongRegistry, ClusterSupervisor]

@@ -62,7 +62,7 @@ def test_cell(row, neighbour, monkeypatch, caplog):
         cell = Cell(cluster, shared)
         for name in cluster.names:
             cluster.start(name, cell.program)
-        cluster.run_ms(1_000)
+        cluster.run_ms(shared.start_ms)
         producer = cluster.spawn("a", cell.produce)
         cluster.run_ms(500)
         caplog.clear()
