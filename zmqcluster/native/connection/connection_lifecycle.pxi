@@ -19,7 +19,7 @@ cdef PeerConnection open_connection(Scheduler scheduler, str node):
     connection.paused_publishers = {}
     connection.partial_envelopes = {}
     connection.partial_bytes_max = PARTIAL_BYTES_MAX
-    connection.window_bytes = WINDOW_BYTES_MIN
+    open_window(connection)
     connection.calls = OpenCalls.__new__(OpenCalls)
     connection.remote_links = {}
     connection.pending_unlinks = {}

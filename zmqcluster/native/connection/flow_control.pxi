@@ -15,10 +15,7 @@
 # written before it are sent, and takes the sender's later envelopes too. Broadcasts that have to wait use the same
 # queues: see broadcast_queues.pxi.
 #
-# The window is the number of bytes that may be sent without an acknowledgement. It grows while acknowledgements take
-# about as long as the fastest one: it doubles, or grows by an eighth after it was too large once. It shrinks when they
-# take QUEUE_DELAY_NS longer: then bytes queue on the path, and all messages wait behind them. Source: Vegas,
-# LEDBAT. The fastest time is measured again every RTT_PROBE_NS, with a minimal window. Source: BBR.
+# window.pxi decides how many bytes may be sent without an acknowledgement.
 #
 # A process that sends is paused when more than BUSY_BYTES wait for the connection. It runs again when half of them are
 # sent. Source: busy_dist_port of Erlang. Calls and signals pause nobody: a caller waits for the reply anyway. A sender
@@ -28,16 +25,12 @@
 # The sequence number and the acknowledgement are written into a frame when it is handed to frame_sender, because
 # neither may be lower than in the frame before.
 
-cdef uint64_t WINDOW_BYTES_MAX = constants.WINDOW_BYTES_MAX
-cdef uint64_t WINDOW_BYTES_MIN = constants.WINDOW_BYTES_MIN
 cdef uint64_t ACK_BYTES = constants.ACK_BYTES
 cdef uint64_t LONG_ENVELOPE_BYTES = constants.LONG_ENVELOPE_BYTES
 cdef uint64_t BUSY_BYTES = constants.BUSY_BYTES
 cdef uint64_t QUEUED_BYTES_MAX = constants.BUFFER_BYTES_MAX + constants.MESSAGE_BYTES_MAX   # above it nobody may send
 cdef uint64_t BUSY_SENDERS_MAX = constants.WINDOW_BYTES_MAX // constants.BUSY_BYTES
 cdef uint64_t PARTIAL_BYTES_MAX = QUEUED_BYTES_MAX + constants.MESSAGE_BYTES_MAX    # the last message may exceed it
-cdef uint64_t QUEUE_DELAY_NS = constants.QUEUE_DELAY_NS
-cdef uint64_t RTT_PROBE_NS = constants.RTT_PROBE_NS
 
 cdef enum:
     PART_HEAD_BYTES_MAX = HEADER_BYTES + 4 + 1 + 10 + 1     # of a frame with a part: length, kind, queue number, last
@@ -365,9 +358,7 @@ cdef bint count_frame(PeerConnection connection, bint was_taken, size_t frame_by
     connection.sequence += 1
     connection.sent_bytes += frame_bytes
     connection.received_acked_bytes = connection.header_acked_bytes
-    if connection.timed_bytes == 0 and connection.sent_bytes - connection.acked_bytes >= connection.window_bytes:
-        connection.timed_bytes = connection.sent_bytes
-        connection.timed_since_ns = clock_ns(connection.scheduler)      # timed only with a full window
+    time_frame(connection, frame_bytes)
     return True
 
 
@@ -392,32 +383,6 @@ cdef int send_ack(PeerConnection connection) except -1:
         connection.received_acked_bytes = connection.header_acked_bytes
     else:
         connection.blocked = 1
-    return 0
-
-
-# --- the window
-cdef int adapt_window(PeerConnection connection) except -1:
-    """Adapt the window to the time that the timed acknowledgement took."""
-    cdef uint64_t now_ns = clock_ns(connection.scheduler)
-    cdef uint64_t rtt_ns = now_ns - connection.timed_since_ns
-    connection.timed_bytes = 0
-    if connection.is_probing_rtt or connection.next_rtt_probe_ns == 0:
-        connection.is_probing_rtt = 0
-        connection.rtt_min_ns = rtt_ns
-        connection.next_rtt_probe_ns = now_ns + RTT_PROBE_NS
-    elif now_ns >= connection.next_rtt_probe_ns:
-        connection.is_probing_rtt = 1
-        connection.window_bytes = WINDOW_BYTES_MIN
-        return 0
-    connection.rtt_min_ns = min(connection.rtt_min_ns, rtt_ns)
-    if rtt_ns - connection.rtt_min_ns <= QUEUE_DELAY_NS:
-        connection.window_bytes += connection.window_bytes // 8 if connection.was_slow else connection.window_bytes
-        connection.window_bytes = min(connection.window_bytes, WINDOW_BYTES_MAX)
-    else:
-        connection.was_slow = 1
-        connection.window_bytes = max(connection.window_bytes // 2, connection.window_bytes * QUEUE_DELAY_NS
-                                      // (rtt_ns - connection.rtt_min_ns))
-        connection.window_bytes = max(connection.window_bytes, WINDOW_BYTES_MIN)
     return 0
 
 

@@ -82,10 +82,10 @@ cdef int receive_data(Scheduler scheduler, PeerConnection connection, const char
     if not connection.acked_bytes <= bytes_acked <= connection.sent_bytes \
             or not connection.acked_count <= count_acked <= connection.sent_count:
         raise FramingError(f"acknowledges {bytes_acked} bytes, we sent {connection.sent_bytes}")
+    if is_timing(connection):
+        time_ack(connection, bytes_acked)
     connection.acked_bytes = bytes_acked
     connection.acked_count = count_acked
-    if connection.timed_bytes and bytes_acked >= connection.timed_bytes:
-        adapt_window(connection)
     if not connection.blocked and has_unsent(connection):
         connection.mark_dirty()
     if sequence == 0:

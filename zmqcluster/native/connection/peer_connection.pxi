@@ -96,10 +96,7 @@ cdef class PeerConnection:
     cdef uint64_t begun_bytes               # the whole length of our envelopes of which some parts are sent
     cdef public uint64_t partial_bytes_max  # the limit of both: the peer keeps the parts until it has the last one
     cdef readonly uint64_t window_bytes     # the limit of what is sent and not acknowledged
-    cdef uint64_t timed_bytes               # the value of sent_bytes whose acknowledgement is timed; 0: none
-    cdef uint64_t timed_since_ns, rtt_min_ns, next_rtt_probe_ns
-    cdef uint8_t is_probing_rtt
-    cdef uint8_t was_slow                   # an acknowledgement took too long once
+    cdef WindowState window
     cdef uint64_t last_number               # of calls and UNLINKs
     cdef uint64_t sequence                  # of the last frame sent
     cdef uint64_t received_sequence
