@@ -214,4 +214,14 @@ class ClusterSupervisor(Replicated):
         return [int(child_id) for child_id, _, _ in children.which_children()]
 
 
-ROWS = [Connection, Topic, TopicOfHandler, TopicOfPlainTask, Group, Presence, Registry, StrongRegistry, ClusterSupervisor]
+ROWS = [
+    Connection,
+    Topic,
+    TopicOfHandler,
+    TopicOfPlainTask,
+    Group,
+    Presence,
+    Registry,
+    StrongRegistry,
+    ClusterSupervisor,
+]
