@@ -304,6 +304,7 @@ class PeerConnection:
     def has_internal_room(self) -> bool: ...
     def when_sent(self, senders: list[Pid], callback: Callable[[], object]) -> None: ...
     broadcast_bytes: int
+    broadcast_memory_bytes: int
     direct_bytes: int
     paces_publishers: bool
     has_paused_publishers: bool

@@ -100,6 +100,22 @@ def test_burst_to_receivers_that_are_all_slower_loses_nothing(world, subscribers
     assert all(world.got[name] == list(range(BURST)) for name in subscribers)
 
 
+@pytest.mark.parametrize("bystander", ["has listened long ago", "runs 0.3"])
+def test_node_that_may_have_no_subscriber_does_not_set_the_pace(world, bystander, monkeypatch):
+    world.start("a", "b", subscribers="b")
+    if bystander == "runs 0.3":
+        start_with(world, "c", monkeypatch, as_of_release_0_3)
+    else:
+        world.start("c")
+        world.subscribe("c", "other")
+        world.publish(topic="other")
+        world.cluster.run_ms(10_000)
+    world.links.bytes_per_s["b"] = 10e6
+    world.cluster.run_on("a", world.burst, 60_000)
+    world.cluster.run_ms(5_000)
+    assert world.got["b"] == list(range(BURST))
+
+
 def test_plain_task_that_outruns_all_receivers_gets_link_busy_and_may_retry(world):
     world.start("a", "b", "c", subscribers="bc")
     world.links.bytes_per_s.update(b=10e6, c=11e6)
@@ -160,12 +176,13 @@ def test_blocked_sole_receiver_pauses_a_publisher_for_at_most_a_second(world):
     world.cluster.run_on("a", world.burst, 1_000)
     world.cluster.resume("b")
     world.cluster.run_ms(2_000)
-    *numbers, lagged = world.got["b"]
-    assert numbers == list(range(len(numbers))) and lagged == zc.Lagged("pubsub", "bus", "t", BURST - len(numbers))
+    *numbers, first, rest = world.got["b"]
+    assert numbers == list(range(len(numbers)))
+    assert [first, rest] == [zc.Lagged("pubsub", "bus", "t", count) for count in (1, BURST - len(numbers) - 1)]
 
 
 def test_others_pass_the_broadcasts_of_a_flooding_publisher(world):
-    """Its own direct message stays behind them."""
+    """Its own direct message stays behind them, and behind a report of the gap."""
 
     async def flood(pid):
         await world.burst()
@@ -184,7 +201,7 @@ def test_others_pass_the_broadcasts_of_a_flooding_publisher(world):
     world.cluster.run_on("a", bystander)
     assert world.got["quiet"] == list(range(10)) and "direct" not in world.got["b"]
     world.cluster.run_ms(15_000)
-    assert [each for each in world.got["b"] if type(each) is not zc.Lagged][-1] == "direct" and world.lagged("b")
+    assert [type(each) for each in world.got["b"][-4:]] == [int, zc.Lagged, str, zc.Lagged]
 
 
 @zc.remote
@@ -216,7 +233,20 @@ def test_many_publishers_share_one_bound(world, monkeypatch):
     assert world.cluster.node("a").scheduler.connection_to(world.cluster.full_name("b")).buffered_bytes < 5e6
     world.cluster.resume("b")
     world.cluster.run_ms(2_000)
-    assert [each.count for each in world.lagged("b")] == [400 - len(world.got["b"]) + 1]
+    assert sum(each.count if type(each) is zc.Lagged else 1 for each in world.got["b"]) == 400
+
+
+def test_memory_of_their_queues_counts_for_many_publishers_of_little(world, monkeypatch):
+    monkeypatch.setattr(link, "EXCUSED_BYTES_MAX", 2_000_000)
+    world.start("a", "b", subscribers="b")
+    world.cluster.block("b")
+    world.cluster.run_on("a", lambda: world.burst(size=10))
+    world.cluster.run_ms(2_000)
+    world.cluster.run_on("a", lambda: [zc.spawn(bus.broadcast, "t", (0,)) for _ in range(5_000)])
+    world.cluster.run_ms(100)
+    world.cluster.resume("b")
+    world.cluster.run_ms(2_000)
+    assert sum(each.count for each in world.lagged("b")) > 3_000
 
 
 def test_node_of_0_3_keeps_its_back_pressure_and_loses_nothing(world, monkeypatch):
@@ -357,6 +387,15 @@ def test_hidden_node_gets_broadcasts_once_it_listens_and_never_paces(world, monk
     world.cluster.run_on("a", world.burst, 100)
 
 
+def test_member_on_a_hidden_node_gets_the_broadcasts_of_its_group(world, monkeypatch):
+    world.start("a")
+    start_with(world, "c", monkeypatch, lambda _: capabilities_of(hidden=True, connect_all=False))
+    world.subscribe("c", "group")
+    world.publish(topic="group")
+    world.cluster.run_ms(100)
+    assert world.got["c"] == [0]
+
+
 # --- a client that has just started
 
 
@@ -399,6 +438,40 @@ def test_script_is_told_of_a_running_node_that_it_cannot_reach(world):
 
 def test_script_that_reaches_no_node_is_told(world):
     assert script(world, lambda: bus.broadcast("t", (0,))) == ["a", "b", "c"]
+
+
+def test_client_tells_a_node_that_it_had_failed_to_reach_but_no_younger_one(world):
+    world.start("a", subscribers="a")
+    world.cluster.cut(["web"], ["a"])
+    world.start("web")
+    world.cluster.run_ms(15_000)
+    world.publish("web")
+    world.cluster.cut(["web"], ["b"])
+    world.start("b", subscribers="b")
+    world.cluster.heal()
+    world.cluster.run_ms(15_000)
+    assert world.got == {"a": [zc.Lagged("pubsub", "bus", "t", 0)]}
+
+
+def test_script_that_broadcasts_late_is_told_of_a_node_that_it_never_reached(world):
+    world.start("a", "b")
+    world.cluster.cut(["web"], ["b"])
+    world.start("web")
+    outbound = world.cluster.node("web").scheduler.node_local[OUTBOUND]
+    world.cluster.run_ms(15_000)
+    world.publish("web")
+    world.cluster.stop("web")
+    assert outbound.unreached == [world.cluster.full_name("b")]
+
+
+def test_node_that_ends_before_its_first_connection_warns_of_its_broadcasts(world, caplog):
+    world.start("b")
+    world.cluster.weather(latency_ms=(100, 120))
+    world.cluster.start("a", world.program)
+    world.cluster.run_ms(10)
+    world.publish()
+    world.cluster.stop("a")
+    assert f"its broadcasts may not have reached {world.cluster.full_name('b')}" in caplog.text
 
 
 def test_script_without_a_broadcast_is_told_nothing(world):

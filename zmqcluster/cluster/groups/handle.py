@@ -35,7 +35,7 @@ from zmqcluster.otp.server.start import start_server
 from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.protocol.replication.keys import Key, encode_key
 from zmqcluster.runtime.broadcasts.delivery import Fanout, deliver_locally, register_receivers
-from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, broadcast
+from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, broadcast, on_subscribed
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import alias, is_alive, receive, unalias
 from zmqcluster.runtime.subscribers import Lagged, publish_locally
@@ -87,7 +87,8 @@ register_receivers(KIND, local_members, local_groups)
 def nodes_with_unknown_members(core: Memberships) -> list[str]:
     """Return the nodes that may have members which ``core`` does not know yet, although they joined long before."""
     outbound = current_scheduler().node_local.get(OUTBOUND)
-    late = {} if outbound is None else outbound.late_nodes()
+    if outbound is None or not (late := outbound.late_nodes()):
+        return []
     is_merging = bool(core.backlog)  # a large snapshot enters the view in steps
     unknown = [peer for peer in late if is_merging or not core.has_copy_of(peer)]
     return [peer for peer in unknown if late[peer] or peer in core.readers()]
@@ -131,6 +132,7 @@ class Groups:
         _check_hashable(group)
         alive = [pid for pid in own if is_alive(pid)]
         self._written(core, core.join(group, alive))
+        on_subscribed()
 
     def leave(self, group: Any, pids: Pids | None = None) -> bool:
         """Undo one ``join`` of each of these processes; return whether any of them was a member.
@@ -176,7 +178,8 @@ class Groups:
         count = sum([members.total for members in nodes.values()])
         here = nodes.get(core.me.node)
         others = [node for node in nodes if node != core.me.node]
-        others += [node for node in nodes_with_unknown_members(core) if node not in nodes]
+        if unknown := nodes_with_unknown_members(core):
+            others += [node for node in unknown if node not in nodes]
         broadcast(Fanout((self._name, name), message), here.listed() if here else (), others)
         return count
 

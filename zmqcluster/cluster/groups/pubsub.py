@@ -31,7 +31,7 @@ from zmqcluster.ids import NodeName, Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry import Registry
 from zmqcluster.runtime.broadcasts.delivery import Fanout, deliver_locally, register_receivers
-from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, broadcast
+from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, broadcast, on_subscribed
 from zmqcluster.runtime.overload import report_overload
 
 __all__ = ["PubSub"]
@@ -91,8 +91,7 @@ class PubSub:
         except NotInProcess as error:
             error.add_note("In a plain asyncio task write `async with pubsub.listen(topic) as messages:`")
             raise
-        if (outbound := current_scheduler().node_local.get(OUTBOUND)) is not None:
-            outbound.on_subscribed()
+        on_subscribed()
 
     def listen(self, topic: str) -> Listener:
         """Subscribe in any asyncio task: ``async with pubsub.listen(topic) as messages: async for … in messages``.

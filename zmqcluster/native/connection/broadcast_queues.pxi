@@ -14,6 +14,7 @@
 cdef uint64_t SHARED_BROADCAST_BYTES_MAX = constants.BUSY_BYTES // 2 - constants.LONG_ENVELOPE_BYTES
 
 cdef enum:
+    QUEUE_BYTES = 1024                  # the memory of an empty SenderQueue, with its deque
     BATCH_BYTES_MAX = 16 * 1024         # short broadcasts share a frame up to this size, which is never sent in parts
 
 

@@ -141,6 +141,11 @@ cdef class PeerConnection:
         return self.buffered_bytes - self.broadcast_bytes
 
     @property
+    def broadcast_memory_bytes(self):
+        """``broadcast_bytes``, and the memory of the queues in which they wait: each may hold only a few bytes."""
+        return self.broadcast_bytes + (0 if self.sender_queues is None else QUEUE_BYTES * len(self.sender_queues))
+
+    @property
     def has_paused_publishers(self):
         return len(self.paused_publishers) > 0
 

@@ -11,13 +11,15 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, NamedTuple, cast
 
-from zmqcluster.core import current_scheduler, message
+from zmqcluster.core import Scheduler, current_scheduler, message
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.keys import Key, decode_key
 from zmqcluster.runtime.remote.service import NodeMessage
 from zmqcluster.runtime.subscribers import Kind, Subscription, publish_locally, report_lost
 
-__all__ = ["Fanout", "deliver_locally", "receivers_of", "register_receivers", "report_gap", "report_scope_gap"]
+__all__ = [
+    "Fanout", "deliver_locally", "deliver_to", "receivers_of", "register_receivers", "report_gap", "report_scope_gap",
+]
 
 
 class Receivers(NamedTuple):
@@ -62,10 +64,18 @@ class Fanout(NodeMessage):
 
 def deliver_locally(pids: Iterable[Pid], fanout: Fanout) -> None:
     """Send to processes of this node, once per occurrence in ``pids``. One that does not read affects nobody else."""
-    if fanout.skipped is not None:
-        pids = [pid for pid in pids if pid != fanout.skipped]
+    name, key = fanout.key
+    deliver_to(current_scheduler(), pids, name, key, fanout.message, fanout.skipped)
+
+
+def deliver_to(
+    scheduler: Scheduler, pids: Iterable[Pid], name: str, key: Key, message: Any, skipped: Pid | None
+) -> None:
+    """``deliver_locally`` with the fields of a Fanout."""
+    if skipped is not None:
+        pids = [pid for pid in pids if pid != skipped]
     if pids:
-        publish_locally(current_scheduler(), pids, fanout.message, _subscription(*fanout.key))
+        publish_locally(scheduler, pids, message, _subscription(name, key))
 
 
 def report_gap(name: str, key: Key, count: int) -> bool:

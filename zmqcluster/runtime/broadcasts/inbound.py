@@ -5,31 +5,31 @@
     a session was lost ──the node returns──Total, which differs─> Lagged(0)       for each topic or group of the scope
                        └─it has restarted, or is not back in time─> the same, in each scope in which it has broadcast
 
-A first session, and one after a goodbye, has no gap before it.
+A first session has no gap before it, unless a client has failed to reach this node. Nor has one after a goodbye.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
+from collections import defaultdict
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any
 
 from zmqcluster.core import Scheduler, decode
 from zmqcluster.errors import DecodeError
-from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit, log_fields
-from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.runtime.broadcasts.delivery import Fanout, deliver_locally, receivers_of, report_gap, report_scope_gap
+from zmqcluster.runtime.broadcasts.delivery import deliver_to, receivers_of, report_gap, report_scope_gap
 from zmqcluster.runtime.broadcasts.notices import Dropped, Listening, Total
-from zmqcluster.runtime.broadcasts.outbound import LOST_NODES_MAX, Outbound
+from zmqcluster.runtime.broadcasts.outbound import LOST_NODES_MAX, RECENT_S, Outbound
 
 __all__ = ["RETURN_S", "Inbound"]
 
 log = logging.getLogger("zmqcluster.node")
 
+LISTENING_S = RECENT_S / 2  # between two notices that broadcasts have a receiver here
 RETURN_S = 10.0  # for a lost node to return and say what was missed. After that, anything may have been
 
 
@@ -38,10 +38,10 @@ class Source:
     """One incarnation of a node, as a source of broadcasts."""
 
     incarnation: int
-    totals: Counter[str] = field(default_factory=Counter)  # by scope: received, or reported as lost
+    totals: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))  # by scope: received or reported
     in_doubt: dict[str, None] = field(default_factory=dict)  # scopes, from the loss of a session until their Total
     timer: asyncio.TimerHandle | None = None  # ends that doubt
-    was_told_of_listener: bool = False  # in this session
+    next_listening_s: float = -inf  # from when on a delivery is answered with Listening
 
 
 class Inbound:
@@ -50,6 +50,7 @@ class Inbound:
     def __init__(self, scheduler: Scheduler, outbound: Outbound) -> None:
         self._scheduler = scheduler
         self._outbound = outbound
+        self._started_s = scheduler.loop.time()
         self._up: dict[str, Source] = {}
         self._lost: dict[str, Source] = {}  # after a session that ended without a goodbye, the oldest first
         self._warnings = RateLimit()
@@ -57,36 +58,42 @@ class Inbound:
     def on_envelope(self, node: str, head: Any, payload: bytes) -> None:
         """Handle a BROADCAST envelope of ``node``: a broadcast, or a notice."""
         source = self._up[node]
-        match head:
-            case (str(scope), str() | bytes() as key, Pid() | None as skipped):
-                source.totals[scope] += 1
-                if pids := receivers_of(scope, key):
-                    self._deliver(node, pids, (scope, key), payload, skipped)
-                    if not source.was_told_of_listener:
-                        source.was_told_of_listener = True
-                        self._outbound.tell_listening(node)
+        if type(head) is not tuple:
+            self._on_notice(node, source, head)
+            return
+        scope, key, skipped = head
+        source.totals[scope] += 1
+        pids = receivers_of(scope, key)
+        if not pids:
+            return
+        if (now_s := self._scheduler.loop.time()) >= source.next_listening_s:
+            source.next_listening_s = now_s + LISTENING_S
+            self._outbound.tell_listening(node)
+        try:
+            message = decode(payload)
+        except (DecodeError, TypeError, ValueError) as error:
+            self._scheduler.hooks.on_undecodable(node, error)
+            report_gap(scope, key, 1)
+        else:
+            deliver_to(self._scheduler, pids, scope, key, message, skipped)
+
+    def _on_notice(self, node: str, source: Source, notice: Any) -> None:
+        match notice:
             case Listening():
                 self._outbound.on_listening(node)
             case Dropped(str(scope), str() | bytes() | None as key, int(count)):
                 source.totals[scope] += count
                 if report_scope_gap(scope) if key is None else report_gap(scope, key, count):
                     self._warn(node, scope, "this node read them too slowly")
-            case Total(str(scope), int(count)):
+            case Total(str(scope), int(count), int(uptime_ms)):
+                has_missed = source.totals[scope] != count
+                was_running = self._scheduler.loop.time() - self._started_s >= uptime_ms / 1000
+                source.totals[scope] = count
                 source.in_doubt.pop(scope, None)
-                if source.totals[scope] != count:
-                    source.totals[scope] = count
+                if has_missed and was_running:
                     self._report_unknown_gap(node, scope)
             case _:
                 self._scheduler.hooks.on_undecodable(node, DecodeError(0, "the head of a broadcast is malformed"))
-
-    def _deliver(self, node: str, pids: list[Pid], key: tuple[str, Key], payload: bytes, skipped: Pid | None) -> None:
-        try:
-            message = decode(payload)
-        except (DecodeError, TypeError, ValueError) as error:
-            self._scheduler.hooks.on_undecodable(node, error)
-            report_gap(*key, 1)
-        else:
-            deliver_locally(pids, Fanout(key, message, skipped))
 
     def _report_unknown_gap(self, node: str, scope: str) -> None:
         if self._scheduler.context.copy().run(report_scope_gap, scope):  # a session may begin outside of that context
@@ -108,7 +115,7 @@ class Inbound:
             self._end_doubt(node, source)
             source = None
         self._up[node] = source or Source(incarnation)
-        self._up[node].was_told_of_listener = False
+        self._up[node].next_listening_s = -inf
 
     def on_down(self, node: str, reason: str) -> None:
         source = self._up.pop(node)

@@ -1,6 +1,6 @@
 """The publishing side of one session: it sends broadcasts, drops those that do not fit, and reports the gaps.
 
-    accepted ──> the publisher's queue is full ──> gap: dropped and counted ──> the queue is empty ──> Dropped, accepted
+    accepted ──> the publisher's queue is full ──> Dropped(1); a gap is counted ──> the queue is empty ──> Dropped(rest)
 
 A publisher that floods loses only its own broadcasts. If all queues together are full, all publishers lose theirs.
 Invariant: ``totals`` counts each broadcast that was meant for this incarnation of the node, in any session.
@@ -8,7 +8,7 @@ Invariant: ``totals`` counts each broadcast that was meant for this incarnation 
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from math import inf
 
 from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
@@ -26,7 +26,7 @@ PACING_BYTES_MAX = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX  # the same otherwise: m
 GAP_KEYS_MAX = 1_000  # topics or groups that one gap counts; the broadcasts to further ones are counted by scope
 ALL_PUBLISHERS = None
 
-Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped broadcasts
+Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped broadcasts that are not reported yet
 
 
 class Link:
@@ -37,13 +37,17 @@ class Link:
         self.connection = connection
         self.is_hidden = HIDDEN in peer.capabilities
         self.reads_notices = BROADCASTS in peer.capabilities  # a node of 0.3 does not, so it must lose nothing
-        self.is_listening = not self.reads_notices and not self.is_hidden  # a node of 0.3 does not say
-        self.addressed_s = -inf  # when it was last sent a broadcast
-        self.last_count = 0  # the connection's ``sent_count`` after that broadcast
-        self.totals: Counter[str] = Counter()  # by scope
+        self.has_asked = False  # it is hidden, and wants the broadcasts
+        self.heard_s = -inf  # when it last said that a broadcast had a receiver there. A node of 0.3 never does
+        self.last_count = 0  # the connection's ``sent_count`` after the latest broadcast
+        self.totals: defaultdict[str, int] = defaultdict(int)  # by scope
         self.gaps: dict[int | None, Gap] = {}  # by publisher
         self.down_number = 0  # how many broadcasts this node had made when the session ended
         self.was_unconfirmed = False  # at that time
+
+    @property
+    def gets_broadcasts(self) -> bool:
+        return self.has_asked or not self.is_hidden
 
     @property
     def can_pace(self) -> bool:
@@ -54,15 +58,19 @@ class Link:
     def is_behind(self) -> bool:
         return self.connection.broadcast_bytes > 0 or bool(self.gaps)
 
+    def is_receiver(self, recent_s: float) -> bool:
+        """Return whether broadcasts have had a receiver on the node since ``recent_s``, and it counts for the pace."""
+        return self.heard_s >= recent_s and self.can_pace
+
     def sample(self, recent_s: float) -> Sample:
-        """Return the state for a review. The node counts as a receiver if it was addressed since ``recent_s``."""
+        """Return the state for a review."""
         connection = self.connection
         in_flight_bytes = connection.sent_bytes - connection.acked_bytes
         return Sample(
             connection.acked_bytes,
             is_behind=self.is_behind,
             has_paused_publishers=connection.has_paused_publishers,
-            is_receiver=self.is_listening and self.can_pace and self.addressed_s >= recent_s,
+            is_receiver=self.is_receiver(recent_s),
             is_idle=not self.is_behind and in_flight_bytes < connection.window_bytes // 2,
         )
 
@@ -73,12 +81,16 @@ class Link:
         is_in_flight = connection.acked_count < min(self.last_count, connection.sent_count)
         return is_in_flight or self.is_behind
 
+    def may_drop(self) -> bool:
+        """Return whether the link is in a gap, or may be full for some publisher."""
+        return bool(self.gaps) or self.connection.broadcast_bytes > PUBLISHER_BYTES_MAX or self._is_full_for_all()
+
     def is_full_for(self, publisher: int) -> bool:
         return self._is_full_for_all() or self.connection.broadcast_bytes_of(publisher) > PUBLISHER_BYTES_MAX
 
     def _is_full_for_all(self) -> bool:
         limit_bytes = PACING_BYTES_MAX if self.connection.paces_publishers else EXCUSED_BYTES_MAX
-        return self.connection.broadcast_bytes > limit_bytes
+        return self.connection.broadcast_memory_bytes > limit_bytes
 
     def drops(self, publisher: int, scope: str, key: Key) -> bool:
         """Return whether the next broadcast of ``publisher`` is dropped. If so, count it."""
@@ -88,8 +100,12 @@ class Link:
             if not self.is_full_for(publisher):
                 return False
             gap = self.gaps[ALL_PUBLISHERS if self._is_full_for_all() else publisher] = Counter()
-        is_counted_by_key = len(gap) < GAP_KEYS_MAX or (scope, key) in gap
-        gap[scope, key if is_counted_by_key else None] += 1
+        counted_key = key if len(gap) < GAP_KEYS_MAX or (scope, key) in gap else None
+        if (scope, counted_key) in gap:
+            gap[scope, counted_key] += 1
+        else:  # the first is reported now, because no later message of the publisher, such as "done", may pass that
+            gap[scope, counted_key] = 0
+            self.notify(Dropped(scope, counted_key, 1), publisher)
         return True
 
     def close_gaps(self, *, at_once: bool = False) -> None:
@@ -97,7 +113,8 @@ class Link:
         for publisher in list(self.gaps):
             if at_once or self._waiting_bytes(publisher) == 0:
                 for (scope, key), count in self.gaps.pop(publisher).items():
-                    self.notify(Dropped(scope, key, count), publisher)
+                    if count > 0:
+                        self.notify(Dropped(scope, key, count), publisher)
                 self.last_count = self.connection.sent_count
 
     def _waiting_bytes(self, publisher: int | None) -> int:
@@ -105,9 +122,9 @@ class Link:
             return self.connection.broadcast_bytes
         return self.connection.broadcast_bytes_of(publisher)
 
-    def send_totals(self) -> None:
+    def send_totals(self, uptime_ms: int) -> None:
         for scope, count in self.totals.items():
-            self.notify(Total(scope, count))
+            self.notify(Total(scope, count, uptime_ms))
             self.last_count = self.connection.sent_count
 
     def notify(self, notice: Dropped | Listening | Total, publisher: int | None = None) -> None:

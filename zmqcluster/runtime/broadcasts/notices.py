@@ -16,7 +16,7 @@ __all__ = ["Dropped", "Listening", "Total"]
 @message(tag="broadcast.listening")
 @dataclass(frozen=True, slots=True)
 class Listening:
-    """The sender has a receiver for broadcasts. Sent once in a session: at the first delivery, or by a hidden node."""
+    """The sender has a receiver for broadcasts. Repeated while they arrive. A hidden node asks for them with it."""
 
 
 @message(tag="broadcast.dropped")
@@ -32,7 +32,12 @@ class Dropped:
 @message(tag="broadcast.total")
 @dataclass(frozen=True, slots=True)
 class Total:
-    """Begins a session after a lost one. The receiver has missed broadcasts, unless it has counted as many."""
+    """Begins a session after a lost one. The receiver has missed broadcasts, unless it has counted as many.
+
+    A client also begins a first session with it, and then gives the time for which it has run. A node that is younger
+    has missed nothing.
+    """
 
     scope: str
     count: int
+    uptime_ms: int

@@ -25,7 +25,7 @@ from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.delivery import Fanout, deliver_locally
-from zmqcluster.runtime.broadcasts.joining import Joining
+from zmqcluster.runtime.broadcasts.joining import Joining, Waiting
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.notices import Listening
 from zmqcluster.runtime.broadcasts.protocol.pacing import REVIEW_MS, Pacing
@@ -33,7 +33,7 @@ from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.remote.service import node_pid
 
-__all__ = ["OUTBOUND", "Outbound", "broadcast"]
+__all__ = ["OUTBOUND", "Outbound", "broadcast", "on_subscribed"]
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -41,7 +41,8 @@ LOST_NODES_MAX = 1_000  # the oldest is forgotten. If it returns, it reports a g
 OVERHEAD_BYTES = 64  # an envelope is at most this much longer than its head and its payload, also as a Fanout
 OUTBOUND: NodeKey[Outbound] = NodeKey("runtime.broadcasts")  # on a node with a name
 NO_NODES: Mapping[str, bool] = {}
-RECENT_S = 5.0  # a node counts as a receiver if it got a broadcast within this time before the latest one
+ANY_NODE = "any node"  # in place of names that are not known
+RECENT_S = 5.0  # a node is a receiver if a broadcast had a subscriber there within this time before the latest one
 
 
 class Outbound:
@@ -57,10 +58,12 @@ class Outbound:
         self._is_searching = is_searching
         self._links: dict[str, Link] = {}  # of the sessions that are up
         self._audience: tuple[Link, ...] = ()  # those that get each broadcast of a PubSub
+        self._hidden_audience: list[Link] = []  # the hidden ones among them
         self._lost: dict[str, Link] = {}  # of sessions that ended without a goodbye, the oldest first
         self._late: dict[str, float] = {}  # by node that has connected after broadcasts for it, when it did
         self._number = 0  # of the latest broadcast to the whole cluster
         self._latest: dict[str, int] = {}  # the same for each scope
+        self._started_s = self._loop.time()
         self._published_s = -inf
         self._heard_here_s = -inf  # when a broadcast last had a receiver on this node
         self._pacing = Pacing()
@@ -68,7 +71,7 @@ class Outbound:
         self._reviewed_s = 0.0
         self._warnings = RateLimit()
         self._wants_broadcasts = False  # this node is hidden, and has a subscriber
-        self._has_published_alone = False
+        self._has_published_alone = False  # a broadcast has reached nobody, and no node has connected since
         self.unreached: list[str] = []  # after ``leave``: the nodes that may have missed a broadcast, and were not told
         is_client = CLIENT in connections.own.capabilities
         self._joining = Joining(scheduler, connections, is_searching) if is_client else None
@@ -77,74 +80,71 @@ class Outbound:
 
     def publish(self, fanout: Fanout, pids: Sequence[Pid], nodes: Iterable[str] | None) -> None:
         """Send a broadcast that is meant for the whole cluster. See ``broadcast`` for the arguments and errors."""
-        links = self._audience if nodes is None else [self._links[node] for node in nodes if node in self._links]
-        busy = self._send(links, fanout, is_heard_here=bool(pids))
+        links = self._audience if nodes is None else self._links_to(nodes)
+        busy = self._send(links, fanout, bool(pids)) if links else None
         self._number += 1
         self._latest[fanout.key[0]] = self._number
         if self._joining is not None:
-            self._queue_while_joining(self._joining, fanout, None)
-            self._has_published_alone |= not self._audience and not pids
-        deliver_locally(pids, fanout)
+            self._joining.send(fanout)
+        if pids:
+            deliver_locally(pids, fanout)
+        elif not self._audience:
+            self._has_published_alone = True
         if busy is not None:
             raise busy
+
+    def _links_to(self, nodes: Iterable[str]) -> list[Link]:
+        """The members of a hidden node are in no other node's view of a group, so it gets each broadcast."""
+        return [self._links[node] for node in nodes if node in self._links] + self._hidden_audience
 
     def publish_to(self, node: str, fanout: Fanout) -> None:
         """Send a broadcast to the receivers on one other node. If that is not connected, it is dropped and reported."""
         if (link := self._links.get(node)) is not None:
-            if (busy := self._send([link], fanout, is_heard_here=False)) is not None:
+            if (busy := self._send([link], fanout, False)) is not None:
                 raise busy
-        elif self._joining is None or not self._queue_while_joining(self._joining, fanout, node):
+        elif self._joining is None or not self._joining.send(fanout, only_to=node):
             report_overload(self._scheduler, "node_unreachable", node)
             if (lost := self._lost.get(node)) is not None:
                 lost.totals[fanout.key[0]] += 1
                 lost.was_unconfirmed = True
 
-    def _queue_while_joining(self, joining: Joining, fanout: Fanout, only_to: str | None) -> bool:
-        joining.review()
-        if joining.is_over:
-            return False
-        self._review_soon()
-        return joining.send(fanout, only_to)
-
-    def _send(self, links: Sequence[Link], fanout: Fanout, *, is_heard_here: bool) -> LinkBusy | None:
+    def _send(self, links: Sequence[Link], fanout: Fanout, is_heard_here: bool) -> LinkBusy | None:
         """Send to all ``links``, or raise and send to none. Return the error of a node of 0.3 whose queue is full."""
-        if not links:
-            return None
         scope, key = fanout.key
         head = encode((scope, key, fanout.skipped))
         payload, _ = encode_noted(fanout.message)
         if (size_bytes := len(head) + len(payload) + OVERHEAD_BYTES) > MESSAGE_BYTES_MAX:
             raise FrameTooLarge(size_bytes, MESSAGE_BYTES_MAX)
-        may_be_full = self._review_timer is not None  # it runs while any broadcast waits
-        publisher = running_sender()
-        if may_be_full and not is_heard_here:
-            self._refuse_if_all_are_behind(links, publisher)
-        now_s = self._published_s = self._loop.time()
+        self._published_s = self._loop.time()
         if is_heard_here:
-            self._heard_here_s = now_s
+            self._heard_here_s = self._published_s
+        full = [link for link in links if link.may_drop()] if self._review_timer is not None else ()
+        if full and not is_heard_here:
+            self._refuse_if_all_are_behind(links, full)
         busy = None
         for link in links:
-            link.addressed_s = now_s
+            connection = link.connection
             link.totals[scope] += 1
             if not link.reads_notices:
                 busy = self._send_to_old_node(link, fanout) or busy
-            elif may_be_full and link.drops(publisher, scope, key):
+            elif link in full and link.drops(running_sender(), scope, key):
                 report_overload(self._scheduler, "broadcast_dropped", link.node)
-            elif link.connection.send_broadcast(head, payload):
+            elif connection.send_broadcast(head, payload) and self._review_timer is None:
                 self._review_soon()
-            link.last_count = link.connection.sent_count
+            link.last_count = connection.sent_count
         return busy
 
-    def _refuse_if_all_are_behind(self, links: Sequence[Link], publisher: int) -> None:
+    def _refuse_if_all_are_behind(self, links: Sequence[Link], full: Sequence[Link]) -> None:
         """Raise LinkBusy if a node that paces is full, and no receiver keeps up: the publisher is too fast for all."""
-        pacing = [link for link in links if link.connection.paces_publishers and not link.gaps]
-        full = next((link for link in pacing if link.is_full_for(publisher)), None)
-        if full is None:
+        pacing = [link for link in full if link.connection.paces_publishers and not link.gaps]
+        busy = next((link for link in pacing if link.is_full_for(running_sender())), None)
+        if busy is None:
             return
-        receivers = [link for link in links if link.is_listening and not link.is_hidden and link is not full]
+        recent_s = self._published_s - RECENT_S
+        receivers = [link for link in links if link.is_receiver(recent_s)]
         if all(link.connection.buffered_bytes > BUSY_BYTES for link in receivers):
-            report_overload(self._scheduler, "send_refused", full.node)
-            raise LinkBusy(full.node, f"{full.connection.broadcast_bytes} bytes of broadcasts wait")
+            report_overload(self._scheduler, "send_refused", busy.node)
+            raise LinkBusy(busy.node, f"{busy.connection.broadcast_bytes} bytes of broadcasts wait")
 
     def _send_to_old_node(self, link: Link, fanout: Fanout) -> LinkBusy | None:
         """A node of 0.3 cannot be told of a loss, so it has the back pressure of direct messages."""
@@ -180,9 +180,7 @@ class Outbound:
         samples = {node: link.sample(recent_s) for node, link in self._links.items()}
         self._pacing.review(samples, self._heard_here_s >= recent_s, elapsed_ms)
         self._review_timer = None
-        if self._joining is not None:
-            self._joining.review()
-        if self._pacing.is_watching or self._is_joining():
+        if self._pacing.is_watching:
             self._review_soon()
         for link in list(self._links.values()):
             paces = link.can_pace and self._pacing.paces(link.node)
@@ -190,9 +188,6 @@ class Outbound:
                 self._warn_of_slow_node(link)
             link.close_gaps()
             link.connection.pace_publishers(paces)
-
-    def _is_joining(self) -> bool:
-        return self._joining is not None and self._joining.has_broadcasts and not self._joining.is_over
 
     def _warn_of_slow_node(self, link: Link) -> None:
         if self._warnings.allows(link.node, self._connections.now_ms()):
@@ -212,29 +207,33 @@ class Outbound:
         link = self._links[node] = Link(peer, connection)
         connection.pace_publishers(link.can_pace)
         lost = self._lost.pop(link.node, None)
-        was_awaited = self._joining is not None and link.node in self._joining.owed
-        has_missed_first = self._joining is not None and self._joining.on_up(connection)
         if lost is not None and lost.connection.incarnation == connection.incarnation:
             link.totals = lost.totals
-            link.is_listening = lost.is_listening
+            link.has_asked = lost.has_asked
             self._tell_of_broadcasts_since(link, lost.down_number)
-        elif has_missed_first:
-            self._tell_of_broadcasts_since(link, 0)
-        elif was_awaited:
-            link.last_count = connection.sent_count
-            self._late[link.node] = self._loop.time()
-        elif self._joining is not None and not self._joining.is_over:
-            self._late[link.node] = self._loop.time()
+        elif self._joining is not None:
+            self._tell_of_early_broadcasts(link, self._joining.waiting.pop(node, None))
         if self._wants_broadcasts:
             link.notify(Listening())
         self._has_published_alone = False
         self._update_audience()
 
-    def _tell_of_broadcasts_since(self, link: Link, number: int) -> None:
-        if link.is_listening or not link.is_hidden:
+    def _tell_of_early_broadcasts(self, link: Link, waiting: Waiting | None) -> None:
+        """Begin the first session of a client with a node. One that is younger than the client has missed nothing."""
+        self._late[link.node] = self._loop.time()
+        link.last_count = 0 if waiting is None else link.connection.sent_count
+        if waiting is None or waiting.connection is not link.connection:
+            self._tell_of_broadcasts_since(link, 0, uptime_ms=round((self._loop.time() - self._started_s) * 1000))
+        elif waiting.has_gap or waiting.count < self._number:
+            self._tell_of_broadcasts_since(link, 0)
+
+    def _tell_of_broadcasts_since(self, link: Link, number: int, uptime_ms: int = 0) -> None:
+        if link.gets_broadcasts:
             # One more is enough for the totals to differ. How many were meant for that node is not known.
-            link.totals.update(scope for scope, latest in self._latest.items() if latest > number)
-            link.send_totals()
+            for scope, latest in self._latest.items():
+                if latest > number:
+                    link.totals[scope] += 1
+            link.send_totals(uptime_ms)
             self._late[link.node] = self._loop.time()
 
     def on_down(self, node: str, reason: str) -> None:
@@ -242,7 +241,7 @@ class Outbound:
         self._late.pop(node, None)
         self._pacing.forget(node)
         self._update_audience()
-        if reason == nodedown_reasons.LEFT or (link.is_hidden and not link.is_listening):
+        if reason == nodedown_reasons.LEFT or not link.gets_broadcasts:
             return
         link.was_unconfirmed = link.is_unconfirmed
         link.down_number = self._number
@@ -252,36 +251,46 @@ class Outbound:
             del self._lost[next(iter(self._lost))]
 
     def on_listening(self, node: str) -> None:
-        """``node`` has a receiver. If it is hidden, it gets the broadcasts of each PubSub from now on."""
+        """``node`` has a receiver. If it is hidden, it gets all broadcasts from now on."""
         if (link := self._links.get(node)) is not None:
-            link.is_listening = True
-            self._update_audience()
+            link.heard_s = self._loop.time()
+            if link.is_hidden and not link.has_asked:
+                link.has_asked = True
+                self._update_audience()
 
     def tell_listening(self, node: str) -> None:
         """Tell ``node`` that one of its broadcasts had a receiver here."""
         if (link := self._links.get(node)) is not None:
             link.notify(Listening())
 
-    def on_subscribed(self) -> None:
-        """Called after a subscription to a topic. A hidden node gets broadcasts only if it asks for them."""
+    def ask_for_broadcasts(self) -> None:
+        """A hidden node gets broadcasts only if it asks for them; any other gets them anyway."""
         if not self._wants_broadcasts and HIDDEN in self._connections.own.capabilities:
             self._wants_broadcasts = True
             for link in list(self._links.values()):
                 link.notify(Listening())
 
     def _update_audience(self) -> None:
-        links = [link for _, link in sorted(self._links.items()) if link.is_listening or not link.is_hidden]
+        links = [link for _, link in sorted(self._links.items()) if link.gets_broadcasts]
         self._audience = tuple(sorted(links, key=lambda link: link.reads_notices))  # old nodes may raise EncodeError
+        self._hidden_audience = [link for link in links if link.is_hidden]
 
     # --- stopping
 
     def unsent_nodes(self) -> list[str]:
         """Return the nodes for which a graceful shutdown waits: broadcasts wait for them, and they make progress."""
         behind = [link.node for link in self._links.values() if link.is_behind and not link.is_hidden]
-        awaited = self._connections.awaited_nodes() if self._is_joining() else []
-        if self._is_joining() and not awaited and self._loop.time() < self._published_s + self._timing.setup_ms / 1000:
-            awaited = ["the other nodes"]
-        return [*(node for node in behind if not self._pacing.is_stalled(node)), *awaited]
+        return [*(node for node in behind if not self._pacing.is_stalled(node)), *self._nodes_to_join()]
+
+    def _nodes_to_join(self) -> list[str]:
+        """Return the nodes to which a client that has broadcast is still connecting."""
+        if self._joining is None or not (self._number or self._joining.waiting):
+            return []
+        awaited = self._connections.awaited_nodes()
+        if self._joining.is_over():
+            return [node for node in awaited if node in self._connections.relay.named_nodes()]
+        is_in_time = self._loop.time() < self._started_s + self._timing.setup_ms / 1000
+        return awaited or (["the other nodes"] if is_in_time else [])
 
     async def leave(self) -> None:
         """End all sessions gracefully. Set ``unreached`` and log it, if nodes may have missed broadcasts."""
@@ -303,20 +312,30 @@ class Outbound:
             log.warning("%s has stopped, and its broadcasts may not have reached %s", name, peers, extra=fields)
 
     def _nodes_out_of_reach(self) -> list[str]:
-        """Return the nodes without a session that have missed a broadcast of this client, and may be running.
+        """Return the nodes without a session that have missed a broadcast, and may be running.
 
         A client that has peers takes their word for which nodes run. One that has none must assume that all do.
+        Any other node counts only those that it is still looking for, if it has broadcast before it had a peer.
         """
+        connections = self._connections
         if self._joining is None:
-            return []
+            sought = connections.awaited_nodes() or ([ANY_NODE] if self._is_searching() else [])
+            return sought if self._has_published_alone else []
         lost = [link.node for link in self._lost.values() if link.was_unconfirmed or link.down_number < self._number]
-        missed = [*lost, *self._joining.owed]
-        if any(not link.is_hidden for link in self._links.values()):
-            named = self._connections.relay.named_nodes()
-            return [node for node in missed if node in named]
-        if self._has_published_alone:
-            missed += [*self._connections.problems, *(["any node"] if self._is_searching() else [])]
-        return missed
+        missed = [*lost, *self._joining.waiting]
+        if all(link.is_hidden for link in self._links.values()):
+            if not self._has_published_alone:
+                return missed
+            return [*missed, *connections.problems] or [ANY_NODE]
+        named = [node for node in connections.relay.named_nodes() if node not in self._links]
+        never_reached = [node for node in named if self._number and not connections.has_had_session(node)]
+        return [node for node in named if node in missed or node in never_reached]
+
+
+def on_subscribed() -> None:
+    """Call this when a process has subscribed to a topic or joined a group."""
+    if (outbound := current_scheduler().node_local.get(OUTBOUND)) is not None:
+        outbound.ask_for_broadcasts()
 
 
 def broadcast(fanout: Fanout, pids: Sequence[Pid], nodes: Iterable[str] | None = None) -> None:

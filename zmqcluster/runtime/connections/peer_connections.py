@@ -148,7 +148,12 @@ class PeerConnections:
         """Return the nodes to which a first attempt to connect is under way, or due because a peer has named them."""
         dialled = [peer.name for peer in self.peers.all() if not peer.is_idle]
         candidates = sorted({*dialled, *self.relay.named_nodes()} - self.up.keys() - self.problems.keys())
-        return [node for node in candidates if not (peer := self.peers.get(node)) or not peer.left_ms]
+        return [node for node in candidates if not self.has_had_session(node)]
+
+    def has_had_session(self, node: str) -> bool:
+        """Return whether a session with ``node`` has ended."""
+        peer = self.peers.get(node)
+        return peer is not None and peer.left_ms > 0
 
     # --- connect and disconnect
 

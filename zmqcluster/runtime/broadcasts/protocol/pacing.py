@@ -30,7 +30,7 @@ class Sample(NamedTuple):
     acked_bytes: int
     is_behind: bool  # broadcasts wait for it
     has_paused_publishers: bool
-    is_receiver: bool  # it has subscribers or members, and has recently got a broadcast
+    is_receiver: bool  # a recent broadcast had a subscriber or a member there
     is_idle: bool  # it could take more than it gets
 
 
