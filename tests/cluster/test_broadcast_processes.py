@@ -52,13 +52,13 @@ def test_script_that_reaches_no_node_fails_but_a_web_server_does_not(site, block
     assert f"its broadcasts may not have reached {', '.join(site.nodes)}" in capfd.readouterr().err
 
 
-def test_hidden_node_hears_the_topic_that_it_subscribes_to(site):
+def test_hidden_node_hears_its_topic_and_its_group(site):
     a, _ = site.nodes
     start_nodes(site)
     site.spawn("tool", [NEW], PROGRAM, "hidden", free_name("tool"), a)
     site.expect("tool", "peers", [a])
     for _ in range(100):  # the subscription takes a moment to reach that node
         site.ask(a, "publish 2")
-        if heard := site.ask("tool", "heard"):
+        if (heard := set(site.ask("tool", "heard").get(a, ()))) == {0, 1}:
             break
-    assert set(heard[a]) == {1}
+    assert heard == {0, 1}
