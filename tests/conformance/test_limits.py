@@ -78,6 +78,7 @@ def figures() -> dict[str, list[float]]:
         "the log of a node's": [of("protocol.replication.change_stream.LOG_CHANGES_MIN")],
         "changes that arrive": [of("protocol.replication.stream_copy.AHEAD_CHANGES_MAX")],
         "claims that wait": [],
+        "claims and lookups": [of("cluster.strong_registry.protocol.voter_leases.UNHEARD_REQUESTS_MAX")],
         "records of ended children": [of("cluster.supervisor.protocol.replicated_table.TOMBSTONES_MAX")],
         "records of ended registrations": [of("cluster.registry.protocol.unique_names.ENDED_NAMES_MAX")],
         "held replies": [
@@ -96,6 +97,7 @@ def figures() -> dict[str, list[float]]:
             of("runtime.lifecycle.first_process.FINISH_S_MAX"),
         ],
         'requests to `"copies"`': [of("stores.copies.store.JOIN_S_MAX")],
+        "unanswered requests to": [of("stores.copies.protocol.copy_requests.OPEN_REQUESTS_MAX")],
         "a row of": [
             of("otp.durable.rows.collection.VALUE_BYTES_MAX") / MIB,
             of("otp.durable.rows.table_keys.KEY_BYTES_MAX"),

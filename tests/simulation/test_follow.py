@@ -128,6 +128,26 @@ def test_old_items_then_new_ones_reach_every_kind_of_node(cluster: Cluster) -> N
     assert [each.last for each in readers] == [601] * 4 and len({str(each.last) for each in readers}) == 1
 
 
+def test_nodes_without_a_store_do_not_wait_for_each_others_reads(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_pages = publisher.read_pages
+
+    async def hang_at_one_log(kind: str, wanted: list[Any]) -> Any:
+        if wanted[0][0][0] == "hangs":
+            await zc.forever()
+        return await read_pages(kind, wanted)
+
+    monkeypatch.setattr(publisher, "read_pages", hang_at_one_log)
+    cluster.stop("b")
+    cluster.node("c").store = None
+    cluster.say("x")
+    cluster.follow("c", key="hangs")
+    cluster.run_ms(PROMPT_MS)
+    reader = cluster.follow("d")
+    cluster.eventually(lambda: reader == ["x"], PROMPT_MS, step_ms=10)
+
+
 def test_reader_starts_no_worker_keeps_none_awake_and_hears_of_a_later_one(cluster: Cluster) -> None:
     seen = cluster.follow("d")
     cluster.run_ms(CHECK_MS)

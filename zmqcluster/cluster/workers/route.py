@@ -305,7 +305,7 @@ class WorkerRoute:
             await self._start_in_slot()
         except NoMember as error:
             self._no_member = error
-        except (*NOT_DONE, NoConnectionError):
+        except (*NOT_DONE, NoConnectionError, LinkBusy):
             pass  # the next try may succeed
         except (NoQuorum, StateUnreachable) as error:
             self._fail_waiting(error, keeps_casts=True)

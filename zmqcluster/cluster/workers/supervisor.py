@@ -116,10 +116,10 @@ class WorkersSupervisor(Supervisor):
             if scheduler.connection_to(peer) is not None:
                 with suppress(ClusterError):
                     registry = (registry_server.PREFIX + self._kind, peer)
-                    calls.append(scheduler.call(registry, (), self._limit_s, "$get_statistics"))
+                    calls.append(scheduler.call_internal(registry, (), self._limit_s, "$get_statistics"))
         try:
             for call in calls:
-                with suppress(ClusterError):  # that node stops too, or is lost
+                with suppress(ClusterError):  # that node stops too, is lost, or has no room for the reply
                     await call
         finally:
             for call in calls:

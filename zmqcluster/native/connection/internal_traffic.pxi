@@ -3,7 +3,7 @@
 # They keep their order with the messages of users, but not their bound: a full connection neither refuses them nor
 # pauses their sender. So each sender bounds them itself, in one of three ways:
 #
-#    by the peer's answers       deliver_internal                    requests, and changes within a ReaderWindow
+#    by the peer's answers       deliver_internal, call_internal     requests, and changes within a ReaderWindow
 #    by waiting for room         has_internal_room, when_sent        transfers, see protocol/transfer_pacer.py
 #    by sending again later      offer_internal                      hints
 #

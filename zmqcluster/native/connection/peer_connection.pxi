@@ -168,7 +168,7 @@ cdef class PeerConnection:
             raise NoConnectionError(self.node, "the connection was lost")
         if self.writing:                            # called by the __str__ or __repr__ of a value that is being encoded
             raise LinkBusy(self.node, "a value sent a message while it was encoded")
-        if kind <= CAST_METHOD and self.is_full(kind):
+        if kind <= CAST_METHOD and self.is_full(kind) and not self.scheduler.is_calling_internally:
             self.scheduler.call_hook("on_overload", ("send_refused", self.node, 1))
             raise LinkBusy(self.node, f"{self.buffered_bytes} bytes wait")
         if self.out.used == 0:

@@ -72,6 +72,7 @@ cdef class Scheduler(FrameReceiver):
     cdef object tick_handle             # of the call_later for the next timer
     cdef uint64_t tick_due              # its tick
     cdef dict timers                    # Ref -> SendAfter
+    cdef bint is_calling_internally     # inside ``call_internal``
 
     # process_table.pxi and names_aliases.pxi
     cdef Table table
@@ -344,6 +345,14 @@ cdef class Scheduler(FrameReceiver):
             send_internal(self, running_id() if sender is None else sender.id, dest, message)
         else:
             deliver_unpaused(self, dest, message)
+
+    def call_internal(self, dest, request, timeout_s, str method):
+        """Send a call of the package, which a full connection accepts too. Its reply may still be LinkBusy."""
+        self.is_calling_internally = True
+        try:
+            return self.call(dest, request, timeout_s, method)
+        finally:
+            self.is_calling_internally = False
 
     def offer_internal(self, dest, message):
         """Send a hint of the package to another node; return False if there is no room for it. It pauses nobody."""

@@ -208,7 +208,7 @@ class StrongNames:
             self.voter.voters_of.pop(peer, None)
         if peer in self.leases:
             self.leases.set_up(peer, False)
-        return self.end_leases(now_ms)
+        return self.end_leases(now_ms) + self._perform(self._review_voters(now_ms), now_ms)
 
     def on_heartbeat(self, peer: str, incarnation: int, number: int, now_ms: int) -> list[Effect]:
         """The loop of ``peer`` is blocked; its heartbeats continue."""
@@ -233,7 +233,8 @@ class StrongNames:
         return effects
 
     def on_tick(self, now_ms: int) -> list[Effect]:
-        effects = self.end_leases(now_ms) + self.claims.on_tick(now_ms) + self.queries.on_tick(now_ms)
+        effects = self.end_leases(now_ms) + self._review_voters(now_ms)
+        effects += self.claims.on_tick(now_ms) + self.queries.on_tick(now_ms)
         if self.voter is not None:
             effects += self.voter.on_tick(now_ms)
         return self._perform(effects, now_ms)
@@ -284,6 +285,9 @@ class StrongNames:
                 return self.queries.refuse(message.request, message.problem, now_ms)
             return self.claims.refuse(message.request, message.problem, now_ms)
         return self.claims.on_message(peer, message, now_ms)
+
+    def _review_voters(self, now_ms: int) -> list[Effect]:
+        return [effect for voter in self.leases.review(now_ms) for effect in self._start_lease(voter, now_ms)]
 
     def _start_lease(self, voter: str, now_ms: int) -> list[Effect]:
         return self.claims.start_lease(voter, now_ms) + self.queries.repeat_for(voter)

@@ -2,6 +2,10 @@
 
 Invariant: the lease of a grant ends ``lease_ms`` after the *sending* of the last renewal that its voter answered. That
 of a name ends when it has ended for so many that no majority is left.
+
+No caller waits for a voter outside the quickest majority, so requests to one that is blocked or too slow would pile up.
+Such a voter is *left behind*: it gets only renewals, and otherwise counts as not connected, until it answers in time or
+is needed for a majority. Its lease then starts again, as in a new session.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ __all__ = ["LONG_AGO_MS", "NEVER_MS", "OutsideVoter", "VoterLeases", "agreed", "
 
 LONG_AGO_MS = -(1 << 60)
 NEVER_MS = 1 << 60
+UNHEARD_REQUESTS_MAX = 10_000  # claims and lookups since a voter was last heard; then it is left behind
 
 A = TypeVar("A")
 
@@ -39,6 +44,7 @@ class VoterLease:
     renewed_ms: int = LONG_AGO_MS  # when the last renewal that it answered was sent
     start_ms: int = LONG_AGO_MS  # when the last LeaseStart was sent
     knows_start: bool = False  # it has answered that
+    requests_count: int = 0  # of this node, when the voter was last heard or connected
 
 
 class VoterLeases:
@@ -54,6 +60,8 @@ class VoterLeases:
         self._renewal_ms = LONG_AGO_MS  # when the last renewal was sent
         self._leases = {voter: VoterLease() for voter in voters}
         self._up: list[str] = []  # those that are connected; who answered the last renewal first comes first
+        self._left_behind: list[str] = []  # connected too, but not in ``_up``
+        self._requests_count = 0
         self.is_changed = True  # the lease is renewed, or a voter was connected or knows another; the driver resets it
         self.token = 0  # the greatest fencing token that this node knows; it is sent to every voter
         self.outside_voter: OutsideVoter | None = None  # the driver sets it; the next driver inherits it
@@ -65,9 +73,28 @@ class VoterLeases:
         """Note whether ``voter`` is connected. When it is not, its grants count until their lease ends."""
         if voter in self._up:
             self._up.remove(voter)
+        if voter in self._left_behind:
+            self._left_behind.remove(voter)
         if is_up:
             self._up.append(voter)
+            self._leases[voter].requests_count = self._requests_count
         self.is_changed = True
+
+    def review(self, now_ms: int) -> list[str]:
+        """Leave the voters behind that do not keep up. Return those that take part again, whose lease must start."""
+        heard = self.heard(now_ms)
+        are_enough = self.is_majority_heard(now_ms)
+        for voter in list(self._up):
+            lease = self._leases[voter]
+            if voter in heard:
+                lease.requests_count = self._requests_count
+            elif are_enough and self._requests_count - lease.requests_count > UNHEARD_REQUESTS_MAX:
+                self.set_up(voter, False)
+                self._left_behind.append(voter)
+        returning = [voter for voter in self._left_behind if voter in heard or not are_enough]
+        for voter in returning:
+            self.set_up(voter, True)
+        return returning
 
     @property
     def has_majority(self) -> bool:
@@ -110,14 +137,16 @@ class VoterLeases:
     def renew(self, now_ms: int) -> list[Effect]:
         """Renew the lease with all voters."""
         self._renewal_ms = now_ms
-        return self.to_all(LeaseRenewal(now_ms)) + self.to_all(LastToken(self.token))
+        messages = LeaseRenewal(now_ms), LastToken(self.token)
+        return [Send(voter, message) for message in messages for voter in (*self._up, *self._left_behind)]
 
     def to_all(self, message: Any, *, but: Collection[str] = ()) -> list[Effect]:
         """Send ``message`` to each voter that is connected; the others are brought up to date when they connect."""
         return [Send(voter, message) for voter in self._up if voter not in but]
 
     def quickest(self) -> tuple[list[str], list[str]]:
-        """Return the connected voters that decide a request soonest, a majority; and those that are asked later."""
+        """Count a new request. Return the majority of voters that decides it soonest, and those to be asked later."""
+        self._requests_count += 1
         count = self.majority if self.has_majority else 0
         return self._up[:count], self._up[count:]
 

@@ -321,6 +321,8 @@ class ReplicatedSupervisor:
         self.members.on_report(peer, hello.members)
         if not self.members.join(hello.replica):
             return []
+        if any(theirs not in (0, ours) for ours, theirs in zip(self.table.buckets, hello.buckets, strict=True)):
+            self.members.on_records(peer, now_ms + self._recent_ms)  # on a slow link the first ones take long too
         self._absent.on_joined(peer, now_ms)
         self._has_joined = True
         return [

@@ -85,7 +85,7 @@ class SupervisorMembers:
             self._receiving[node] = 0
 
     def on_records(self, node: str, until_ms: int) -> None:
-        """Note that ``node`` has sent children that were unknown here. If more follow, wait for them until then."""
+        """Note that ``node`` has children that were unknown here. If it is still sending, wait until ``until_ms``."""
         if node in self._receiving:
             self._receiving[node] = until_ms
 

@@ -72,7 +72,7 @@ class Publisher(GenServer):
         self._followers: dict[str, dict[str, list[Pid]]] = {}  # by key and Log
         self._addresses: dict[Pid, dict[Address, None]] = {}  # by follower
         self._pushes: dict[Pid, list[Push]] = {}  # of this turn
-        self._reading: set[str] = set()  # the nodes for which a read is running
+        self._reading: set[object] = set()  # the nodes for which a read is running
         at_end(current_pid(), Publisher, self._on_exit)
         for peer in node().nodes("this", "connected"):
             tell(FOLLOWER + kind, peer, ("started", self._scheduler.node))
@@ -95,14 +95,14 @@ class Publisher(GenServer):
 
     def handle_call(self, request: list[tuple[Address, tuple[Any, ...]]], caller: Call) -> Any:
         """Read for a node without a store. During an outage it has one read that waits, however often it retries."""
-        peer = caller.node
+        peer = caller.client
         if peer in self._reading:
             return []
         self._reading.add(peer)
         spawn(self._read, [(address, Cursor(*cursor)) for address, cursor in request], caller, peer)
         return NoReply()
 
-    async def _read(self, wanted: list[tuple[Address, Cursor]], caller: Call, peer: str) -> None:
+    async def _read(self, wanted: list[tuple[Address, Cursor]], caller: Call, peer: object) -> None:
         try:
             pages = await read_pages(self._kind, wanted)
         finally:

@@ -19,6 +19,8 @@ from zmqcluster.stores.copies.protocol.rows import Key, Row, keep_latest
 
 __all__ = ["CopyRequests", "Countdown", "Then"]
 
+OPEN_REQUESTS_MAX = 64  # to one peer; above it, that peer is not asked if the answers of the others are enough
+
 R = TypeVar("R", bound=tuple[Any, ...])
 Then = Callable[[Any], list[Effect]]
 
@@ -46,15 +48,23 @@ class CopyRequests:
     def ask_all(self, content: Any, then: Then) -> list[Effect]:
         """Send a request to all nodes; ``then`` gets the list of their answers.
 
-        If each row has its two copies, the answers of all nodes but one are enough.
+        If each row has its two copies, the answers of all nodes but one are enough. Nobody waits for the slowest peer then,
+        so its requests would pile up: it is left out when it is far behind.
         """
         nodes = [self._me, *self._holders.visible]
-        answers = ResponseCollector(len(nodes), self._holders.are_settled(), then)
+        spare_count = int(self._holders.are_settled())
+        if spare_count and self._open_count(slowest := max(nodes, key=self._open_count)) >= OPEN_REQUESTS_MAX:
+            nodes.remove(slowest)
+            spare_count = 0
+        answers = ResponseCollector(len(nodes), spare_count, then)
         effects: list[Effect] = []
         for node in nodes:
             if not answers.are_enough:
                 effects += self.ask(node, content, answers.take)
         return effects
+
+    def _open_count(self, node: str) -> int:
+        return len(self._open.get(node, ()))
 
     def ask_first_holders(self, rows: list[R], content_of: Callable[[list[R]], Any], then: Then) -> list[Effect]:
         """Ask the first holder of each server; ``then`` gets an answer for each row, None where the holder was lost.
