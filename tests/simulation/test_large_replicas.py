@@ -209,6 +209,44 @@ def test_a_member_is_known_before_a_later_message_on_a_full_connection(cluster: 
     assert seen == [["late"]]
 
 
+@pytest.mark.parametrize("by_broadcast", [False, True], ids=["send", "broadcast"])
+def test_a_member_is_known_before_a_later_message_of_a_publisher_that_is_ahead(
+    cluster: Simulation, links: SlowLinks, by_broadcast: bool
+) -> None:
+    """Its broadcasts wait in a queue of their own, which takes turns with the messages of others."""
+    seen: list[Any] = []
+
+    async def look() -> None:
+        groups.join("news")
+        await zc.receive(match=lambda message: message == "look")
+        seen.append(groups.which_groups())
+
+    def send_many(peer: str) -> None:
+        for _ in range(200):
+            zc.send(("sink", peer), bytes(50_000))
+
+    async def publish_and_join(looker: zc.Pid) -> None:
+        for _ in range(200):
+            groups.broadcast("news", bytes(5_000))
+        asyncio.get_running_loop().call_soon(send_many, looker.node)  # a callback cannot be paused
+        await asyncio.sleep(0.001)
+        groups.join("late")
+        await asyncio.sleep(0.002)
+        if by_broadcast:
+            groups.broadcast("news", "look")
+        else:
+            zc.send(looker, "look")
+        await zc.forever()
+
+    start_b(cluster)
+    looker = cluster.spawn("b", look)
+    cluster.run_ms(1_000)
+    links.bytes_per_s["b"] = 10 * MB
+    cluster.spawn("a", publish_and_join, looker)
+    cluster.eventually(lambda: seen, 3_000)
+    assert "late" in seen[0]
+
+
 def test_metadata_for_a_blocked_node_waits_as_the_latest_values(cluster: Simulation, links: SlowLinks) -> None:
     async def rewrite() -> None:
         for number in range(1_000):
@@ -261,6 +299,14 @@ def test_a_joining_node_starts_no_child_whose_record_is_on_the_way(cluster: Simu
     cluster.run_on("a", lambda: ensure_all(range(100, 110)), 1_000)
     cluster.run_on("b", lambda: ensure_all(range(90, 100)))
     assert len(starts) == 110
+
+
+def test_a_joining_node_waits_for_the_first_records_on_a_slow_link(cluster: Simulation, links: SlowLinks) -> None:
+    fill(cluster, ensure, 4, 80_000)
+    links.bytes_per_s["b"] = 100_000
+    start_b(cluster)
+    cluster.run_on("b", lambda: asyncio.gather(*[children.ensure(f"k{number}", Child, "") for number in range(4)]))
+    assert len(starts) == 4
 
 
 def test_a_supervisor_that_stops_first_finishes_its_transfer(cluster: Simulation, links: SlowLinks) -> None:

@@ -4,6 +4,7 @@ cdef class Frame:
     cdef char* memory
     cdef char* at
     cdef size_t size_bytes
+    cdef unsigned long long after_shared_count  # in a SenderQueue, see connection/flow_control.pxi
 
 
 cdef class FrameReceiver:

@@ -85,7 +85,7 @@ cdef int queue_broadcast(PeerConnection connection, uint64_t sender, Py_ssize_t 
     store32(connection.out.bytes + mark, <uint32_t>(size_bytes - 4))
     connection.discard_envelope(mark if mark > HEADER_BYTES else 0)     # its bytes stay until the next one is written
     last = None if queue is None else last_of(queue.envelopes)
-    if has_room_for(last, size_bytes) and not connection.flushing:      # the frame may be in the hands of frame_sender
+    if may_extend(connection, last, size_bytes):
         append_envelope(<BroadcastFrame>last, envelope, size_bytes)
     else:
         frame = BroadcastFrame.__new__(BroadcastFrame)
@@ -103,8 +103,13 @@ cdef inline bint is_batch(object frame) noexcept:
     return type(frame) is BroadcastFrame and (<Frame>frame).size_bytes <= BATCH_BYTES_MAX
 
 
-cdef inline bint has_room_for(object frame, size_t size_bytes) noexcept:
-    return type(frame) is BroadcastFrame and (<Frame>frame).size_bytes + size_bytes <= BATCH_BYTES_MAX
+cdef inline bint may_extend(PeerConnection connection, object frame, size_t size_bytes) noexcept:
+    """Whether a broadcast of ``size_bytes`` may be added to ``frame``, the last one of its queue."""
+    if type(frame) is not BroadcastFrame or connection.flushing:        # the frame may be in the hands of frame_sender
+        return False
+    if (<Frame>frame).after_shared_count < connection.internal_end_count:       # it would overtake a registration
+        return False
+    return (<Frame>frame).size_bytes + size_bytes <= BATCH_BYTES_MAX
 
 
 cdef int append_envelope(BroadcastFrame frame, const char* envelope, size_t size_bytes) except -1:

@@ -13,7 +13,8 @@
 # An envelope above LONG_ENVELOPE_BYTES goes into a queue of its sender, and is sent in parts between the frames of
 # others, so it does not delay them. The order of its sender holds: the queue begins when the shared frames that were
 # written before it are sent, and takes the sender's later envelopes too. Broadcasts that have to wait use the same
-# queues: see broadcast_queues.pxi.
+# queues: see broadcast_queues.pxi. A frame in a queue also waits for the internal messages in earlier shared frames, so
+# that it overtakes no registration.
 #
 # window.pxi decides how many bytes may be sent without an acknowledgement.
 #
@@ -101,6 +102,8 @@ cdef SenderQueue append_to_queue(PeerConnection connection, uint64_t sender, obj
         schedule_queue(connection, queue)
     else:
         queue.envelopes.append(envelope)
+    if type(envelope) is not DeferredEnvelope:
+        (<Frame>envelope).after_shared_count = connection.internal_end_count
     return queue
 
 
@@ -219,8 +222,10 @@ cdef int send_frames(PeerConnection connection) except -1:
 
 
 cdef inline bint is_turn_of_queue(PeerConnection connection) except -1:
-    return connection.sent_bytes < connection.queues_turn_end_bytes \
-        and (<SenderQueue>connection.ready_queues[0]).after_shared_count <= connection.shared_count
+    if connection.sent_bytes >= connection.queues_turn_end_bytes:
+        return False
+    cdef SenderQueue queue = connection.ready_queues[0]
+    return max(queue.after_shared_count, (<Frame>queue.envelopes[0]).after_shared_count) <= connection.shared_count
 
 
 cdef int send_shared(PeerConnection connection) except -1:
@@ -295,7 +300,8 @@ cdef int send_whole_envelopes(PeerConnection connection, SenderQueue queue, size
     cdef size_t total_bytes = 0
     for queued in queue.envelopes:
         if type(queued) is DeferredEnvelope or (<Frame>queued).size_bytes > LONG_ENVELOPE_BYTES \
-                or total_bytes + (<Frame>queued).size_bytes > bytes_max:
+                or total_bytes + (<Frame>queued).size_bytes > bytes_max \
+                or (<Frame>queued).after_shared_count > connection.shared_count:
             break
         short.append(queued)
         total_bytes += (<Frame>queued).size_bytes - HEADER_BYTES

@@ -61,7 +61,9 @@ cdef int send_internal(Scheduler scheduler, uint64_t sender, object dest, object
     connection.end_envelope_of(sender, mark, dest)
     if queue_of(connection, sender) is not None:
         internal_traffic(connection).senders[sender] = None
-    elif connection.shared_bytes or connection.status == PENDING:       # otherwise less than one frame waits
+        return 0
+    connection.internal_end_count = last_shared_frame(connection)
+    if connection.shared_bytes or connection.status == PENDING:         # otherwise less than one frame waits
         count_shared_internal(connection, size_bytes)
     return 0
 

@@ -116,6 +116,7 @@ cdef class PeerConnection:
     cdef dict incoming_monitors             # Ref of the peer -> id of the local process
     cdef dict pressures                     # key of a mailbox of the peer -> (level, length); None if empty
     cdef InternalTraffic internal           # None until internal messages have had to wait
+    cdef uint64_t internal_end_count        # at this shared_count, the internal messages in shared frames are sent
     cdef public object pacer                # the TransferPacer of this session, if it has had a transfer
 
     def __dealloc__(self):

@@ -48,8 +48,8 @@ class CopyRequests:
     def ask_all(self, content: Any, then: Then) -> list[Effect]:
         """Send a request to all nodes; ``then`` gets the list of their answers.
 
-        If each row has its two copies, the answers of all nodes but one are enough. Nobody waits for the slowest peer then,
-        so its requests would pile up: it is left out when it is far behind.
+        If each row has its two copies, the answers of all nodes but one are enough. Nobody waits for the slowest peer
+        then, so its requests would pile up: it is left out when it is far behind.
         """
         nodes = [self._me, *self._holders.visible]
         spare_count = int(self._holders.are_settled())
