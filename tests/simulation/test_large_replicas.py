@@ -302,10 +302,16 @@ def test_a_joining_node_starts_no_child_whose_record_is_on_the_way(cluster: Simu
 
 
 def test_a_joining_node_waits_for_the_first_records_on_a_slow_link(cluster: Simulation, links: SlowLinks) -> None:
+    """The snapshots of other replicas do not delay the hello that announces them."""
+
+    async def ensure_all() -> None:
+        await asyncio.gather(*[children.ensure(f"k{number}", Child, "", timeout_s=10) for number in range(4)])
+
     fill(cluster, ensure, 4, 80_000)
+    fill(cluster, register, 30, 5_000)
     links.bytes_per_s["b"] = 100_000
     start_b(cluster)
-    cluster.run_on("b", lambda: asyncio.gather(*[children.ensure(f"k{number}", Child, "") for number in range(4)]))
+    cluster.run_on("b", ensure_all)
     assert len(starts) == 4
 
 

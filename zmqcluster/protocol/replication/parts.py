@@ -35,9 +35,15 @@ class Parts(Transfer):
     def __bool__(self) -> bool:
         return self._part == 0 or self._position < len(self._changes)
 
-    def next_part(self) -> Any:
+    def first_part(self) -> Any:
+        """Return the first message: a short one if large values follow, as all replicas of a node send it unpaced."""
+        some = self._changes[:PART_ENTRIES_MAX]
+        has_large_values = count_for_part(some, message_bytes) < len(some)
+        return self.next_part(1 if has_large_values else PART_ENTRIES_MAX)
+
+    def next_part(self, count_max: int = PART_ENTRIES_MAX) -> Any:
         first = self._position
-        some = self._changes[first : first + PART_ENTRIES_MAX]
+        some = self._changes[first : first + count_max]
         del some[count_for_part(some, message_bytes) :]
         self._position += len(some)
         self._part += 1

@@ -283,7 +283,7 @@ class ReplicatedMap:
     def _answer(self, peer: str, parts: Parts) -> list[Effect]:
         """Send the first of ``parts``, and the others as a transfer. It replaces one that is under way."""
         self._end_answer(peer)
-        effects: list[Effect] = [Send(peer, parts.next_part())]
+        effects: list[Effect] = [Send(peer, parts.first_part())]
         if parts:
             answer = self._answers[peer] = Answer(parts)
             effects.append(Send(peer, answer))
