@@ -109,7 +109,7 @@ def test_node_that_may_have_no_subscriber_does_not_set_the_pace(world, bystander
         world.start("c")
         world.subscribe("c", "other")
         world.publish(topic="other")
-        world.cluster.run_ms(10_000)
+        world.cluster.run_ms(61_000)
     world.links.bytes_per_s["b"] = 10e6
     world.cluster.run_on("a", world.burst, 60_000)
     world.cluster.run_ms(5_000)
@@ -168,6 +168,30 @@ def test_slow_sole_member_of_one_group_does_not_delay_another_group(world):
     world.links.bytes_per_s["c"] = 200e3
     world.cluster.run_on("a", router, 5_000)
     assert world.longest_wait_s("b") <= 1
+
+
+def test_slow_node_does_not_delay_a_topic_with_few_broadcasts(world):
+    async def feed():
+        for number in range(3):
+            bus.broadcast("rare", (number,))
+            await asyncio.sleep(6)
+            await world.burst(size=100, pause_s=0.04)
+
+    world.start("a", "b", "c", subscribers="c")
+    world.subscribe("b", "rare")
+    world.links.bytes_per_s["c"] = 200e3
+    world.cluster.run_on("a", feed, 33_000)
+    assert world.longest_wait_s("b") <= 11
+
+
+def test_slow_node_that_reconnects_delays_the_others_only_once(world):
+    world.start("a", "b", "c", subscribers="bc")
+    world.links.bytes_per_s["c"] = 1e6
+    world.cluster.spawn("a", world.burst, "t", 1_500, 0.01)
+    for _ in range(4):
+        world.cluster.run_ms(4_000)
+        world.cluster.at("c", lambda: zc.disconnect(world.cluster.full_name("a")))
+    assert world.got["b"] == list(range(1_500))
 
 
 def test_blocked_sole_receiver_pauses_a_publisher_for_at_most_a_second(world):
@@ -391,9 +415,11 @@ def test_member_on_a_hidden_node_gets_the_broadcasts_of_its_group(world, monkeyp
     world.start("a")
     start_with(world, "c", monkeypatch, lambda _: capabilities_of(hidden=True, connect_all=False))
     world.subscribe("c", "group")
-    world.publish(topic="group")
-    world.cluster.run_ms(100)
-    assert world.got["c"] == [0]
+    world.start("web")
+    for name in ("a", "web"):
+        world.publish(name, "group")
+        world.cluster.run_ms(100)
+    assert world.got["c"] == [0, 1]
 
 
 # --- a client that has just started
@@ -451,6 +477,37 @@ def test_client_tells_a_node_that_it_had_failed_to_reach_but_no_younger_one(worl
     world.cluster.heal()
     world.cluster.run_ms(15_000)
     assert world.got == {"a": [zc.Lagged("pubsub", "bus", "t", 0)]}
+
+
+def test_client_tells_a_younger_node_that_has_long_been_cut_off_from_it(world):
+    world.start("web")
+    world.cluster.cut(["web"], ["b"])
+    world.start("b", subscribers="b")
+    world.cluster.run_ms(10_000)
+    world.publish("web")
+    world.cluster.heal()
+    world.cluster.run_ms(15_000)
+    assert world.got["b"] == world.lagged("b") != []
+
+
+def test_client_that_outlives_all_nodes_is_not_told_of_one_that_crashed_before(world):
+    world.start("a", "b", "web")
+    outbound = world.cluster.node("web").scheduler.node_local[OUTBOUND]
+    world.cluster.crash("b")
+    world.cluster.run_ms(5_000)
+    world.publish("web")
+    world.cluster.stop("a")
+    world.cluster.stop("web")
+    assert outbound.unreached == []
+
+
+def test_node_that_stops_during_a_cut_warns_of_its_broadcasts(world, caplog):
+    world.start("a", "b", "c")
+    world.cluster.cut(["a"], ["b"])
+    world.cluster.run_ms(5_000)
+    world.publish()
+    world.cluster.stop("a")
+    assert f"its broadcasts may not have reached {world.cluster.full_name('b')}" in caplog.text
 
 
 def test_script_that_broadcasts_late_is_told_of_a_node_that_it_never_reached(world):

@@ -29,7 +29,7 @@ __all__ = ["RETURN_S", "Inbound"]
 
 log = logging.getLogger("zmqcluster.node")
 
-LISTENING_S = RECENT_S / 2  # between two notices that broadcasts have a receiver here
+LISTENING_S = RECENT_S / 6  # between two notices that broadcasts have a receiver here
 RETURN_S = 10.0  # for a lost node to return and say what was missed. After that, anything may have been
 
 

@@ -14,7 +14,7 @@ from math import inf
 from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.core import PeerConnection, encode
 from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.session.handshake import BROADCASTS, HIDDEN, NodeDescription
+from zmqcluster.protocol.session.handshake import BROADCASTS, CLIENT, HIDDEN, NodeDescription
 from zmqcluster.runtime.broadcasts.notices import Dropped, Listening, Total
 from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
 
@@ -36,6 +36,7 @@ class Link:
         self.node = connection.node
         self.connection = connection
         self.is_hidden = HIDDEN in peer.capabilities
+        self.is_client = CLIENT in peer.capabilities
         self.reads_notices = BROADCASTS in peer.capabilities  # a node of 0.3 does not, so it must lose nothing
         self.has_asked = False  # it is hidden, and wants the broadcasts
         self.heard_s = -inf  # when it last said that a broadcast had a receiver there. A node of 0.3 never does

@@ -34,8 +34,8 @@ class Dropped:
 class Total:
     """Begins a session after a lost one. The receiver has missed broadcasts, unless it has counted as many.
 
-    A client also begins a first session with it, and then gives the time for which it has run. A node that is younger
-    has missed nothing.
+    A client also begins a first session with it, and then gives an ``uptime_ms``: a node that has run for less has only
+    just joined, and reports no gap.
     """
 
     scope: str

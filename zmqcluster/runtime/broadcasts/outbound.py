@@ -41,8 +41,9 @@ LOST_NODES_MAX = 1_000  # the oldest is forgotten. If it returns, it reports a g
 OVERHEAD_BYTES = 64  # an envelope is at most this much longer than its head and its payload, also as a Fanout
 OUTBOUND: NodeKey[Outbound] = NodeKey("runtime.broadcasts")  # on a node with a name
 NO_NODES: Mapping[str, bool] = {}
+JOINING_S_MAX = 10.0  # a node that has run for longer without a session is not just starting
 ANY_NODE = "any node"  # in place of names that are not known
-RECENT_S = 5.0  # a node is a receiver if a broadcast had a subscriber there within this time before the latest one
+RECENT_S = 60.0  # a node is a receiver if a broadcast had a subscriber there within this time before the latest one
 
 
 class Outbound:
@@ -61,6 +62,7 @@ class Outbound:
         self._hidden_audience: list[Link] = []  # the hidden ones among them
         self._lost: dict[str, Link] = {}  # of sessions that ended without a goodbye, the oldest first
         self._late: dict[str, float] = {}  # by node that has connected after broadcasts for it, when it did
+        self._last_running: list[str] = []  # as far as a client knew when it last lost a peer
         self._number = 0  # of the latest broadcast to the whole cluster
         self._latest: dict[str, int] = {}  # the same for each scope
         self._started_s = self._loop.time()
@@ -80,6 +82,7 @@ class Outbound:
 
     def publish(self, fanout: Fanout, pids: Sequence[Pid], nodes: Iterable[str] | None) -> None:
         """Send a broadcast that is meant for the whole cluster. See ``broadcast`` for the arguments and errors."""
+        self._published_s = self._loop.time()
         links = self._audience if nodes is None else self._links_to(nodes)
         busy = self._send(links, fanout, bool(pids)) if links else None
         self._number += 1
@@ -95,10 +98,12 @@ class Outbound:
 
     def _links_to(self, nodes: Iterable[str]) -> list[Link]:
         """The members of a hidden node are in no other node's view of a group, so it gets each broadcast."""
-        return [self._links[node] for node in nodes if node in self._links] + self._hidden_audience
+        links = [link for node in nodes if (link := self._links.get(node)) is not None and not link.is_hidden]
+        return links + self._hidden_audience
 
     def publish_to(self, node: str, fanout: Fanout) -> None:
         """Send a broadcast to the receivers on one other node. If that is not connected, it is dropped and reported."""
+        self._published_s = self._loop.time()
         if (link := self._links.get(node)) is not None:
             if (busy := self._send([link], fanout, False)) is not None:
                 raise busy
@@ -115,7 +120,6 @@ class Outbound:
         payload, _ = encode_noted(fanout.message)
         if (size_bytes := len(head) + len(payload) + OVERHEAD_BYTES) > MESSAGE_BYTES_MAX:
             raise FrameTooLarge(size_bytes, MESSAGE_BYTES_MAX)
-        self._published_s = self._loop.time()
         if is_heard_here:
             self._heard_here_s = self._published_s
         full = [link for link in links if link.may_drop()] if self._review_timer is not None else ()
@@ -205,7 +209,7 @@ class Outbound:
         connection = self._scheduler.connection_to(node)
         assert connection is not None
         link = self._links[node] = Link(peer, connection)
-        connection.pace_publishers(link.can_pace)
+        connection.pace_publishers(link.can_pace and self._pacing.paces(node))
         lost = self._lost.pop(link.node, None)
         if lost is not None and lost.connection.incarnation == connection.incarnation:
             link.totals = lost.totals
@@ -219,11 +223,12 @@ class Outbound:
         self._update_audience()
 
     def _tell_of_early_broadcasts(self, link: Link, waiting: Waiting | None) -> None:
-        """Begin the first session of a client with a node. One that is younger than the client has missed nothing."""
+        """Begin the first session of a client with a node. One that has just started, after the client, is not told."""
         self._late[link.node] = self._loop.time()
         link.last_count = 0 if waiting is None else link.connection.sent_count
         if waiting is None or waiting.connection is not link.connection:
-            self._tell_of_broadcasts_since(link, 0, uptime_ms=round((self._loop.time() - self._started_s) * 1000))
+            since_s = max(self._started_s, self._published_s - JOINING_S_MAX)
+            self._tell_of_broadcasts_since(link, 0, uptime_ms=round((self._loop.time() - since_s) * 1000))
         elif waiting.has_gap or waiting.count < self._number:
             self._tell_of_broadcasts_since(link, 0)
 
@@ -239,7 +244,8 @@ class Outbound:
     def on_down(self, node: str, reason: str) -> None:
         link = self._links.pop(node)
         self._late.pop(node, None)
-        self._pacing.forget(node)
+        if self._joining is not None:
+            self._last_running = [node, *self._connections.relay.named_nodes()]
         self._update_audience()
         if reason == nodedown_reasons.LEFT or not link.gets_broadcasts:
             return
@@ -312,24 +318,20 @@ class Outbound:
             log.warning("%s has stopped, and its broadcasts may not have reached %s", name, peers, extra=fields)
 
     def _nodes_out_of_reach(self) -> list[str]:
-        """Return the nodes without a session that have missed a broadcast, and may be running.
-
-        A client that has peers takes their word for which nodes run. One that has none must assume that all do.
-        Any other node counts only those that it is still looking for, if it has broadcast before it had a peer.
-        """
+        """Return the nodes without a session that have missed a broadcast, and may be running."""
         connections = self._connections
-        if self._joining is None:
+        missed = [link for link in self._lost.values() if link.was_unconfirmed or link.down_number < self._number]
+        if self._joining is None:  # no peer tells it which nodes run; a client that is lost seldom returns
             sought = connections.awaited_nodes() or ([ANY_NODE] if self._is_searching() else [])
-            return sought if self._has_published_alone else []
-        lost = [link.node for link in self._lost.values() if link.was_unconfirmed or link.down_number < self._number]
-        missed = [*lost, *self._joining.waiting]
-        if all(link.is_hidden for link in self._links.values()):
-            if not self._has_published_alone:
-                return missed
-            return [*missed, *connections.problems] or [ANY_NODE]
-        named = [node for node in connections.relay.named_nodes() if node not in self._links]
-        never_reached = [node for node in named if self._number and not connections.has_had_session(node)]
-        return [node for node in named if node in missed or node in never_reached]
+            lost_nodes = [link.node for link in missed if not link.is_client]
+            return [*lost_nodes, *sought] if self._has_published_alone else lost_nodes
+        owed = [*(link.node for link in missed), *self._joining.waiting]
+        if self._has_published_alone:
+            return [*owed, *connections.problems] or [ANY_NODE]
+        has_peers = any(not link.is_hidden for link in self._links.values())
+        running = connections.relay.named_nodes() if has_peers else self._last_running
+        absent = [node for node in running if node not in self._links]
+        return [node for node in absent if node in owed or (self._number and not connections.has_had_session(node))]
 
 
 def on_subscribed() -> None:

@@ -6,7 +6,7 @@ A node that is behind *paces* the publishers, so that a burst loses nothing. It 
     outpaced    once it has kept publishers paused for DELAY_MS_MAX in all, while another receiver had nothing to do
 
 If all receivers on other nodes are outpaced, and there is none on this node, the fastest paces again.
-The delay that a node has caused is forgotten when it has not been behind for CALM_MS.
+The delay that a node has caused is forgotten when it has not been behind for CALM_MS, and not at a reconnect.
 """
 
 from __future__ import annotations
@@ -34,6 +34,9 @@ class Sample(NamedTuple):
     is_idle: bool  # it could take more than it gets
 
 
+NOT_CONNECTED = Sample(0, is_behind=False, has_paused_publishers=False, is_receiver=False, is_idle=False)
+
+
 @dataclass(slots=True)
 class Record:
     """What is known of a node that is behind, or was so within CALM_MS."""
@@ -49,7 +52,7 @@ class Record:
         return self.is_outpaced or self.silent_ms >= STALL_MS
 
     def update(self, sample: Sample, elapsed_ms: int, *, is_other_idle: bool) -> None:
-        has_progress = sample.acked_bytes > self.acked_bytes
+        has_progress = sample.acked_bytes != self.acked_bytes  # it begins at 0 in each session
         self.acked_bytes = sample.acked_bytes
         if not sample.is_behind:
             self.silent_ms = 0
@@ -83,9 +86,6 @@ class Pacing:
         record = self._records.get(node)
         return record is not None and record.silent_ms >= STALL_MS
 
-    def forget(self, node: str) -> None:
-        self._records.pop(node, None)
-
     def review(self, samples: Mapping[str, Sample], has_local_receiver: bool, elapsed_ms: int) -> None:
         """Update the decisions, ``elapsed_ms`` after the last review. ``samples`` has all connected nodes."""
         elapsed_ms = min(elapsed_ms, STEP_MS_MAX)
@@ -95,7 +95,7 @@ class Pacing:
         receivers = [node for node, sample in samples.items() if sample.is_receiver]
         idle = [node for node in receivers if samples[node].is_idle]
         for node, record in list(self._records.items()):
-            record.update(samples[node], elapsed_ms, is_other_idle=has_local_receiver or bool(idle))
+            record.update(samples.get(node, NOT_CONNECTED), elapsed_ms, is_other_idle=has_local_receiver or bool(idle))
             if record.calm_ms >= CALM_MS:
                 del self._records[node]
         if not has_local_receiver and not any(map(self.paces, receivers)):
