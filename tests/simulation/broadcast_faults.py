@@ -136,13 +136,22 @@ class Campaign:
             self.chance.choice(faults)(self.chance.choice(cluster.names))
             cluster.run_ms(self.chance.choice((0, 200, 2_000)))
         self.links.bytes_per_s.clear()
-        cluster.run_ms(8_000)
+        cluster.run_ms(2_000)
+        self.is_publishing = False
+        cluster.eventually(self.is_drained, 120_000, step_ms=500)  # frames in flight keep the pace of their slow link
+        self.is_publishing = True
         healthy_s = cluster.loop.time()
         cluster.run_ms(1_500)
         self.is_publishing = False
         cluster.run_ms(RETURN_S * 1000)
         for subscriber in self.subscribers:
             self.check(subscriber, healthy_s)
+
+    def is_drained(self) -> bool:
+        nodes = [self.cluster.node(name) for name in self.cluster.names]
+        connections = [node.scheduler.connection_to(peer) for node in nodes for peer in node.nodes()]
+        is_meshed = len(connections) == len(nodes) * (len(nodes) - 1)
+        return is_meshed and not any(connection.unacked_count for connection in connections)
 
     def block(self, name: str) -> None:
         self.cluster.block(name)

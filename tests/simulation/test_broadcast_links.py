@@ -537,7 +537,8 @@ def test_script_without_a_broadcast_is_told_nothing(world):
     assert script(world, lambda: None) == []
 
 
-def test_node_that_gets_only_the_start_of_a_large_early_burst_is_told(world):
+@pytest.mark.parametrize("padding", [PADDING, 3 * PADDING], ids=["short", "in parts"])
+def test_node_that_gets_only_the_start_of_a_large_early_burst_is_told(world, padding):
     world.start("a", "b", "c", subscribers="b")
-    assert script(world, lambda: [bus.broadcast("t", (number, PADDING)) for number in range(20)]) == []
-    assert world.got["b"][0] == 0 and world.lagged("b") == world.got["b"][-1:]
+    assert script(world, lambda: [bus.broadcast("t", (number, padding)) for number in range(20)]) == []
+    assert 0 in world.got["b"] and type(world.got["b"][-1]) is zc.Lagged

@@ -510,6 +510,10 @@ cdef class PeerConnection:
         """The bytes of the broadcasts of one publisher that wait."""
         return broadcast_bytes_of(self, sender)
 
+    def queued_senders(self):
+        """The senders that have a queue: an envelope in the name of any other may pass theirs."""
+        return [] if self.sender_queues is None else list(self.sender_queues)
+
     def pace_publishers(self, bint paces):
         """Set whether publishers are paused for their waiting broadcasts. False resumes them."""
         self.paces_publishers = paces

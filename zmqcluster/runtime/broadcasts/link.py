@@ -128,6 +128,13 @@ class Link:
             self.notify(Total(scope, count, uptime_ms))
             self.last_count = self.connection.sent_count
 
+    def repeat_gap_after_queues(self) -> None:
+        """The totals pass the long broadcasts that waited for the session, so report the gap after those too."""
+        for publisher in self.connection.queued_senders():
+            for scope in self.totals:
+                self.notify(Dropped(scope, None, 0), publisher)
+        self.last_count = self.connection.sent_count
+
     def notify(self, notice: Dropped | Listening | Total, publisher: int | None = None) -> None:
         """Send a notice, after the broadcasts of ``publisher``, if the node reads notices."""
         if self.reads_notices:

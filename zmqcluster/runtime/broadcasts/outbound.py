@@ -231,6 +231,7 @@ class Outbound:
             self._tell_of_broadcasts_since(link, 0, uptime_ms=round((self._loop.time() - since_s) * 1000))
         elif waiting.has_gap or waiting.count < self._number:
             self._tell_of_broadcasts_since(link, 0)
+            link.repeat_gap_after_queues()
 
     def _tell_of_broadcasts_since(self, link: Link, number: int, uptime_ms: int = 0) -> None:
         if link.gets_broadcasts:
