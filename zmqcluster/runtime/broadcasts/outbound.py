@@ -198,7 +198,9 @@ class Outbound:
             problem = "reads nothing" if self._pacing.is_stalled(link.node) else "is slower than the other receivers"
             log.warning(
                 "%s: %s %s. It no longer slows down publishers; above a bound, its subscribers get Lagged",
-                *(self._scheduler.node, link.node, problem),
+                self._scheduler.node,
+                link.node,
+                problem,
                 extra=log_fields("node.slow", node=self._scheduler.node, peer=link.node, problem=problem),
             )
 
