@@ -40,7 +40,8 @@ def next_wake_ms(state: dict[str, Any]) -> int | None:
         for due_ms, _ in state[TIMEOUTS].values():
             if first_ms is None or due_ms < first_ms:
                 first_ms = due_ms
-    if JOBS in state:
+    # This runs at each commit. If the timeouts have the time of the first job, the jobs need not be read.
+    if JOBS in state and JOBS not in state.get(TIMEOUTS, ()):
         for job in state[JOBS].values():
             due_ms = job[JOB_WAKE_MS]
             if due_ms < (NEVER_MS if first_ms is None else first_ms):

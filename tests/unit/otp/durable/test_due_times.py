@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import MagicMock
+
 import pytest
 
 from zmqcluster.otp.durable.due_times import (
@@ -9,6 +11,7 @@ from zmqcluster.otp.durable.due_times import (
     DEADLINE,
     REPEATS,
     ROLLBACK_ALARM,
+    TIMEOUTS,
     next_wake_ms,
     stalled_repeats,
 )
@@ -31,6 +34,12 @@ def jobs(*wake_times_ms: int) -> dict[str, list[object]]:
 )
 def test_a_job_is_due_without_an_entry_in_the_timeouts(state: dict[str, object], wake_ms: int | None) -> None:
     assert next_wake_ms(state) == wake_ms
+
+
+def test_jobs_are_not_read_if_the_timeouts_have_their_time() -> None:
+    table = MagicMock()
+    assert next_wake_ms({JOBS: table, TIMEOUTS: {JOBS: (700, None)}}) == 700
+    assert table.mock_calls == []
 
 
 def test_the_schedule_that_0_3_saves_with_a_deadline_is_no_stalled_alarm() -> None:
