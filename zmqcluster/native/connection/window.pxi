@@ -4,6 +4,7 @@
 # about as long as in the fastest round: it doubles, or grows by an eighth after it was too large once. It shrinks when
 # it takes QUEUE_DELAY_NS longer: then bytes queue on the path, and all messages wait behind them. Source: Vegas,
 # LEDBAT. The fastest round is measured again every RTT_PROBE_NS, with a minimal window. Source: BBR.
+# If the peer has waited for the following frame before it acknowledged, that frame is timed instead.
 #
 # A lost packet delays acknowledgements too, because TCP holds back all later bytes for the round trip that the
 # retransmission takes. A smaller window does not shorten that delay. The two causes differ in their pattern:
@@ -30,6 +31,7 @@ cdef struct TimedFrame:
 
 cdef struct WindowState:
     TimedFrame filling                  # the frame that filled the window; its acknowledgement ends the round
+    TimedFrame following                # the frame after that one
     uint64_t round_min_ns               # the fastest round
     uint64_t next_probe_ns              # 0 before the first round
     uint64_t before_probe_bytes         # the window to return to; 0 unless this round is a probe
@@ -57,8 +59,12 @@ cdef inline int time_frame(PeerConnection connection, size_t frame_bytes) except
     """Begin to time the frame that was just sent, if it fills the window or no other is sampled."""
     cdef WindowState* window = &connection.window
     cdef uint64_t unacked_bytes = connection.sent_bytes - connection.acked_bytes
-    if unacked_bytes >= connection.window_bytes and window.filling.end_bytes == 0:
-        window.filling = TimedFrame(connection.sent_bytes, clock_ns(connection.scheduler))
+    if window.filling.end_bytes == 0:
+        if unacked_bytes >= connection.window_bytes:
+            window.filling = TimedFrame(connection.sent_bytes, clock_ns(connection.scheduler))
+            window.following.end_bytes = 0
+    elif window.following.end_bytes == 0:
+        window.following = TimedFrame(connection.sent_bytes, clock_ns(connection.scheduler))
     if window.is_near:
         return 0
     window.frame_bytes_max = max(window.frame_bytes_max, frame_bytes)
@@ -83,8 +89,18 @@ cdef int time_ack(PeerConnection connection, uint64_t acked_bytes) except -1:
     if 0 < window.sampled.end_bytes <= acked_bytes:
         stop_timing(window, &window.sampled, now_ns)
     if 0 < window.filling.end_bytes <= acked_bytes:
+        record_stall(window, now_ns - window.filling.sent_ns)
+        if has_waited_for_following(window, connection.acked_bytes, acked_bytes):
+            window.filling = window.following
         end_round(connection, stop_timing(window, &window.filling, now_ns), now_ns)
     return 0
+
+
+cdef bint has_waited_for_following(WindowState* window, uint64_t before_bytes, uint64_t acked_bytes) noexcept:
+    """Whether the peer had less than ACK_BYTES to acknowledge, for so long that the round would look like a queue."""
+    return window.filling.end_bytes - before_bytes < ACK_BYTES \
+        and 0 < window.following.end_bytes <= acked_bytes \
+        and window.following.sent_ns - window.filling.sent_ns > QUEUE_DELAY_NS
 
 
 cdef uint64_t stop_timing(WindowState* window, TimedFrame* frame, uint64_t now_ns) noexcept:
@@ -113,7 +129,6 @@ cdef void end_round(PeerConnection connection, uint64_t round_ns, uint64_t now_n
     """Adapt the window to the time that the round took, or begin or end a probe."""
     cdef WindowState* window = &connection.window
     cdef uint64_t size_bytes = connection.window_bytes
-    record_stall(window, round_ns)
     if window.before_probe_bytes or window.next_probe_ns == 0:
         size_bytes = window.before_probe_bytes or 2 * size_bytes
         window.before_probe_bytes = 0
@@ -122,7 +137,7 @@ cdef void end_round(PeerConnection connection, uint64_t round_ns, uint64_t now_n
     elif now_ns >= window.next_probe_ns:
         window.before_probe_bytes = size_bytes
         size_bytes = WINDOW_BYTES_MIN
-        window.rtt_ns += window.rtt_ns // 4         # the route may have changed; not more, as the probe may meet a loss
+        age_round_trip(window)
     else:
         window.round_min_ns = min(window.round_min_ns, round_ns)
         if is_lossy(window):
@@ -130,6 +145,15 @@ cdef void end_round(PeerConnection connection, uint64_t round_ns, uint64_t now_n
         else:
             size_bytes = adapt_on_clean_path(window, size_bytes, round_ns)
     connection.window_bytes = min(max(size_bytes, WINDOW_BYTES_MIN), WINDOW_BYTES_MAX)
+
+
+cdef void age_round_trip(WindowState* window) noexcept:
+    """Let the probe that begins find a longer round trip, because the route may have changed."""
+    if window.before_probe_bytes < 2 * WINDOW_BYTES_MIN:    # an outdated round trip may be what keeps it so small
+        window.rtt_ns = UNKNOWN_RTT_NS
+        window.is_near = False
+    else:
+        window.rtt_ns += window.rtt_ns // 4                 # not more, because the probe may meet a loss
 
 
 cdef inline bint is_lossy(WindowState* window) noexcept:

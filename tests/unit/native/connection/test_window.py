@@ -137,3 +137,42 @@ def test_window_returns_to_its_size_after_the_probe_of_the_round_trip(connected:
     transfer = Transfer(connected, path, 1_000_000)
     transfer.run(constants.RTT_PROBE_NS / 1e9)
     assert transfer.run(3)[0] > path.bytes_per_s / 2
+
+
+@pytest.mark.parametrize("message_bytes", [100_000, 1_000_000])
+def test_path_becomes_faster_then_the_window_grows(connected: SchedulerNetwork, message_bytes: int) -> None:
+    """In a small window the peer often waits for another frame before it acknowledges, which looks like a queue."""
+    path = Path(0.1, 0.5e6)
+    transfer = Transfer(connected, path, message_bytes)
+    transfer.run(5)
+    path.bytes_per_s = 5e6
+    transfer.run(4)
+    assert transfer.run(3)[0] > 0.8 * path.bytes_per_s
+
+
+@pytest.mark.parametrize(("rtt_s", "loss"), [(0.001, 0.01), (0.03, 0.01), (0.01, 0)])
+def test_route_becomes_longer_then_the_next_probe_restores_the_rate(
+    connected: SchedulerNetwork, rtt_s: float, loss: float
+) -> None:
+    path = Path(rtt_s, 5e6, loss)
+    transfer = Transfer(connected, path, 1_000_000)
+    transfer.run(2)
+    path.rtt_s = 0.15
+    transfer.run(constants.RTT_PROBE_NS / 1e9 + 5)
+    assert transfer.run(4)[0] > path.bytes_per_s / 2
+
+
+@pytest.mark.parametrize("loss", [0, 0.01])
+@pytest.mark.parametrize("before_s", [0, 3])
+def test_peer_is_blocked_for_long_then_the_window_recovers(
+    connected: SchedulerNetwork, before_s: float, loss: float
+) -> None:
+    path = Path(0.1, 5e6, loss)
+    transfer = Transfer(connected, path, 1_000_000)
+    if before_s:
+        transfer.run(before_s)
+    path.hold_until(connected.loop.time() + 15)
+    transfer.run(18)
+    bytes_per_s, round_trip_s = transfer.run(4)
+    assert bytes_per_s > path.bytes_per_s / 2
+    assert round_trip_s < 4 * path.rtt_s
