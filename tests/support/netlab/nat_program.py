@@ -54,7 +54,7 @@ class Commands:
         online.track("room", str(self._node.name), {})
         while True:
             message = await zc.receive()
-            if not isinstance(message, bytes):
+            if not isinstance(message, bytes | zc.Lagged):  # a test repeats what a crash may have lost
                 self._heard.append(getattr(message, "message", message))
 
     async def name(self) -> str:
