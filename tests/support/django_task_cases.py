@@ -117,6 +117,16 @@ def test_missing_backport_is_named(monkeypatch):
         runpy.run_path(framework.__file__)
 
 
+@pytest.mark.skipif(django.VERSION >= (6,), reason="Django has the framework itself")
+@pytest.mark.parametrize("name", ["InvalidTaskError", "InvalidTask"])
+def test_backport_may_have_either_name_for_an_invalid_task(monkeypatch, name):
+    exceptions = import_module("django_tasks.exceptions")
+    for each in ("InvalidTaskError", "InvalidTask"):
+        monkeypatch.delattr(exceptions, each, raising=False)
+    monkeypatch.setattr(exceptions, name, InvalidTask, raising=False)
+    assert runpy.run_path(framework.__file__)["InvalidTask"] is InvalidTask
+
+
 async def test_task_waits_for_run_after(node):
     await Tree.start_link()
     when = timezone.now() + timedelta(seconds=300)

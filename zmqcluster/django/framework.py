@@ -32,6 +32,10 @@ else:
     from django_tasks import checks, signals, task_backends  # noqa: F401  the import registers the checks
     from django_tasks.backends.base import BaseTaskBackend
     from django_tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
-    from django_tasks.exceptions import InvalidTaskError as InvalidTask
     from django_tasks.exceptions import TaskResultDoesNotExist
     from django_tasks.utils import normalize_json
+
+    try:
+        from django_tasks.exceptions import InvalidTask
+    except ImportError:  # its name up to django-tasks 0.12
+        from django_tasks.exceptions import InvalidTaskError as InvalidTask
