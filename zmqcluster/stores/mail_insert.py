@@ -13,6 +13,18 @@ from zmqcluster.stores.row_store import Letter
 __all__ = ["Insert", "MailLocation"]
 
 
+class _HiddenBytes(bytes):
+    """Bytes whose repr keeps a letter's arguments out of SQLAlchemy's errors and logs.
+
+    A memoryview would do that too, but pg8000 sends the text of its repr.
+    """
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return f"<{len(self)} bytes>"
+
+
 class Insert(NamedTuple):
     """A statement with ``%(name)s`` for its values. It returns a row if it has written the letter."""
 
@@ -35,6 +47,6 @@ class MailLocation(NamedTuple):
             "sender_kind": letter.sender.kind,
             "sender_name": letter.sender.name,
             "due_ms": letter.due_ms,
-            "body": memoryview(letter.body),  # whose repr keeps the arguments out of SQLAlchemy's errors and logs
+            "body": _HiddenBytes(letter.body),
         }
         return Insert(self.text, {**values, "identity": self.identity, "database": self.database})

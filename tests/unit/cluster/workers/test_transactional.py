@@ -10,8 +10,9 @@ from urllib.parse import quote
 import psycopg
 import pytest
 from psycopg.rows import dict_row
-from sqlalchemy import NullPool, create_engine, exc, text
+from sqlalchemy import Insert, NullPool, create_engine, exc, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
+from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 import zmqcluster as zc
@@ -27,6 +28,8 @@ from zmqcluster.stores.open_store import open_store
 ada = mailers["ada"]
 welcome = ada.welcome.enqueue
 shared_database = functools.cache(new_database)
+empty_database = functools.cache(new_database)
+SYNC_DRIVERS = ["psycopg", "psycopg2", "pg8000"]
 
 
 class Model(DeclarativeBase):
@@ -63,6 +66,8 @@ def on_node(test):
 
 
 def engine_of(url, driver="psycopg", create=create_engine):
+    if driver == "pg8000":  # it takes the socket, not its folder
+        url = url.replace("?host=", "?unix_sock=") + "/.s.PGSQL.5432"
     return create(url.replace("://", f"+{driver}://"), poolclass=NullPool)
 
 
@@ -82,6 +87,8 @@ SYNC = {
     "psycopg": lambda url: psycopg.connect(url, row_factory=dict_row, cursor_factory=psycopg.ClientCursor),
     "Connection": lambda url: engine_of(url).connect(),
     "Session": lambda url: Session(engine_of(url)),
+    "Session psycopg2": lambda url: Session(engine_of(url, "psycopg2")),
+    "Session pg8000": lambda url: Session(engine_of(url, "pg8000")),
     "scoped": lambda url: scoped_session(sessionmaker(engine_of(url))),
 }
 
@@ -203,9 +210,10 @@ def test_another_schema_and_role_and_a_long_key():
         for right, table in (("INSERT", "mail"), ("SELECT", "store")):
             sql(url, f"GRANT {right} ON {schema}.zmqcluster_{table} TO {role}")
         send(roles_url, 1, mailer.welcome.enqueue)
-        with engine_of(roles_url).begin() as connection:
-            mailer.welcome.enqueue.using(connection)(2)
-        await expect([1, 2], mailer)
+        for driver in SYNC_DRIVERS:
+            with engine_of(roles_url, driver).begin() as connection:
+                mailer.welcome.enqueue.using(connection)(driver)
+        await expect([1, *SYNC_DRIVERS], mailer)
 
     run(f"{url}&options={quote(f'-csearch_path={schema}')}", body)
 
@@ -243,9 +251,18 @@ def test_behind_a_pooler_with_one_connection(url):
         run(pooled, body)
 
 
+@pytest.mark.parametrize("driver", SYNC_DRIVERS)
 @on_node
-async def test_errors_of_the_database_are_kept_and_show_no_arguments(url):
-    with Session(engine_of(url)) as session, pytest.raises(exc.InternalError, match="read-only") as raised:
+async def test_each_driver_names_another_database(url, driver):
+    engine = engine_of(empty_database(), driver)
+    with Session(engine) as session, pytest.raises(zc.ConfigError, match="not to the database"):
+        welcome.using(session)(1)
+
+
+@pytest.mark.parametrize("driver", SYNC_DRIVERS)
+@on_node
+async def test_errors_of_the_database_are_kept_and_show_no_arguments(url, driver):
+    with Session(engine_of(url, driver)) as session, pytest.raises(exc.DatabaseError, match="read-only") as raised:
         session.execute(text("SET TRANSACTION READ ONLY"))
         welcome.using(session)("hunter2")
     assert "hunter2" not in str(raised.value)
@@ -268,6 +285,70 @@ def test_an_unreachable_store_is_an_error(tmp_path, is_in_thread):
             await asyncio.to_thread(view) if is_in_thread else view()
 
     zc.run(main, store=f"postgresql:///nothing?host={tmp_path}")
+
+
+# --- Sessions with several binds
+
+IS_WRITE = {
+    "flush": lambda session, clause: session._flushing,  # as in SQLAlchemy's manual
+    "statement": lambda session, clause: isinstance(clause, Insert),
+}
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("sign", IS_WRITE)
+@on_node
+async def test_a_session_that_routes_reads_sends_on_its_writer(url, sign, is_async):
+    writer = engine_of(url, "asyncpg", create_async_engine).sync_engine if is_async else engine_of(url)
+    reader = writer.execution_options(isolation_level="AUTOCOMMIT")
+
+    class Routing(Session):
+        def get_bind(self, mapper=None, clause=None, **_):
+            return writer if IS_WRITE[sign](self, clause) else reader
+
+    if is_async:
+        async with AsyncSession(sync_session_class=Routing) as session:
+            for end in (session.rollback, session.commit):
+                await welcome.using(session)(end.__name__)
+                await end()
+    else:
+        with Routing() as session:
+            for end in (session.rollback, session.commit):
+                welcome.using(session)(end.__name__)
+                end()
+    assert session.get_bind() is reader
+    await expect(["commit"])
+
+
+@on_node
+async def test_a_session_with_several_binds_sends_on_its_default_or_the_chosen_one(url):
+    ours, other = engine_of(url), engine_of(empty_database())
+    with Session(ours, binds={Refused: other}) as session, session.begin():
+        welcome.using(session)(1)
+    with Session(other, binds={Refused: ours}) as session, session.begin():
+        welcome.using(session.connection(bind_arguments={"mapper": Refused}))(2)
+    await expect([1, 2])
+
+
+@on_node
+async def test_a_session_without_a_bind_for_the_message_is_refused(url):
+    engine = engine_of(url)
+    choosers = dict.fromkeys(["shard_chooser", "identity_chooser", "execute_chooser"], lambda *_, **__: "one")
+    for session in (Session(binds={Refused: engine}), ShardedSession(shards={"one": engine}, **choosers)):
+        with session, pytest.raises(zc.ConfigError, match="has no bind"):
+            welcome.using(session)(1)
+
+
+@pytest.mark.skipif(not hasattr(Session(), "binds"), reason="a Session shows its binds from SQLAlchemy 2.1 on")
+@on_node
+async def test_autocommit_beside_a_bind_with_a_transaction_is_refused(url):
+    engine = engine_of(url)
+    autocommit = engine.execution_options(isolation_level="AUTOCOMMIT")
+    with Session(autocommit, binds={Refused: engine}) as session, pytest.raises(zc.ConfigError, match="would not undo"):
+        welcome.using(session)(1)
+    with Session(autocommit, binds={Refused: autocommit}) as session:
+        welcome.using(session)(2)
+    await expect([2])
 
 
 # --- other stores
@@ -304,16 +385,39 @@ def test_sqlite_sends_after_the_commit_and_says_so_once(tmp_path, caplog):
     assert caplog.text.count("sends after the commit") == 1
 
 
-def in_a_connection_that_rolls_back():
+def test_aiosqlite_sends_after_the_commit(tmp_path):
+    async def body():
+        engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/shop.db", poolclass=NullPool)
+        async with AsyncSession(engine) as session:
+            for end in (session.rollback, session.commit):
+                async with session.begin_nested():
+                    await welcome.using(session)(end.__name__)
+                await end()
+        await expect(["commit"])
+
+    run(tmp_path / "state.db", body)
+
+
+def in_a_connection_that_rolls_back(new_session=Session):
     with create_engine("sqlite://", poolclass=NullPool).connect() as connection:
         connection.begin()
-        with Session(connection) as session, session.begin():
+        with new_session(connection) as session, session.begin():
             welcome.using(session)(1)
 
 
-def test_sqlite_refuses_a_session_whose_commit_is_not_final(tmp_path):
+class RoutedToConnection(Session):
+    def __init__(self, connection):
+        super().__init__()
+        self.routed_to = connection
+
+    def get_bind(self, mapper=None, clause=None):
+        return self.routed_to
+
+
+@pytest.mark.parametrize("new_session", [Session, RoutedToConnection])
+def test_sqlite_refuses_a_session_whose_commit_is_not_final(tmp_path, new_session):
     with pytest.raises(zc.ConfigError, match="bound to an Engine"):
-        zc.run(in_a_connection_that_rolls_back, store=tmp_path / "state.db")
+        zc.run(lambda: in_a_connection_that_rolls_back(new_session), store=tmp_path / "state.db")
 
 
 async def test_a_test_may_roll_back_to_clean_up(node):

@@ -107,4 +107,9 @@ class PendingLetter:
 
 
 def _sqlstate(error: BaseException | None) -> str:
-    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or ""
+    """Return the code of a driver's error, or an empty string."""
+    match getattr(error, "args", ()):
+        case [{"C": str(code)}]:  # pg8000 has the fields of the server's ErrorResponse
+            return code
+        case _:
+            return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or ""

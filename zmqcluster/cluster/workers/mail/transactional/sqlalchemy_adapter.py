@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection, Engine, MetaData, Table, insert, text
+from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
 from zmqcluster.cluster.workers.mail.transactional.session_hooks import hooks_of
 from zmqcluster.cluster.workers.mail.transactional.transaction import AsyncTransaction, SyncTransaction
+from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.stores.mail_insert import Insert
 
@@ -18,17 +20,35 @@ if TYPE_CHECKING:  # it needs greenlet
 
 __all__ = ["AlchemyTransaction", "AsyncAlchemyTransaction"]
 
+WRITE = insert(Table("zmqcluster_mail", MetaData()))  # only shown to ``Session.get_bind``
+NO_BIND = (
+    "the Session in using() has no bind for a table without a model. Give it one, with bind= or in its get_bind(), or "
+    "pass the Connection of your rows: session.connection(bind_arguments=...). Nothing was sent"
+)
+MIXED_BINDS = (
+    "the Session in using() has a transaction on one of its binds, but autocommit on the bind for a table without a "
+    "model, so a rollback would not undo the message. Pass the Connection of your rows: "
+    "session.connection(bind_arguments=...). Nothing was sent"
+)
+
 
 class AlchemyTransaction(SyncTransaction):
     def __init__(self, given: Session | Connection, name: str) -> None:
         self._given, self._name = given, name
 
     def begin(self) -> None:
-        self._connection = self._given.connection() if isinstance(self._given, Session) else self._given
+        given = self._given
+        if isinstance(given, Session):
+            self._bind = _bind_for_writes(given)
+            self._connection = given.connection({"bind": self._bind})
+        else:
+            self._connection = given
         self.is_postgres = self._connection.dialect.name == "postgresql"
-        self._is_autocommit = self._connection._is_autocommit_isolation()
-        if isinstance(self._given, Session) and self._is_autocommit and not self._given._flushing:
-            self._given.flush()  # or the letter would be committed before rows that may yet be refused
+        self._is_autocommit = _is_autocommit(self._connection)
+        if isinstance(given, Session) and self._is_autocommit:
+            _check_other_binds(given)
+            if not given._flushing:
+                given.flush()  # or the letter would be committed before rows that may yet be refused
 
     def execute(self, insert: Insert) -> bool:
         statement = text(insert.text % {name: f":{name}" for name in insert.values})
@@ -38,7 +58,7 @@ class AlchemyTransaction(SyncTransaction):
         if not isinstance(self._given, Session) or self._is_autocommit:
             return False
         # The owner of a Connection may roll back what its Session has committed. A test does so only to clean up.
-        if self._given.bind is self._connection and current_test() is None:
+        if isinstance(self._bind, Connection) and current_test() is None:
             return False
         hooks_of(self._given).add(self._given, callback, self._name)
         return True
@@ -65,3 +85,30 @@ class AsyncAlchemyTransaction(AsyncTransaction):
 
     def on_commit(self, callback: Callable[[], None]) -> bool:
         return self._sync.on_commit(callback)
+
+
+def _bind_for_writes(session: Session) -> Engine | Connection:
+    """Return the bind that the Session would use for an INSERT in a flush. Raises ConfigError.
+
+    A ``get_bind`` that routes reads elsewhere recognises a write by its statement, or by ``_flushing``, as in
+    SQLAlchemy's manual. Only a flush of changed objects sets that attribute, so there is no public way to ask.
+    """
+    was_flushing = session._flushing
+    session._flushing = True
+    try:
+        return session.get_bind(clause=WRITE)
+    except (UnboundExecutionError, AssertionError) as error:  # a ShardedSession asserts that there is a model
+        raise ConfigError(NO_BIND) from error
+    finally:
+        session._flushing = was_flushing
+
+
+def _check_other_binds(session: Session) -> None:
+    """Raise ConfigError unless all binds have autocommit. A Session shows them from SQLAlchemy 2.1 on."""
+    for bind in getattr(session, "binds", {}).values():
+        if not _is_autocommit(session.connection({"bind": bind})):
+            raise ConfigError(MIXED_BINDS)
+
+
+def _is_autocommit(connection: Connection) -> bool:
+    return connection._is_autocommit_isolation()
