@@ -101,8 +101,9 @@ def test_exactly_the_committed_transactions_take_effect(site: Site, count: int, 
     print(f"{site.count_transactions()} transactions, {len(users)} committed")
 
 
-def test_django(tmp_path: Path) -> None:
+@pytest.mark.parametrize("cases", ["django_cases", "django_task_cases"])
+def test_django(tmp_path: Path, cases: str) -> None:
     environment = os.environ | {"URLS": f"{new_database()} {new_database()}", "ZMQCLUSTER_RUN_DIR": str(tmp_path)}
-    command = [sys.executable, "-m", "pytest", "--noconftest", "--tb=short", "tests/support/signups/django_cases.py"]
+    command = [sys.executable, "-m", "pytest", "--noconftest", "--tb=short", f"tests/support/signups/{cases}.py"]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=100)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -10,7 +10,10 @@ from typing import Any, NamedTuple
 
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["Insert", "MailLocation"]
+__all__ = ["SERVER_START_US", "Insert", "MailLocation"]
+
+# It identifies a running server, whatever the snapshot of the transaction that asks.
+SERVER_START_US = "CAST(extract(epoch FROM pg_postmaster_start_time()) * 1000000 AS bigint)"
 
 
 class _HiddenBytes(bytes):
@@ -38,6 +41,7 @@ class MailLocation(NamedTuple):
     text: str
     identity: str
     database: str
+    server_start_us: int
 
     def insert(self, letter: Letter) -> Insert:
         values = {
@@ -49,4 +53,5 @@ class MailLocation(NamedTuple):
             "due_ms": letter.due_ms,
             "body": _HiddenBytes(letter.body),
         }
-        return Insert(self.text, {**values, "identity": self.identity, "database": self.database})
+        place = {"identity": self.identity, "database": self.database, "server_start_us": self.server_start_us}
+        return Insert(self.text, values | place)

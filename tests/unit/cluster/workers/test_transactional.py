@@ -17,7 +17,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 
 import zmqcluster as zc
 from tests.support.loops import eventually
-from tests.support.postgres_server import new_database, new_role, pgbouncer, sql
+from tests.support.postgres_server import Server, new_database, new_role, pgbouncer, sql
 from tests.support.signups.workers import KIND, mailers
 from zmqcluster.cluster.workers.mail import inbox_scan
 from zmqcluster.cluster.workers.mail.transactional import node_lookup, outbox
@@ -232,6 +232,33 @@ async def test_another_database_a_copy_and_another_store_are_refused(url):
         connection.execute("UPDATE zmqcluster_store SET id = 'another'")
         welcome.using(connection)(1)
     assert not sql(other, "SELECT 1 FROM zmqcluster_mail")
+
+
+@pytest.mark.parametrize("isolation", ["REPEATABLE READ", "SERIALIZABLE"])
+def test_a_transaction_may_be_older_than_the_store(isolation):
+    url = new_database()
+
+    async def body():
+        welcome.using(session)(1)
+        session.commit()
+        await expect([1])
+
+    with Session(engine_of(url).execution_options(isolation_level=isolation)) as session:
+        session.execute(text("SELECT 1"))
+        run(url, body)
+
+
+@on_node
+async def test_empty_tables_in_a_database_of_the_same_name_on_another_server_are_refused(url):
+    [(name,)] = sql(url, "SELECT current_database()")
+    with closing(Server()) as server:
+        server.start("-c fsync=off")
+        sql(server.url, f"CREATE DATABASE {name}")
+        copy = f"postgresql://test@/{name}?host={server.folder}"
+        await open_store(copy).locate_mail()
+        sql(copy, "DELETE FROM zmqcluster_store")
+        with pytest.raises(zc.ConfigError, match="not to the database"):
+            send(copy)
 
 
 def test_behind_a_pooler_with_one_connection(url):

@@ -11,12 +11,16 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from zmqcluster.cluster.workers.mail.transactional.transaction import SyncTransaction
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.mail_insert import Insert
+from zmqcluster.stores.mail_insert import SERVER_START_US, Insert
 
 __all__ = ["DjangoTransaction", "on_commit_first"]
 
-# Unlike the INSERT, it cannot fail in another database, so the caller's transaction stays usable.
-PROBE = "SELECT 1 FROM pg_class WHERE relname = 'zmqcluster_mail' AND current_database() = %s"
+# Unlike the INSERT, it cannot fail in another database, so the caller's transaction stays usable. On the store's own
+# server the table exists, even if the transaction's snapshot is too old to show it in pg_class.
+PROBE = f"""
+SELECT 1 WHERE current_database() = %(database)s
+    AND ({SERVER_START_US} = %(server_start_us)s OR EXISTS (SELECT FROM pg_class WHERE relname = 'zmqcluster_mail'))
+"""
 PROBED: set[str] = set()  # the aliases that have passed it
 
 
@@ -49,7 +53,7 @@ class DjangoTransaction(SyncTransaction):
         try:
             with self._connection.cursor() as cursor:
                 if self._connection.alias not in PROBED:
-                    cursor.execute(PROBE, [insert.values["database"]])
+                    cursor.execute(PROBE, {name: insert.values[name] for name in ("database", "server_start_us")})
                     if cursor.fetchone() is None:
                         return False
                     PROBED.add(self._connection.alias)
