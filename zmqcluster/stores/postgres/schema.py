@@ -30,6 +30,16 @@ SELECT has_schema_privilege(relnamespace, 'CREATE') AND current_setting('transac
 FROM pg_class WHERE oid = 'zmqcluster_state'::regclass
 """)
 PRESENT_FORMAT = Statement("SELECT coalesce(max(format), 0) FROM zmqcluster_store")
+# A tool that drops the tables it does not know leaves our function. One snapshot shows both or neither of a new store.
+WAS_DROPPED = Statement("""
+SELECT EXISTS (SELECT FROM pg_proc WHERE proname = 'zmqcluster_index_rows' AND pg_function_is_visible(oid))
+    AND NOT EXISTS (SELECT FROM pg_class WHERE relname = 'zmqcluster_state' AND pg_table_is_visible(oid))
+""")
+DROPPED = (
+    "this database has had a store, but its table zmqcluster_state has been dropped, so all workers start empty. If "
+    "that was not intended, stop the nodes and restore a backup. Alembic's autogenerate drops tables that have no "
+    "model: see docs/guides/postgresql.md"
+)
 ADVICE = (
     "'python -m zmqcluster upgrade --sql' prints the SQL for a role that may; see docs/guides/postgresql.md, and check "
     "search_path"
@@ -52,6 +62,8 @@ async def prepare_tables(connection: Connection, *, only_reads: bool) -> None:
     count = await applied_count(connection.fetch)
     if not count and only_reads:
         raise Rejected(f"it {NO_TABLES}", "")
+    if count is None and await connection.fetch(WAS_DROPPED) == [(True,)]:
+        log.error(DROPPED)
     if not count:
         creation = migration_sql.create_store() if count is None else migration_sql.create_base(count)
         try:

@@ -1,0 +1,84 @@
+"""Alembic's autogenerate in the database of a store, with the setups of docs/guides/postgresql.md."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+from alembic.autogenerate import produce_migrations
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy import Column, Integer, MetaData, NullPool, Table, create_engine
+
+from tests.support.postgres_server import new_database, sql
+from zmqcluster.stores.postgres.store import PostgresStore
+from zmqcluster.stores.store import Change, Key
+
+PAGE = Path(__file__).parents[3] / "docs/guides/postgresql.md"
+KEY = Key("accounts", "ada")
+
+
+def from_guide(pattern: str) -> str:
+    return re.findall(pattern, PAGE.read_text(encoding="utf-8").partition("## Alembic")[2], re.DOTALL)[0]
+
+
+def replace_state(url: str) -> bytes | None:
+    """Save a state as a new node does, and return the one before."""
+
+    async def main() -> bytes | None:
+        store = PostgresStore(url)
+        try:
+            [saved] = await store.load([KEY])
+            assert await store.save([Change(KEY, "a", saved.revision, 1, b"500")]) == [True]
+            return saved.state
+        finally:
+            await store.close()
+
+    return asyncio.run(main())
+
+
+def migrate(url: str, **options: Any) -> None:
+    """Generate and apply the migration of an application that has added a model."""
+    models = MetaData()
+    Table("payments", models, Column("id", Integer))
+    with create_engine(url.replace("://", "+psycopg://"), poolclass=NullPool).begin() as connection:
+        context = MigrationContext.configure(connection, opts=options)
+        for change in produce_migrations(context, models).upgrade_ops.ops:
+            for operation in getattr(change, "ops", [change]):
+                Operations(context).invoke(operation)
+    assert sql(url, "SELECT count(*) FROM payments") == [(0,)]
+
+
+def test_a_store_in_a_schema_of_its_own_survives() -> None:
+    url = new_database()
+    sql(url, from_guide("`(CREATE SCHEMA .*?)`"))
+    stores_url = url + "&" + from_guide(r"shop\?(options=\S+)")
+    replace_state(stores_url)
+    migrate(url)
+    assert replace_state(stores_url) == b"500"
+
+
+def test_a_store_that_is_hidden_by_name_survives() -> None:
+    url = new_database()
+    env: dict[str, Any] = {}
+    exec(from_guide("```python runnable\n(.*?)```"), env)
+    replace_state(url)
+    migrate(url, include_name=env["include_name"], include_schemas=True)
+    assert replace_state(url) == b"500"
+
+
+def test_dropped_tables_are_reported_and_a_new_store_is_not(caplog: pytest.LogCaptureFixture) -> None:
+    url = new_database()
+    replace_state(url)
+    sql(url, "CREATE SCHEMA second")
+    replace_state(f"{url}&options=-csearch_path%3Dsecond")
+    assert not caplog.records
+    migrate(url)
+    assert replace_state(url) is None
+    assert replace_state(url) == b"500"
+    [record] = caplog.records
+    assert record.levelname == "ERROR"
+    assert "has been dropped" in record.message
