@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import sys
 import threading
 from asyncio import AbstractEventLoop
@@ -73,6 +74,8 @@ def _after_fork() -> None:
     """The child has neither the parent's loops nor its running process; it may start a node of its own."""
     global _claiming
     _claiming = threading.Lock()
+    if _threads:
+        signal.set_wakeup_fd(-1)  # or its signals would reach the parent's loop; asyncio does this from Python 3.12 on
     _threads.clear()
     reset_after_fork()
 

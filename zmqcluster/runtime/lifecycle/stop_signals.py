@@ -6,6 +6,9 @@
 
 While a callback blocks the loop, no signal handler of the loop runs, so a second SIGINT also raises KeyboardInterrupt
 in that callback, and a second SIGTERM ends the program there, as in any Python program. The log says which line it was.
+
+A forked child gets Python's default handlers back, and no wake-up descriptor: through that, the SIGTERM with which a
+process pool ends its worker would reach the loop of the parent. Until then the child has both signals blocked.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import contextlib
 import logging
 import os
 import signal
+import threading
 from collections import Counter
 from types import FrameType
 
@@ -29,6 +33,8 @@ __all__ = ["StopSignals"]
 log = logging.getLogger("zmqcluster.node")
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+_forking = threading.local()  # ``blocked``: the signals that this thread has blocked for its fork
 
 
 class StopSignals:
@@ -103,3 +109,28 @@ class StopSignals:
         self._time.stop_now.set_result(None)
         if self._first is not None:
             self._first[0].exit_all()  # or a supervisor would restart a server that blocks the loop
+
+
+def _handled_signals() -> set[signal.Signals]:
+    """Return the signals that have our handler. One that the program has set is its own, also in a child."""
+    return {each for each in SIGNALS if isinstance(getattr(signal.getsignal(each), "__self__", None), StopSignals)}
+
+
+def _block_for_fork() -> None:
+    if handled := _handled_signals():
+        _forking.blocked = handled - signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+
+
+def _unblock_after_fork() -> None:
+    if blocked := vars(_forking).pop("blocked", None):
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
+
+
+def _reset_in_child() -> None:
+    for number in _handled_signals():
+        signal.set_wakeup_fd(-1)
+        signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+    _unblock_after_fork()
+
+
+os.register_at_fork(before=_block_for_fork, after_in_parent=_unblock_after_fork, after_in_child=_reset_in_child)

@@ -1,0 +1,97 @@
+"""Child processes work as in a plain script, and do not act on the node that made them, with or without uvloop."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.commands import READY_S_MAX, CommandHost
+from tests.support.node_process import ROOT, free_port
+
+pytestmark = pytest.mark.cluster
+
+PLACES = ("step", "handler", "thread", "main")
+
+
+class Program:
+    """tests/support/forking_program.py, in a process group of its own."""
+
+    def __init__(self, host: str, loop: str, environment: dict[str, str], log: Path) -> None:
+        self.log = log
+        command = [sys.executable, "-m", "tests.support.forking_program", host, loop]
+        with log.open("wb") as errors:
+            pipe = subprocess.PIPE
+            self.process = subprocess.Popen(
+                command, 0, stdin=pipe, stdout=pipe, stderr=errors, env=environment, cwd=ROOT, process_group=0
+            )
+
+    def ask(self, line: str) -> str:
+        assert self.process.stdin is not None and self.process.stdout is not None
+        self.process.stdin.write(f"{line}\n".encode())
+        assert select.select([self.process.stdout], [], [], READY_S_MAX)[0], f"{line}: {self.log.read_text()}"
+        return self.process.stdout.readline().decode().strip() or f"it has ended: {self.log.read_text()}"
+
+    def close(self) -> None:
+        with self.process, contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+
+
+Start = Callable[..., Program]
+
+
+@pytest.fixture(params=["asyncio", "uvloop"])
+def start(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Start]:
+    pytest.importorskip(request.param)
+    tmp_path.chmod(0o700)
+    name, store = f"a@127.0.0.1:{free_port()}", str(tmp_path / "store.db")
+    with contextlib.ExitStack() as programs:
+
+        def start(host: str, **settings: str) -> Program:
+            defaults = {"ZMQCLUSTER_NAME": name, "ZMQCLUSTER_STORE": store}
+            environment = CommandHost(tmp_path).environment(**(defaults | settings))
+            program = Program(host, request.param, environment, tmp_path / "log")
+            return programs.enter_context(contextlib.closing(program))
+
+        yield start
+
+
+def test_signals_end_the_children_and_not_the_node(start: Start) -> None:
+    program = start("run")
+    expected = {
+        "pool": "[1, 2]",
+        "executor": "3",
+        "terminate": "-15",
+        "terminate_at_birth": "-15",
+        "interrupt": "7",
+        "own_handler": "-15",
+        "program": "-15",
+        "blocked_signals": "0",
+    }
+    for place in PLACES:
+        assert {name: program.ask(f"{place} {name}") for name in expected} == expected, place
+    assert program.ask("loop program") == "-15"
+    program.process.terminate()
+    assert program.process.wait(READY_S_MAX) == 0
+
+
+def test_beside_running_a_child_keeps_the_handler_of_the_host(start: Start) -> None:
+    program = start("running")
+    for place in PLACES:
+        assert program.ask(f"{place} own_handler") == "9", place
+
+
+def test_ctrl_c_interrupts_the_child_and_counts_once_for_the_node(start: Start) -> None:
+    program = start("run")
+    assert program.ask("step busy_child") == "waiting"
+    os.killpg(program.process.pid, signal.SIGINT)
+    assert program.process.wait(READY_S_MAX) == 0
+    log = program.log.read_text()
+    assert log.count("KeyboardInterrupt") == 1 and "again" not in log

@@ -1,0 +1,178 @@
+"""A program that makes child processes in each place where a node runs its code. It reads what to do from its input.
+
+    python -m tests.support.forking_program HOST LOOP        a line "step pool" ──> the output of ``pool`` in a step
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import multiprocessing
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from typing import Any
+
+import zmqcluster as zc
+
+FORK = multiprocessing.get_context("fork")
+ACTIONS: dict[str, Callable[[], object]] = {}
+
+signals_at_birth: list[int] = []  # what a new child sends to itself, before any hook of the package has run
+os.register_at_fork(after_in_child=lambda: [os.kill(os.getpid(), number) for number in signals_at_birth])
+assert "zmqcluster.runtime.node_loop" not in sys.modules
+
+
+def action(function: Callable[[], object]) -> Callable[[], object]:
+    ACTIONS[function.__name__] = function
+    return function
+
+
+def exit_code_of(child: Callable[[], object]) -> int:
+    if not (pid := os.fork()):
+        child()
+        return 0
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+@action
+def pool() -> object:
+    with FORK.Pool(2) as workers:
+        return workers.map(abs, [-1, -2])
+
+
+@action
+def executor() -> object:
+    with ProcessPoolExecutor(1, FORK) as workers:
+        return workers.submit(abs, -3).result()
+
+
+@action
+def terminate() -> object:
+    child = FORK.Process(target=signal.pause)
+    child.start()
+    child.terminate()
+    child.join()
+    return child.exitcode
+
+
+@action
+def terminate_at_birth() -> object:
+    signals_at_birth.append(signal.SIGTERM)
+    try:
+        return exit_code_of(lambda: os._exit(0))
+    finally:
+        signals_at_birth.clear()
+
+
+@action
+def interrupt() -> object:
+    def child() -> None:
+        try:
+            signal.raise_signal(signal.SIGINT)
+        except KeyboardInterrupt:
+            os._exit(7)
+        os._exit(0)
+
+    return exit_code_of(child)
+
+
+@action
+def own_handler() -> object:
+    """Send SIGUSR1, which the event loop handles, and SIGTERM to a child."""
+
+    def child() -> None:
+        signal.raise_signal(signal.SIGUSR1)
+        signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+
+    return exit_code_of(child)
+
+
+@action
+def program() -> object:
+    return subprocess.run(["sh", "-c", "kill $$"], preexec_fn=os.getpid).returncode
+
+
+@action
+def blocked_signals() -> object:
+    return len(signal.pthread_sigmask(signal.SIG_BLOCK, []))
+
+
+@action
+def busy_child() -> object:
+    def child() -> None:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])  # ``pause`` would miss one that comes before it
+        print("waiting", flush=True)
+        number = signal.sigwait([signal.SIGINT])
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])
+        signal.raise_signal(number)
+
+    process = FORK.Process(target=child)
+    process.start()
+    process.join()
+    return process.exitcode
+
+
+class Forker(zc.GenServer, durable="forkers"):
+    @zc.call
+    def handle(self, name: str) -> object:
+        return ACTIONS[name]()
+
+    @zc.job
+    async def work(forker: Any, name: str) -> object:
+        return await zc.step("fork", ACTIONS[name])
+
+
+forkers = zc.Workers(Forker)
+
+
+class Tree(zc.Supervisor):
+    children = (forkers,)
+
+
+async def perform(place: str, name: str) -> object:
+    forker = forkers["one"]
+    match place:
+        case "step":
+            return await forker.work.result(await forker.work.start(name))
+        case "handler":
+            return await forker.handle(name)
+        case "thread":
+            return await asyncio.to_thread(ACTIONS[name])
+        case "loop":
+            child = await asyncio.create_subprocess_exec("sh", "-c", "kill $$")
+            return await child.wait()
+    return ACTIONS[name]()
+
+
+async def serve() -> None:
+    loop, lines = asyncio.get_running_loop(), asyncio.StreamReader()
+    loop.add_signal_handler(signal.SIGUSR1, lambda: print("the parent got SIGUSR1", flush=True))
+    transport, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
+    while line := await lines.readline():
+        print(await perform(*line.decode().split()), flush=True)
+    transport.close()
+
+
+async def main() -> None:
+    await Tree.start_link()
+    await serve()
+
+
+async def host() -> None:
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(9))
+    async with zc.running(Tree):
+        await serve()
+
+
+if __name__ == "__main__":
+    new_loop = importlib.import_module(sys.argv[2]).new_event_loop
+    if sys.argv[1] == "run":
+        zc.run(main, loop_factory=new_loop)
+    else:
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(host())
