@@ -34,9 +34,13 @@ class Program:
             )
 
     def ask(self, line: str) -> str:
-        assert self.process.stdin is not None and self.process.stdout is not None
+        assert self.process.stdin is not None
         self.process.stdin.write(f"{line}\n".encode())
-        assert select.select([self.process.stdout], [], [], READY_S_MAX)[0], f"{line}: {self.log.read_text()}"
+        return self.answer()
+
+    def answer(self) -> str:
+        assert self.process.stdout is not None
+        assert select.select([self.process.stdout], [], [], READY_S_MAX)[0], self.log.read_text()
         return self.process.stdout.readline().decode().strip() or f"it has ended: {self.log.read_text()}"
 
     def close(self) -> None:
@@ -86,6 +90,30 @@ def test_beside_running_a_child_keeps_the_handler_of_the_host(start: Start) -> N
     program = start("running")
     for place in PLACES:
         assert program.ask(f"{place} own_handler") == "9", place
+
+
+@pytest.mark.parametrize("host", ["run", "running"])
+def test_child_that_leaves_the_code_of_the_program_ends_there(start: Start, tmp_path: Path, host: str) -> None:
+    program = start(host)
+    assert program.ask("handler blocked_signals") == "0"
+    files = set(tmp_path.rglob("*"))
+    places = (*PLACES, "async_step", "task")
+    for place in places:
+        assert [program.ask(f"{place} {name}") for name in ("exits", "raises", "own_node")] == ["5", "1", "6"], place
+    assert program.log.read_text().count("ValueError: invalid literal") == len(places)
+    assert [program.ask(f"{place} returns") for place in ("step", "thread", "handler", "task")] == ["0"] * 4
+    assert program.ask("waiting_handler returns") == "1"
+    assert "end the child with sys.exit()" in program.log.read_text()
+    assert set(tmp_path.rglob("*")) == files
+
+
+def test_child_takes_nothing_from_the_selector_of_the_node(start: Start) -> None:
+    program = start("run")
+    assert program.ask("task exits_beside_input") == "waiting"
+    assert program.ask("main executor") == "5"
+    assert program.answer() == "3"
+    program.process.terminate()
+    assert program.process.wait(READY_S_MAX) == 0
 
 
 def test_ctrl_c_interrupts_the_child_and_counts_once_for_the_node(start: Start) -> None:

@@ -9,6 +9,7 @@ import asyncio
 import importlib
 import multiprocessing
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -19,6 +20,7 @@ from typing import Any
 import zmqcluster as zc
 
 FORK = multiprocessing.get_context("fork")
+PID = os.getpid()
 ACTIONS: dict[str, Callable[[], object]] = {}
 
 signals_at_birth: list[int] = []  # what a new child sends to itself, before any hook of the package has run
@@ -103,6 +105,46 @@ def blocked_signals() -> object:
 
 
 @action
+def exits() -> object:
+    return exit_code_of(lambda: sys.exit(5))
+
+
+@action
+def exits_beside_input() -> object:
+    def child() -> None:
+        print("waiting", flush=True)
+        select.select([sys.stdin], [], [])
+        sys.exit(5)
+
+    return exit_code_of(child)
+
+
+@action
+def raises() -> object:
+    return exit_code_of(lambda: int("no number"))
+
+
+@action
+def returns() -> object:
+    return exit_code_of(lambda: None)
+
+
+@action
+def own_node() -> object:
+    """A crash in the child's own node does not end the child."""
+
+    async def crash() -> None:
+        raise ValueError
+
+    async def survive() -> int:
+        zc.monitor(zc.spawn(crash))
+        await zc.receive(zc.Down)
+        return 6
+
+    return exit_code_of(lambda: sys.exit(zc.run(survive, name=None)))
+
+
+@action
 def busy_child() -> object:
     def child() -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])  # ``pause`` would miss one that comes before it
@@ -122,9 +164,17 @@ class Forker(zc.GenServer, durable="forkers"):
     def handle(self, name: str) -> object:
         return ACTIONS[name]()
 
+    @zc.call
+    async def handle_and_wait(self, name: str) -> object:
+        return await asyncio.sleep(0, ACTIONS[name]())
+
+    def terminate(self, reason: object) -> None:
+        if os.getpid() != PID:
+            print("a child has called terminate", flush=True)
+
     @zc.job
-    async def work(forker: Any, name: str) -> object:
-        return await zc.step("fork", ACTIONS[name])
+    async def work(forker: Any, name: str, is_async: bool) -> object:
+        return await (zc.step("fork", act, name) if is_async else zc.step("fork", ACTIONS[name]))
 
 
 forkers = zc.Workers(Forker)
@@ -134,15 +184,23 @@ class Tree(zc.Supervisor):
     children = (forkers,)
 
 
+async def act(name: str) -> object:
+    return ACTIONS[name]()
+
+
 async def perform(place: str, name: str) -> object:
     forker = forkers["one"]
     match place:
-        case "step":
-            return await forker.work.result(await forker.work.start(name))
+        case "step" | "async_step":
+            return await forker.work.result(await forker.work.start(name, place == "async_step"))
         case "handler":
             return await forker.handle(name)
         case "thread":
             return await asyncio.to_thread(ACTIONS[name])
+        case "waiting_handler":
+            return await forker.handle_and_wait(name)
+        case "task":
+            return await asyncio.create_task(act(name))
         case "loop":
             child = await asyncio.create_subprocess_exec("sh", "-c", "kill $$")
             return await child.wait()

@@ -6,10 +6,12 @@ It runs in a thread, like a view. An async task gets an event loop of its own, s
 from __future__ import annotations
 
 import traceback
+from functools import partial
 from threading import current_thread, main_thread
 
 from zmqcluster.django.framework import TaskContext, signals
 from zmqcluster.django.records import Record, now_s, result_of, to_json
+from zmqcluster.runtime.forked_child import call_or_end_child
 
 __all__ = ["execute", "failure"]
 
@@ -28,7 +30,8 @@ def execute(alias: str, result_id: str, request: Record, progress: Record) -> Re
     signals.task_started.send_robust(sender, task_result=result)
     context = [TaskContext(task_result=result)] if task.takes_context else []
     try:
-        value = to_json(f"the return value of {task.module_path}", task.call(*context, *result.args, **result.kwargs))
+        returned = call_or_end_child(partial(task.call, *context, *result.args, **result.kwargs))
+        value = to_json(f"the return value of {task.module_path}", returned)
     except BaseException as error:
         if isinstance(error, KeyboardInterrupt) and current_thread() is main_thread():  # Ctrl-C in a test
             raise

@@ -46,6 +46,7 @@ from zmqcluster.program.settings import complete
 from zmqcluster.program.web_server import is_preloading, is_uvicorn
 from zmqcluster.runtime.current_test import BACKGROUNDS, CurrentTest, current_test
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S, ShutdownTime, end_tasks_and_threads
@@ -333,7 +334,7 @@ class Background:
 
     def _run_thread(self, started: Future[_NodeThread]) -> None:
         try:
-            with asyncio.Runner(loop_factory=fastest_loop()) as runner:
+            with new_runner(fastest_loop()) as runner:
                 runner.run(self._serve(started))
         except BaseException as error:
             if not started.done():

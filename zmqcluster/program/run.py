@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -25,6 +26,7 @@ from zmqcluster.monitoring import inspect
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import current_test
+from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.lifecycle.first_process import Main, run_tree, start_first_process, stop_remaining
 from zmqcluster.runtime.lifecycle.phase import set_phase
 from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop, stop_node
@@ -143,6 +145,7 @@ async def running_node(
             if has_started.done():
                 yield node
         finally:
+            end_child_of_loop(sys.exception())
             stop_program(scheduler, time, first, first, Shutdown("the program ends"))
             try:
                 await ended

@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 
 from zmqcluster.core import reset_after_fork
 from zmqcluster.errors import NameInUse, UsageError
+from zmqcluster.runtime.forked_child import forbid_loop
 
 __all__ = ["check_main_guard", "claim_thread", "keep_node", "release_node"]
 
@@ -76,6 +77,9 @@ def _after_fork() -> None:
     _claiming = threading.Lock()
     if _threads:
         signal.set_wakeup_fd(-1)  # or its signals would reach the parent's loop; asyncio does this from Python 3.12 on
+    for loop, thread in _threads.items():
+        if thread == threading.get_ident() and loop.is_running() and getattr(loop, NODES, None):
+            forbid_loop(loop)
     _threads.clear()
     reset_after_fork()
 

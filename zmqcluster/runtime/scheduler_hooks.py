@@ -13,11 +13,12 @@ from typing import Any
 
 from zmqcluster import telemetry
 from zmqcluster.core import Call, PeerConnection
-from zmqcluster.errors import find_process_exit
+from zmqcluster.errors import UsageError, find_process_exit
 from zmqcluster.exits import Crashed, is_expected
 from zmqcluster.ids import NodeName
 from zmqcluster.node_log import RateLimit
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
+from zmqcluster.runtime.forked_child import BACK_IN_LOOP, end_child_of_loop
 from zmqcluster.runtime.overload import OverloadReports
 from zmqcluster.runtime.remote.call_cycles import CycleSearch
 from zmqcluster.runtime.remote.lost_callers import tell_lost_callers
@@ -100,6 +101,10 @@ class SchedulerHooks:
     def on_interrupt(self, error: BaseException) -> None:
         """A server raised KeyboardInterrupt or SystemExit."""
         _log.error("a server raised %r and ended", error)
+
+    def on_child_back(self, error: BaseException | None, is_waiting: bool) -> None:
+        """In a child that it has forked, a handler or a coroutine has returned, raised ``error``, or begun to wait."""
+        end_child_of_loop(UsageError(BACK_IN_LOOP) if is_waiting else error)
 
     def on_long_mailbox(self, pid: Any, queued: int) -> None:
         """The unbounded mailbox of ``pid`` grew to ``queued`` messages; called again at twice as many."""

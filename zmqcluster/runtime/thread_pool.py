@@ -25,6 +25,7 @@ from typing import Any, TypeVar
 
 from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.node_log import RateLimit, log_fields
+from zmqcluster.runtime.forked_child import call_or_end_child
 
 __all__ = ["ThreadPool", "use_daemon_threads", "watch_threads"]
 
@@ -156,7 +157,7 @@ class ThreadPool(ThreadPoolExecutor):
         self._running[ticket] = threading.current_thread().name, _name_of(work)
         self._end_wait(ticket)
         try:
-            result: T = self.call_through(work)
+            result: T = self.call_through(partial(call_or_end_child, work))
             return result
         finally:
             del self._running[ticket]

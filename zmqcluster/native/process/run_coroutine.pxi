@@ -37,6 +37,8 @@ cdef int step(Process process) except -1:
     process.stepping = outer_stepping
     running = outer
     value = steal(result)
+    if scheduler.is_inherited:
+        scheduler.call_hook("on_child_back", (value if status == PYGEN_ERROR else None, status == PYGEN_NEXT))
     if context is not None:
         PyContext_Exit(context)
     if outer is not None:

@@ -121,6 +121,8 @@ cdef inline int handle(Process process, object message) except -1:
     if result == NULL:
         return handle_no_result(process, message)
     value = steal(result)
+    if process.scheduler.is_inherited:
+        process.scheduler.call_hook("on_child_back", (None, False))
     if must_isolate_context(<PyObject*>process.scheduler):
         renew_handler_context(process.scheduler)
     if value is None and type(message) is not Call and not (
@@ -136,6 +138,8 @@ cdef int handle_no_result(Process process, object message) except -1:
     try:
         raise_current_error()
     except BaseException as error:
+        if process.scheduler.is_inherited:
+            process.scheduler.call_hook("on_child_back", (error, False))
         if must_isolate_context(<PyObject*>process.scheduler):
             renew_handler_context(process.scheduler)
         if process.flags & TRACED:

@@ -114,6 +114,8 @@ def reset_after_fork():
     global running
     running = None
     SCHEDULER.set(None)
+    for scheduler in OPEN_SCHEDULERS:
+        (<Scheduler>scheduler).is_inherited = 1
     OPEN_SCHEDULERS.clear()
     LAST_FOUND.clear()
 

@@ -53,6 +53,7 @@ cdef class Scheduler(FrameReceiver):
     cdef uint8_t turn_requested         # a turn runs, or will run
     cdef uint32_t turns_waiting         # that the loop will run: its calls of drain_callback
     cdef uint8_t turn_over
+    cdef uint8_t is_inherited                       # this is its copy in a forked child
     cdef uint64_t turn_began_ns
     cdef uint64_t turn_ended_ns
     cdef uint64_t turn_ns_max           # of this one

@@ -29,6 +29,7 @@ from zmqcluster.exits import Normal, Shutdown, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.node_local import NodeKey
+from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
 from zmqcluster.runtime.node import Node
@@ -125,10 +126,12 @@ async def _run_main(
             result = main(*arguments)
             result = await result if inspect.isawaitable(result) else result
     except (Exception, SystemExit) as error:  # sys.exit() is a normal end of a program, not a crash
+        end_child_of_loop(error)
         was_killed = is_exiting() and str(error) == IGNORED_CLOSE  # ``_watch`` reports that
         if not ended.done() and not was_killed:
             ended.set_exception(error)
     else:
+        end_child_of_loop(None)
         if not ended.done():
             ended.set_result(result)
     if time is not None and not is_exiting():

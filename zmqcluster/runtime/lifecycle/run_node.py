@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Any, Unpack
 
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.lifecycle.collector import frozen_objects, paced_collections
 from zmqcluster.runtime.lifecycle.first_process import Main, start_first_process, stop_remaining
 from zmqcluster.runtime.lifecycle.shutdown import (
@@ -79,7 +80,7 @@ def run_in_new_loop(
         )
     with (
         frozen_objects() if freeze else contextlib.nullcontext(),
-        asyncio.Runner(loop_factory=loop_factory or fastest_loop()) as runner,
+        new_runner(loop_factory or fastest_loop()) as runner,
         paced_collections(runner.get_loop()) if freeze else contextlib.nullcontext(),
     ):
         return runner.run(_run_to_the_end(node_factory(**node), main, arguments, shutdown_s, raises_on_signal))

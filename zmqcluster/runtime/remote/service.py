@@ -45,6 +45,7 @@ from zmqcluster.errors import ClusterError, NoProcessError, NotExported, Process
 from zmqcluster.exits import Normal
 from zmqcluster.ids import Pid
 from zmqcluster.native.plain_function import named_after
+from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.remote.exported_functions import exported_function
 from zmqcluster.runtime.remote.remote_errors import portable_reason, remote_error
@@ -178,6 +179,7 @@ class RemoteService:
             if not is_exiting():
                 call.fail(RemoteExit(current_scheduler().node, portable_reason(end.reason), False))
         except (Exception, SystemExit, asyncio.CancelledError) as error:
+            end_child_of_loop(error)
             if not is_exiting():
                 call.fail(remote_error(current_scheduler().node, name, error))
         finally:

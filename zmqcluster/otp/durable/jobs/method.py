@@ -34,6 +34,7 @@ from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, encode
 from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.runtime.forked_child import end_child_of_loop
 
 __all__ = ["JobMethod", "job"]
 
@@ -178,6 +179,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
 
     def _failure_of(self, steps: Steps, error: BaseException) -> Failure | None:
         """Return None if the error must unwind the process."""
+        end_child_of_loop(error)
         if isinstance(error, SystemExit | KeyboardInterrupt | GeneratorExit):
             return None
         steps.attempt.check()

@@ -1,0 +1,115 @@
+"""The end of a child of ``os.fork``: it ends where it leaves the program's code, and never runs its parent's node.
+
+    node ──> handler or step ──fork──> child: sys.exit(3), or an exception ──> exit code 3, or 1
+
+Below that code, the child's stack is a copy of the node's. If it unwound, the child would stop "its" node: remove the
+parent's entries from the run directory, and the parent's sockets from the selector that they share. In a thread of a
+pool it would wait for work forever. So it ends as a child of multiprocessing does, without the handlers of ``atexit``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from glob import glob
+from typing import NoReturn, TypeVar
+
+from zmqcluster.errors import UsageError
+from zmqcluster.transport.fork_cleanup import on_fork
+
+__all__ = ["BACK_IN_LOOP", "call_or_end_child", "end_child_of_loop", "forbid_loop", "new_runner"]
+
+T = TypeVar("T")
+
+BACK_IN_LOOP = "a forked child must not run the event loop of its parent's node: end the child with sys.exit()"
+
+_is_child_of_loop = False  # this process was forked by code that the loop of a node had called
+
+
+def call_or_end_child(function: Callable[[], T]) -> T:
+    """Call ``function`` in a thread of the node. A child that it forks ends when it returns or raises there."""
+    pid = os.getpid()
+    try:
+        result = function()
+    except BaseException as error:
+        if os.getpid() != pid:
+            _end(error)
+        raise
+    if os.getpid() != pid:
+        _end(SystemExit())
+    return result
+
+
+@contextmanager
+def new_runner(loop_factory: Callable[[], asyncio.AbstractEventLoop] | None) -> Iterator[asyncio.Runner]:
+    """Yield an ``asyncio.Runner`` whose selector is empty in a forked child.
+
+    uvloop polls once more before it runs the callback of ``forbid_loop``, and would read what was sent to the parent.
+    No loop has a public name for its selector, so that is found among the new descriptors.
+    """
+    earlier = _epoll_fds()
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
+        forget = on_fork(partial(_replace_selectors, _epoll_fds() - earlier))
+        try:
+            yield runner
+        finally:
+            forget()
+
+
+def _epoll_fds() -> set[int]:
+    """Return none outside of Linux, where a child inherits no selector."""
+    found = set()
+    for path in glob("/proc/self/fd/*"):
+        with suppress(OSError):  # it was closed meanwhile
+            if os.readlink(path) == "anon_inode:[eventpoll]":
+                found.add(int(os.path.basename(path)))
+    return found
+
+
+def _replace_selectors(fds: set[int]) -> None:
+    for fd in fds:
+        with select.epoll() as empty:
+            os.dup2(empty.fileno(), fd, inheritable=False)
+
+
+def forbid_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """In a child that was forked in a callback of ``loop``: end the child if it ever gets back to the loop."""
+    global _is_child_of_loop
+    _is_child_of_loop = True
+    loop.call_soon(_end_after, asyncio.current_task(loop))
+
+
+def end_child_of_loop(error: BaseException | None) -> None:
+    """The program's code has raised ``error`` to the node, or returned. If that is the parent's node, end the child."""
+    if _is_child_of_loop and asyncio._get_running_loop() is None:  # a node of the child's own has a running loop
+        _end(error or SystemExit())
+
+
+def _end_after(forking: object) -> NoReturn:
+    """End the child as the task that has forked it, if that has ended."""
+    if isinstance(forking, asyncio.Task) and forking.done() and not forking.cancelled():
+        _end(forking.exception() or SystemExit())
+    _end(UsageError(BACK_IN_LOOP))
+
+
+def _end(error: BaseException) -> NoReturn:
+    """End this process with the output and the exit code of a script that has raised ``error``."""
+    code = 1
+    try:
+        if not isinstance(error, SystemExit):
+            traceback.print_exception(error)
+        elif error.code is None or isinstance(error.code, int):
+            code = (error.code or 0) & 0xFF
+        else:
+            print(error.code, file=sys.stderr)
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(AttributeError, OSError, ValueError):  # it is None, or closed
+                stream.flush()
+    finally:
+        os._exit(code)
