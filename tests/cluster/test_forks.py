@@ -116,6 +116,15 @@ def test_child_takes_nothing_from_the_selector_of_the_node(start: Start) -> None
     assert program.process.wait(READY_S_MAX) == 0
 
 
+def test_killed_node_restarts_beside_its_child(start: Start) -> None:
+    health = f"127.0.0.1:{free_port()}"
+    killed = start("run", ZMQCLUSTER_HEALTH=health)
+    assert killed.ask("thread daemon") == "left behind"
+    killed.process.kill()
+    killed.process.wait()
+    assert start("run", ZMQCLUSTER_HEALTH=health).ask("step executor") == "3"
+
+
 def test_ctrl_c_interrupts_the_child_and_counts_once_for_the_node(start: Start) -> None:
     program = start("run")
     assert program.ask("step busy_child") == "waiting"

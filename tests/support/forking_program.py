@@ -145,6 +145,15 @@ def own_node() -> object:
 
 
 @action
+def daemon() -> object:
+    """Leave a child behind. It answers, so it has run the hooks of its fork."""
+    if not os.fork():
+        print("left behind", flush=True)
+        signal.pause()
+    return signal.pause()
+
+
+@action
 def busy_child() -> object:
     def child() -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])  # ``pause`` would miss one that comes before it

@@ -30,6 +30,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of
 from zmqcluster.runtime.node import Node
 from zmqcluster.transport.addresses import parse_listen_address
+from zmqcluster.transport.fork_cleanup import close_on_fork
 
 __all__ = ["health_service"]
 
@@ -91,6 +92,7 @@ class _HealthServer(ThreadingHTTPServer):
 
     def start(self, hung_s: float, node: Node | None = None) -> None:
         self._hung_s, self._node = hung_s, node
+        close_on_fork(self.socket)  # or a child that outlives the node would keep the port from its successor
         self._stop_reader, self._stop_writer = socket.socketpair()
         self._thread = threading.Thread(target=self._accept, name="zmqcluster-health", daemon=True)
         self._thread.start()

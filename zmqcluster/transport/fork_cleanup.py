@@ -22,13 +22,22 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
+from weakref import WeakSet
 
 from zmqcluster.transport.addresses import tcp_address
 from zmqcluster.transport.zeromq.connection_fds import borrowed_socket
 
-__all__ = ["InheritedSockets", "on_fork", "open_fds"]
+__all__ = ["InheritedSockets", "close_on_fork", "on_fork", "open_fds"]
 
+
+class HasDescriptor(Protocol):
+    def fileno(self) -> int:
+        """Once it is closed, return -1 as a socket does, or raise ValueError as a file does."""
+        ...
+
+
+_holders: WeakSet[HasDescriptor] = WeakSet()
 _numbers = count()
 _callbacks: dict[int, Callable[[], object]] = {}
 
@@ -40,8 +49,30 @@ def on_fork(callback: Callable[[], object]) -> Callable[[], object]:
     return partial(_callbacks.pop, number, None)
 
 
+def close_on_fork(holder: HasDescriptor) -> None:
+    """Have each forked child close the descriptor that ``holder`` has at that moment."""
+    _holders.add(holder)
+
+
+def _close_holders() -> None:
+    fds: list[int] = []
+    for holder in _holders:
+        with contextlib.suppress(ValueError):
+            fds.append(holder.fileno())
+    _holders.clear()
+    _replace_by_null([fd for fd in fds if fd >= 0])
+
+
+def _replace_by_null(fds: list[int]) -> None:
+    if fds:
+        null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+        for fd in fds:
+            os.dup2(null, fd, inheritable=False)
+        os.close(null)
+
+
 def _run_callbacks() -> None:
-    callbacks = list(_callbacks.values())
+    callbacks = [_close_holders, *_callbacks.values()]  # first, because a callback lowers the limit of descriptors
     _callbacks.clear()
     with contextlib.ExitStack() as stack:  # all run, also after one that raises; Python prints the exception
         for callback in reversed(callbacks):
@@ -83,11 +114,7 @@ class InheritedSockets:
 
     def close(self) -> None:
         """Close these sockets and no other descriptor."""
-        null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
-        for fd in open_fds():
-            if self._is_inherited(fd):
-                os.dup2(null, fd, inheritable=False)
-        os.close(null)
+        _replace_by_null([fd for fd in open_fds() if self._is_inherited(fd)])
 
     def _is_inherited(self, fd: int) -> bool:
         with borrowed_socket(fd) as found:

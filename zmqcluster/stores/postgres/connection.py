@@ -22,6 +22,7 @@ from psycopg.pq.abc import PGresult
 from zmqcluster.stores.postgres import row_security
 from zmqcluster.stores.postgres.failures import Rejected, Unfinished, error_for
 from zmqcluster.stores.postgres.values import Row, Value, encode, rows_in, type_of
+from zmqcluster.transport.fork_cleanup import close_on_fork
 
 __all__ = ["Connection", "Rejected", "Statement"]
 
@@ -76,6 +77,14 @@ class Connection:
         sources: set[str] = set()  # functions of the server that have sent a warning: its text depends on the locale
         self._pq.notice_handler = lambda notice: sources.add(_field(notice, pq.DiagnosticField.SOURCE_FUNCTION))
         self._warning_sources = sources
+        close_on_fork(self)  # or the server would not see it close, and would keep the locks of its transaction
+
+    def fileno(self) -> int:
+        """Return the socket; -1 if there is none."""
+        try:
+            return self._pq.socket
+        except psycopg.OperationalError:
+            return -1
 
     @property
     def is_idle(self) -> bool:

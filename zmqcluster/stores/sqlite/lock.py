@@ -18,6 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from zmqcluster.transport.fork_cleanup import close_on_fork
+
 __all__ = ["LOCK_S_MAX", "LockFile", "LogBase", "wait_for_lock"]
 
 LOCK_S_MAX = 10.0
@@ -55,6 +57,7 @@ class LockFile:
 
     def __init__(self, path: Path) -> None:
         self._file = path.open("a+b", buffering=0)
+        close_on_fork(self._file)  # or a child would keep the lock of a parent that is killed during a commit
 
     def __enter__(self) -> None:
         wait_for_lock(self.take, self._file.name)
