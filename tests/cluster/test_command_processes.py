@@ -9,12 +9,27 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.commands import CommandHost, command_host
-from tests.support.node_process import free_port
+from tests.support.commands import READY_S_MAX, CommandHost, command_host
+from tests.support.node_process import ROOT, free_port
 from zmqcluster.commands.node_processes import count_of, names_of
 from zmqcluster.errors import ConfigError
 
 pytestmark = pytest.mark.cluster
+
+LIVES = """
+import os, pathlib, signal, sys
+import zmqcluster as zc
+
+async def leave():
+    sys.exit(0)
+
+async def main():
+    with pathlib.Path(__file__).with_suffix(".count").open("a") as lives:
+        number = lives.tell()
+        lives.write("|")
+    [lambda: signal.raise_signal(signal.SIGTERM), lambda: os._exit(0), lambda: zc.spawn(leave), sys.exit][number]()
+    await zc.forever()
+"""
 
 
 @pytest.fixture
@@ -42,6 +57,20 @@ def test_killed_child_then_started_again_and_the_others_see_it(host: CommandHost
     after = pids_of(host)
     assert after[names[0]] == before[names[0]] and after[names[1]] != before[names[1]]
     assert parent.stop() == 0 and pids_of(host) == {}
+
+
+def test_unasked_ends_are_restarted_until_main_finishes(host: CommandHost, tmp_path: Path) -> None:
+    (tmp_path / "lives.py").write_text(LIVES, encoding="utf-8")
+    name, path = f"shop@127.0.0.1:{free_port()}", f"{ROOT}{os.pathsep}{tmp_path}"
+    parent = host.node(name, "--processes", "1", "--app", "lives:main", PYTHONPATH=path)
+    assert parent.process.wait(READY_S_MAX) == 0
+    assert parent.log.read_text().count(f"{name} exited with code 0; restarting") == 3
+
+
+def test_main_that_returns_is_not_restarted(host: CommandHost) -> None:
+    parent = host.node(f"shop@127.0.0.1:{free_port()}", "--processes", "2", "--app", "os:getpid")
+    assert parent.process.wait(READY_S_MAX) == 0
+    assert "restarting" not in parent.log.read_text()
 
 
 def test_killed_parent_then_its_nodes_stop_gracefully(host: CommandHost) -> None:

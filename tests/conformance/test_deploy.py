@@ -111,6 +111,12 @@ def test_service_may_write_to_the_folder_that_the_docs_name_for_its_store() -> N
     assert f'store = "/var/lib/{folder}/state.db"' in (ROOT / "docs/guides/deploy-machines.md").read_text("utf-8")
 
 
+@pytest.mark.parametrize("path", ["deploy/systemd/shop.service", "docs/start/tutorial.md"])
+def test_services_restart_also_after_exit_code_0(path: str) -> None:
+    text = (ROOT / path).read_text(encoding="utf-8")
+    assert re.findall(r"^Restart=(.+)$", text, re.MULTILINE) == ["always"] * text.count("[Service]")
+
+
 @needs_kubectl
 def test_pods_that_ask_the_api_may_only_list_and_watch_endpoint_slices() -> None:
     by_kind = {manifest["kind"]: manifest for manifest in built("api")}

@@ -11,11 +11,12 @@ from __future__ import annotations
 import argparse
 import logging
 import sys
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import Any, Unpack
 
 from zmqcluster.commands.command import Command, Options, add_security, json_or_text, print_text, security_of
-from zmqcluster.commands.node_processes import count_of, names_of, run_processes, watch_parent
+from zmqcluster.commands.node_processes import Service, count_of, names_of, run_child, run_processes
 from zmqcluster.commands.node_reload import run_with_reload, watch_reloader
 from zmqcluster.discovery.discovery import Discovery
 from zmqcluster.discovery.local import Local
@@ -72,9 +73,18 @@ def perform_node(
     if options.processes and not options.siblings:
         return _run_processes(options, command)
     main, values = _program(options, children)
-    services = (*SERVICES, *defaults.get("services", ()), _announce, *_services_of_child(options))
-    arguments: dict[str, Any] = {**defaults, **security_of(options), **_given(options), "services": services}
-    run(main, *values, **arguments)
+
+    def run_node(*of_child: Service) -> None:
+        services = (*SERVICES, *defaults.get("services", ()), _announce, *of_child)
+        arguments: dict[str, Any] = {**defaults, **security_of(options), **_given(options), "services": services}
+        run(main, *values, **arguments)
+
+    async def join() -> None:
+        await node().add_topology(Static(options.siblings.split(","), label="processes"))
+
+    if options.siblings:
+        return run_child(partial(run_node, join))
+    run_node()
     return None
 
 
@@ -112,15 +122,6 @@ def _run_processes(options: Options, command: Sequence[str]) -> int:
     if options.listen or "listen" in settings:
         raise ConfigError("--processes takes the ports from the names: leave out --listen")
     return run_processes(names, command, settings["health"].value if "health" in settings else None)
-
-
-def _services_of_child(options: Options) -> list[Callable[[], Coroutine[Any, Any, None]]]:
-    """Return what connects the nodes of ``--processes`` to each other, and ends them with their parent."""
-
-    async def join() -> None:
-        await node().add_topology(Static(options.siblings.split(","), label="processes"))
-
-    return [join, watch_parent] if options.siblings else []
 
 
 def _given(options: Options) -> NodeOptions:

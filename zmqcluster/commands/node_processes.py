@@ -1,7 +1,8 @@
 """``node --processes N``: a node for each core of the machine, under one parent process.
 
     parent ──> shop@10.0.0.5:7100, shop@10.0.0.5:7101, ...    each with the arguments of the command
-           <── exits with an error: restarted, with exponential backoff while it fails at once
+           <── its program has finished, or a setting is wrong: not restarted
+           <── any other exit, also with code 0: restarted, with exponential backoff while it fails at once
     SIGTERM, SIGINT ──> all of them, which shut down gracefully
 
 The children know each other's names, and stop when their parent is gone: its exit closes their standard input.
@@ -15,19 +16,24 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from typing import Any
 
 from zmqcluster.commands.command import DONE, WRONG
 from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.lifecycle.first_process import ON_OWN_END
 
-__all__ = ["count_of", "names_of", "run_processes", "watch_parent"]
+__all__ = ["Service", "count_of", "names_of", "run_child", "run_processes"]
 
+FINISHED = 113  # a child's exit code if its program has finished; it exits with 0 also after a stray SIGTERM
 PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 5.0
 STEADY_S = 30.0  # the backoff is reset for a child that ran this long
+
+Service = Callable[[], Coroutine[Any, Any, None]]
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -81,13 +87,15 @@ class _Parent:
                 child.send_signal(number)
 
     async def _keep(self, index: int) -> int:
-        """Run one node, and restart it when it fails; return its last exit code."""
+        """Run one node, and restart it when it ends without being asked to; return its last exit code."""
         name, pause_s = self._names[index], PAUSE_S_MIN
         while not self._stopping.is_set():
             began_s = time.monotonic()
             child = self._children[name] = await self._start(index)
             code = await child.wait()
-            if code in (DONE, WRONG) or self._stopping.is_set():  # its program has ended, or can never start
+            if code == FINISHED:
+                return DONE
+            if code == WRONG or self._stopping.is_set():  # with a wrong setting it can never start
                 return abs(code)
             pause_s = PAUSE_S_MIN if time.monotonic() - began_s > STEADY_S else min(2 * pause_s, PAUSE_S_MAX)
             log.warning("%s exited with code %d; restarting in %.1f s", name, code, pause_s)
@@ -109,7 +117,26 @@ class _Parent:
         )
 
 
-async def watch_parent() -> None:
+def run_child(run_node: Callable[[Service, Service], object]) -> int:
+    """Run the node of a child with these further services. Return the exit code for the parent."""
+    code = DONE
+
+    def on_own_end() -> None:
+        nonlocal code
+        code = FINISHED
+
+    async def watch_program() -> None:
+        node().scheduler.node_local[ON_OWN_END] = on_own_end
+
+    try:
+        run_node(watch_program, _watch_parent)
+    except SystemExit as end:
+        if end.code not in (None, DONE):
+            raise
+    return code
+
+
+async def _watch_parent() -> None:
     """Shut this program down gracefully when its parent is gone. A service of the children."""
     loop, gone = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(sys.stdin, gone.set)

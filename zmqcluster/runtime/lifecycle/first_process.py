@@ -36,6 +36,7 @@ from zmqcluster.runtime.node import Node
 
 __all__ = [
     "FAILURE",
+    "ON_OWN_END",
     "Main",
     "close_at_end",
     "end_last",
@@ -54,6 +55,7 @@ IGNORED_CLOSE = "coroutine ignored GeneratorExit"  # Python's text for a functio
 FIRST: NodeKey[Pid] = NodeKey("runtime.first")
 ENDED: NodeKey[asyncio.Future[Any]] = NodeKey("runtime.ended")  # the result of the first process
 FAILURE: NodeKey[str] = NodeKey("runtime.failure")  # the text of the error of ``fail_program``
+ON_OWN_END: NodeKey[Callable[[], None]] = NodeKey("runtime.own_end")  # called if it ends without SIGTERM or SIGINT
 LAST: NodeKey[list[Pid]] = NodeKey("runtime.last")  # the processes of ``end_last``
 CLOSED: NodeKey[list[Pid]] = NodeKey("runtime.closed")  # the processes of ``close_at_end``
 FINISHED: NodeKey[list[Callable[[], bool]]] = NodeKey("runtime.finished")  # the functions of ``finish_before_stop``

@@ -22,7 +22,7 @@ from typing import Any, Unpack
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.lifecycle.collector import frozen_objects, paced_collections
-from zmqcluster.runtime.lifecycle.first_process import Main, start_first_process, stop_remaining
+from zmqcluster.runtime.lifecycle.first_process import ON_OWN_END, Main, start_first_process, stop_remaining
 from zmqcluster.runtime.lifecycle.shutdown import (
     SHUTDOWN_S,
     ShutdownTime,
@@ -138,6 +138,9 @@ async def _run(node: Node, main: Main, arguments: tuple[Any, ...], time: Shutdow
             try:
                 return await ended
             finally:
+                is_own_end = not ended.cancelled() and not time.was_told
+                if is_own_end and (on_own_end := node.scheduler.node_local.get(ON_OWN_END)):
+                    on_own_end()
                 await stop_remaining(node, first, time)
                 if time.stop_now.done():
                     raise KeyboardInterrupt from None
