@@ -79,6 +79,26 @@ def test_task_waits_for_a_node_and_survives_its_kill(project: Project, server: s
     assert node.wait() == 0
 
 
+FORKING_TASK = """
+import multiprocessing, os, sys
+
+@task
+def fork_twice():
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        length = pool.apply(len, ["abc"])
+    if not (pid := os.fork()):
+        sys.exit(4)
+    return [length, os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])]
+"""
+
+
+def test_task_forks_as_a_script_does(project: Project) -> None:
+    project.append("tasks.py", FORKING_TASK)
+    node = project.start("manage.py", "runnode")
+    assert project.shell("print([outcome(fork_twice.enqueue().id) for _ in range(2)])") == "[[3, 4], [3, 4]]"
+    assert node.poll() is None
+
+
 @pytest.mark.parametrize("flags", [[], *soak(["--processes", "2", "--reload"])])
 def test_task_calls_a_worker_and_both_enqueue(project: Project, flags: list[str]) -> None:
     project.append("settings.py", 'TASKS["default"]["OPTIONS"] = {"CLIENT": "shop.workers.cluster"}')

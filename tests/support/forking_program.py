@@ -1,6 +1,6 @@
 """A program that makes child processes in each place where a node runs its code. It reads what to do from its input.
 
-    python -m tests.support.forking_program HOST LOOP        a line "step pool" ──> the output of ``pool`` in a step
+Its arguments are ``run`` or ``running``, and the module of the loop. The line "step pool" calls ``pool`` in a step.
 """
 
 from __future__ import annotations
