@@ -8,7 +8,7 @@ import signal
 import sys
 import threading
 from asyncio import AbstractEventLoop
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from zmqcluster.core import reset_after_fork
 from zmqcluster.errors import NameInUse, UsageError
@@ -26,6 +26,7 @@ SECOND_THREAD = (
 NODES = "_zmqcluster_nodes"  # the attribute of a loop with the nodes that run on it
 
 _threads: WeakKeyDictionary[AbstractEventLoop, int] = WeakKeyDictionary()  # the thread of each loop that has had a node
+_main_loops: WeakSet[AbstractEventLoop] = WeakSet()  # those of them in the main thread: no other handles signals
 _claiming = threading.Lock()
 
 
@@ -43,6 +44,8 @@ def claim_thread(loop: AbstractEventLoop) -> None:
         if any(thread != here and other.is_running() for other, thread in list(_threads.items())):
             raise UsageError(SECOND_THREAD)
         _threads[loop] = here
+        if threading.current_thread() is threading.main_thread():
+            _main_loops.add(loop)
 
 
 def check_main_guard(error: BaseException) -> None:
@@ -75,12 +78,13 @@ def _after_fork() -> None:
     """The child has neither the parent's loops nor its running process; it may start a node of its own."""
     global _claiming
     _claiming = threading.Lock()
-    if _threads:
+    if any(loop.is_running() for loop in _main_loops):  # otherwise the wake-up descriptor is the program's own
         signal.set_wakeup_fd(-1)  # or its signals would reach the parent's loop; asyncio does this from Python 3.12 on
     for loop, thread in _threads.items():
         if thread == threading.get_ident() and loop.is_running() and getattr(loop, NODES, None):
             forbid_loop(loop)
     _threads.clear()
+    _main_loops.clear()
     reset_after_fork()
 
 
