@@ -156,6 +156,42 @@ def test_daemon_beside_background_keeps_the_signals_of_its_own_loop(tmp_path: Pa
     run_script(DAEMON_BESIDE_BACKGROUND, tmp_path)
 
 
+SELECTORS_OF_THE_PROGRAM = """
+import asyncio, os, select
+import zmqcluster as zc
+
+selectors, codes = [], []
+
+def new_loop():
+    selectors.extend([select.epoll(), select.epoll()])  # as another thread may at this moment
+    return asyncio.new_event_loop()
+
+def check_in_child(is_intact):
+    if not (pid := os.fork()):
+        try:
+            os._exit(0 if is_intact() else 1)
+        finally:
+            os._exit(2)
+    codes.append(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+
+async def main():
+    kept, closed = selectors
+    reader, writer = os.pipe()
+    reused = os.dup2(writer, closed.fileno())
+    check_in_child(lambda: os.write(reused, b"x"))
+    kept.register(reader)
+    await asyncio.to_thread(check_in_child, lambda: kept.poll(0))
+
+zc.run(main, name=None, loop_factory=new_loop)
+assert codes == [0, 0], codes
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs epoll")
+def test_child_keeps_the_descriptors_that_the_program_opened_while_the_loop_was_made(tmp_path: Path) -> None:
+    run_script(SELECTORS_OF_THE_PROGRAM, tmp_path)
+
+
 def run_script(source: str, run_dir: Path) -> None:
     environment = CommandHost(run_dir).environment()
     subprocess.run([sys.executable, "-c", source], env=environment, cwd=ROOT, timeout=READY_S_MAX, check=True)

@@ -13,6 +13,7 @@ import asyncio
 import os
 import select
 import sys
+import threading
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -48,14 +49,14 @@ def call_or_end_child(function: Callable[[], T]) -> T:
 
 @contextmanager
 def new_runner(loop_factory: Callable[[], asyncio.AbstractEventLoop] | None) -> Iterator[asyncio.Runner]:
-    """Yield an ``asyncio.Runner`` whose selector is empty in a forked child.
+    """Yield an ``asyncio.Runner`` whose selector is empty in a child that this thread forks.
 
     uvloop polls once more before it runs the callback of ``forbid_loop``, and would read what was sent to the parent.
     No loop has a public name for its selector, so that is found among the new descriptors.
     """
     earlier = _epoll_fds()
     with asyncio.Runner(loop_factory=loop_factory) as runner:
-        forget = on_fork(partial(_replace_selectors, _epoll_fds() - earlier))
+        forget = on_fork(partial(_replace_selectors, threading.get_ident(), _epoll_fds() - earlier))
         try:
             yield runner
         finally:
@@ -64,16 +65,22 @@ def new_runner(loop_factory: Callable[[], asyncio.AbstractEventLoop] | None) -> 
 
 def _epoll_fds() -> set[int]:
     """Return none outside of Linux, where a child inherits no selector."""
-    found = set()
-    for path in glob("/proc/self/fd/*"):
-        with suppress(OSError):  # it was closed meanwhile
-            if os.readlink(path) == "anon_inode:[eventpoll]":
-                found.add(int(os.path.basename(path)))
-    return found
+    fds = [int(os.path.basename(path)) for path in glob("/proc/self/fd/*")]
+    return set(filter(_is_epoll, fds))
 
 
-def _replace_selectors(fds: set[int]) -> None:
-    for fd in fds:
+def _is_epoll(fd: int) -> bool:
+    try:
+        return os.readlink(f"/proc/self/fd/{fd}") == "anon_inode:[eventpoll]"
+    except OSError:  # it was closed meanwhile
+        return False
+
+
+def _replace_selectors(loop_thread: int, fds: set[int]) -> None:
+    """Another thread may have opened one of ``fds``. It may still use it in its child, or have reused the number."""
+    if threading.get_ident() != loop_thread:
+        return
+    for fd in filter(_is_epoll, fds):
         with select.epoll() as empty:
             os.dup2(empty.fileno(), fd, inheritable=False)
 
