@@ -65,7 +65,7 @@ def test_the_first_task_joins_a_transaction_that_is_older_than_the_store():
 def test_savepoint_rollback_drops_a_task():
     with transaction.atomic():
         greet.enqueue()
-        savepoint = transaction.savepoint()
+        savepoint = connection.savepoint()
         greet.enqueue()
         transaction.savepoint_rollback(savepoint)
     assert take_count() == 1
