@@ -6,7 +6,4 @@
 
 Rule: only the server's handlers change what is stored. An attempt talks only to the instance that runs it, and to that
 one's successor after a crash, so the store refuses the writes of a stale attempt together with those of its instance.
-
-The classes that each step passes through are compiled, and call each other in C. None is hot by itself; as plain
-Python, they would together make a job of three steps take about 16 % more instructions on the event loop.
 """

@@ -1,10 +1,7 @@
-# cython: language_level=3, annotation_typing=False
 """Attempt: one run of a job's function, in a process of its own, and its messages to its server.
 
 The process is not linked to the server. It sets ``ending`` and exits, and the server commits that. If the server
 crashes, the attempt waits without one, and the next instance adopts it: see server_jobs.py.
-
-Compiled: see __init__.py.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-# cython: language_level=3, annotation_typing=False
-"""History: the saved steps of one job, as an attempt finds them and adds to them. See stored_format.py.
-
-Compiled: see __init__.py.
-"""
+"""History: the saved steps of one job, as an attempt finds them and adds to them. See stored_format.py."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-# cython: language_level=3, annotation_typing=False
-"""The attempts of one node: its places for running ones, those that have lost their server, and its counts.
-
-Compiled: see __init__.py.
-"""
+"""The attempts of one node: its places for running ones, those that have lost their server, and its counts."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-# cython: language_level=3, annotation_typing=False
-"""OpenStep: a step, sleep or wait from the job's request until the job has its end.
-
-Compiled: see __init__.py.
-"""
+"""OpenStep: a step, sleep or wait from the job's request until the job has its end."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-# cython: language_level=3, annotation_typing=False
-"""The step that the running task belongs to, and the idempotency keys of the calls that it makes.
-
-Compiled: see __init__.py.
-"""
+"""The step that the running task belongs to, and the idempotency keys of the calls that it makes."""
 
 from __future__ import annotations
 

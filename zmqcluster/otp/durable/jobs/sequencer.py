@@ -1,12 +1,9 @@
-# cython: language_level=3, annotation_typing=False
 """Sequencer: gives a job the ends of its steps one at a time, in the order of their numbers, on each attempt alike.
 
     a step ends ──> it is saved, with the next number ──> its turn ──> the job reacts ──> the next turn
 
 A resumed job therefore takes the branches that it took. asyncio cannot say when tasks have finished reacting, so that
 is taken to be after REACTION_TURNS of the event loop without a new request. A step that is alone needs none of this.
-
-Compiled: see __init__.py.
 """
 
 from __future__ import annotations

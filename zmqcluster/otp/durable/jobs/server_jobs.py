@@ -1,11 +1,8 @@
-# cython: language_level=3, annotation_typing=False
 """The jobs of one running durable server: their records in its state, and their attempts. Its handlers run this code.
 
 The status "running" is the mark of an attempt: see agenda.py. Without an attempt on this node it was lost, and losses
 without a new step between them are retried with growing pauses. A graceful shutdown commits "interrupted" instead,
 which does not count. After a crash the attempts wait for the next instance, which adopts those that are still current.
-
-Compiled: see __init__.py.
 """
 
 from __future__ import annotations

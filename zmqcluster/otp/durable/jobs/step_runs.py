@@ -1,7 +1,4 @@
-"""Runs a step that has a function: its tries, and the commit of its end.
-
-It stays Python: awaited_tasks.py and the stack of a process cannot see the program's code through a compiled coroutine.
-"""
+"""Runs a step that has a function: its tries, and the commit of its end."""
 
 from __future__ import annotations
 

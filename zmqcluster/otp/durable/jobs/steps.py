@@ -1,10 +1,7 @@
-# cython: language_level=3, annotation_typing=False
 """Steps of one attempt, found by name. A sleep and a wait are steps without a function.
 
 A step returns a copy of what is stored, also on its first run, and in its turn (sequencer.py). So a job sees the same
 on each attempt.
-
-Compiled: see __init__.py.
 """
 
 from __future__ import annotations

@@ -327,7 +327,7 @@ async def test_a_job_shows_where_its_step_waits(work):
     assert "effect:" in str(zc.process_info(PIDS[-1]))
 
 
-# --- compiled code
+# --- unusual values and handled exceptions
 
 
 @pytest.mark.parametrize("base", [(StrEnum,), (str, Enum)])
