@@ -27,13 +27,13 @@ from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.server import SupervisorServer
 from zmqcluster.cluster.workers.waker import WAKERS, Waker
-from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, STATE_WRITER, THREAD_POOL, PeerConnection
+from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, THREAD_POOL, PeerConnection
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit
 from zmqcluster.monitoring.open_work.survey import COUNTED, Survey
 from zmqcluster.monitoring.open_work.surveys import surveys_of
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
-from zmqcluster.otp.durable.indexes.catalog import Catalog
+from zmqcluster.otp.durable.indexes.catalog import CATALOGS, Catalog
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.retention.retained_kind import RETAINED
@@ -240,8 +240,7 @@ def _expired_workers(node: Node) -> Iterable[Sample]:
 
 
 def _catalogs(node: Node) -> list[tuple[str, Catalog]]:
-    writer = node.scheduler.node_local.get(STATE_WRITER)
-    return [] if writer is None else sorted(dict(writer.catalogs).items())
+    return sorted(dict(node.scheduler.node_local.get(CATALOGS, {})).items())
 
 
 def _complete_indexes(node: Node) -> Iterable[Sample]:

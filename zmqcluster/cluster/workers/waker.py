@@ -62,7 +62,7 @@ def waker_of(kind: str) -> Waker:
 
 
 def on_mail(changes: list[RowChange]) -> None:
-    """Send the hints for the letters of one transaction. This subscribes to ``Committer.on_mail``."""
+    """Send the hints for the letters of one transaction. See ``Committer.subscribe_to_mail``."""
     waker = None
     for change in changes:
         replaced = change.rows.consumed and set(change.rows.consumed)  # by their receiver, which knows of them

@@ -49,7 +49,7 @@ class WakerServer(GenServer):
             writer.kinds_with_rows.add(starter.kind)
             awake_servers(starter.kind).classes[starter.server._durable] = None  # the sweep needs it while all sleep
             writer.indexes.host(starter.server._durable)
-            writer.on_mail = on_mail
+            writer.subscribe_to_mail(on_mail)
             spawn_link(DueScan(waker).run)
         node().monitor_nodes(current_pid(), node_type="all")
         self._is_joining = any(getattr(each, "expects_peers", False) for each in node().topologies)

@@ -33,7 +33,6 @@ from zmqcluster.core import (
 from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.durable.change_batch import ChangeBatch, Lease
-from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.otp.durable.load_batches import LoadBatches
 from zmqcluster.otp.durable.locked_changes import LockedChanges
 from zmqcluster.otp.durable.staleness import Staleness
@@ -112,10 +111,9 @@ class Committer(ChangeQueue):
         self.load_s = 0.0  # how long the last batch of loads has kept commits waiting
         self.commits: deque[tuple[float, float, int]] = deque(maxlen=COMMITS_MAX)  # start, end, number of changes
         self.kinds_with_rows: set[str] = set()
-        self.catalogs: dict[str, Catalog] = {}  # of the hosted kinds, as last read or written
-        self.on_mail: Callable[[list[RowChange]], None] | None = None
-        self.defers_commit: Callable[[], bool] | None = None
-        self.letters_count = 0
+        self._on_mail: Callable[[list[RowChange]], None] | None = None
+        self._defers_commit: Callable[[], bool] | None = None
+        self._letters_count = 0
         self.followed: dict[Key, Callable[[Any, WriteSet], None]] = {}
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
@@ -173,6 +171,30 @@ class Committer(ChangeQueue):
         self.add_change(change, len(change.state or b"") + sum(len(letter.body) for letter in letters), answer)
         return answer
 
+    def subscribe_to_mail(self, on_mail: Callable[[list[RowChange]], None]) -> None:
+        """Call ``on_mail`` after each transaction with those of its changes that have letters."""
+        self._on_mail = on_mail
+
+    def publish_mail(self, changes: list[RowChange]) -> None:
+        """Tell the subscriber, if there is one, of letters that were committed by a request of their own."""
+        if self._on_mail is not None:
+            self._on_mail(changes)
+
+    def follow(self, key: Key, on_commit: Callable[[Any, WriteSet], None]) -> None:
+        """Call ``on_commit`` with the server's state and its write set whenever rows of ``key`` are committed."""
+        self.followed[key] = on_commit
+
+    def unfollow(self, key: Key) -> None:
+        del self.followed[key]
+
+    def on_letters_read(self, count: int) -> None:
+        """An inbox has read so many letters. The next commit gives their handlers time to run first."""
+        self._letters_count += count
+
+    def defer_commit(self, is_early: Callable[[], bool]) -> None:
+        """Delay the next commit for a few turns of the event loop while ``is_early()``, which saves a second one."""
+        self._defers_commit = is_early
+
     def _on_late(self, is_late: bool) -> None:
         """While the store does not answer, drop the replies and loads that nobody waits for any more."""
         self.is_late = is_late
@@ -211,9 +233,9 @@ class Committer(ChangeQueue):
 
     async def save_and_load(self) -> None:
         """Process the current queue only. Under load it never empties, so later work waits behind other messages."""
-        if self.defers_commit is not None:
-            await self._defer(self.defers_commit)
-        turns_count, self.letters_count = self.letters_count // LETTERS_PER_TURN, 0
+        if self._defers_commit is not None:
+            await self._defer(self._defers_commit)
+        turns_count, self._letters_count = self._letters_count // LETTERS_PER_TURN, 0
         if turns_count and not hasattr(self.store, "batch_count"):  # else the servers run during a part of the commit
             await self._gather_changes(turns_count)
         loads, self._loads = self._loads, []  # first: changes that were made before them are saved below
@@ -232,7 +254,7 @@ class Committer(ChangeQueue):
             self.wake()
 
     async def _defer(self, is_early: Callable[[], bool]) -> None:
-        self.defers_commit = None
+        self._defers_commit = None
         for _ in range(DEFER_TURNS_MAX):
             if not is_early():
                 return
@@ -336,11 +358,11 @@ class Committer(ChangeQueue):
             state.on_answer(answer)
 
     def _on_answers(self, batch: ChangeBatch, answers: list[bool | Exception | None]) -> None:
-        if self.on_mail is not None and RowChange in map(type, batch.changes):
+        if self._on_mail is not None and RowChange in map(type, batch.changes):
             sent = zip(batch.changes, answers, strict=True)
             if mail := [each for each, answer in sent if type(each) is RowChange and each.rows.sent and answer is True]:
-                self.letters_count += len(mail)
-                self.on_mail(mail)
+                self._letters_count += len(mail)
+                self._on_mail(mail)
         if answers.count(True) == len(batch.states):
             on_saved_all(batch.states)
             return
@@ -382,4 +404,4 @@ class Committer(ChangeQueue):
                 left_bytes = STARTED_BYTES_MAX
         self.load_s = self.now_s() - began_s
         if 1 < (started_count := len(part)) <= FEW_STARTS:
-            self.defers_commit = lambda: 0 < self.queued_count < started_count
+            self._defers_commit = lambda: 0 < self.queued_count < started_count

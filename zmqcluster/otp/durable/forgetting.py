@@ -107,8 +107,8 @@ async def _finish_removal(writer: StateWriter, key: Key, removal: InboxRemoval) 
     finally:
         if removal.has_removed:
             log.log(logging.WARNING if removal.deleted_count else logging.INFO, "%s %r is forgotten: %s", *key, removal)
-    if writer.on_mail is not None:  # it sends the hints; without one, the scan finds a letter
-        writer.on_mail([RowChange.of(Change(key, "", 0, 0, None), RowWrites(1, 1, sent=removal.returns))])
+    # The subscriber sends the hints. Without one, the scan finds a letter.
+    writer.publish_mail([RowChange.of(Change(key, "", 0, 0, None), RowWrites(1, 1, sent=removal.returns))])
 
 
 class _FencedDeletionWithMail(FencedDeletion):

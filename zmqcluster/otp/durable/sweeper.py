@@ -22,12 +22,12 @@ from zmqcluster.otp.durable.idle_round import IdleRound
 from zmqcluster.otp.durable.retention.age_clock import AGE_CLOCKS
 from zmqcluster.otp.durable.row_sweep import RowSweep
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import cancel_timer, send_after
 
-__all__ = ["CHECK_S", "CheckDue", "Sweeper"]
+__all__ = ["CheckDue", "Sweeper"]
 
-CHECK_S = 5.0  # interval of revision checks: bounds staleness caused by a writer outside the cluster
 QUIET_S = 60.0  # see ``plan``
 JUMP_S_MIN = 1.0  # smallest jump of the wall clock that restarts the timers of alarms
 SWEPT_MAX = 200  # servers in a step of the idle round: 1 ms, if so many are awake that none is in a processor cache
@@ -50,6 +50,15 @@ class Sweeper:
         self._epoch_s = writer.clock.epoch_s()
         self._timer: Ref | None = None
         rows.attach(writer)
+
+    def check_all(self) -> None:
+        """Make the next round check the revisions of the workers in shards too."""
+        self.checks_all = True
+
+    def resume(self) -> None:
+        """A test node that was idle has got a message: check at the usual interval again."""
+        self.used_s = self._writer.now_s()
+        self.plan()
 
     def plan(self) -> None:
         """Schedule the next check. An idle test node without peers checks less often, so virtual time passes quickly.

@@ -12,7 +12,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
-from zmqcluster.otp.durable import committer, state_writer, sweeper
+from zmqcluster.otp.durable import committer, other_stores, state_writer, sweeper
 from zmqcluster.runtime.lifecycle.run_node import run_node
 from zmqcluster.runtime.wall_clock import WallClock
 from zmqcluster.stores.store import Change, Key, Saved
@@ -868,7 +868,7 @@ async def test_stale_instance_stops_while_the_writer_is_always_busy(
         busy.note(1)
         await asyncio.sleep(0.004)
     assert await zc.receive(zc.Down, timeout_s=0) == zc.Down(ref, old.pid, zc.Superseded("test donors", "aisha"))
-    assert zc.process_info(zc.whereis(state_writer.NAME))["queued"] <= 1
+    assert zc.process_info(zc.whereis(other_stores.NAME))["queued"] <= 1
     assert await busy.read() == 150
 
 

@@ -68,7 +68,7 @@ class Publisher(GenServer):
     def init(self, kind: str) -> None:
         self._kind = kind
         self._scheduler = current_scheduler()
-        self._followed = current_writer().followed
+        self._writer = current_writer()
         self._followers: dict[str, dict[str, list[Pid]]] = {}  # by key and Log
         self._addresses: dict[Pid, dict[Address, None]] = {}  # by follower
         self._pushes: dict[Pid, list[Push]] = {}  # of this turn
@@ -122,7 +122,7 @@ class Publisher(GenServer):
             if (name, attribute) not in known:
                 known[name, attribute] = None
                 self._followers.setdefault(name, {}).setdefault(attribute, []).append(follower)
-                self._followed[Key(self._kind, name)] = self._on_commit
+                self._writer.follow(Key(self._kind, name), self._on_commit)
 
     def _remove(self, follower: Pid, addresses: list[Address]) -> None:
         known = self._addresses[follower]
@@ -134,7 +134,8 @@ class Publisher(GenServer):
                 if not logs[attribute]:
                     del logs[attribute]
                 if not logs:
-                    del self._followers[name], self._followed[Key(self._kind, name)]
+                    del self._followers[name]
+                    self._writer.unfollow(Key(self._kind, name))
 
     def _on_exit(self, _: Pid) -> None:
         for follower, addresses in self._addresses.items():

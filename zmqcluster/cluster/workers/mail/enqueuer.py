@@ -63,7 +63,7 @@ class Enqueuer:
 
     def __init__(self) -> None:
         self._writer = current_writer()
-        self._writer.on_mail = on_mail
+        self._writer.subscribe_to_mail(on_mail)
         pid = self._writer.pid
         self._sender = Key(SENDER_KIND, pid.node)
         self._life = hash64(f"{pid!r} {pid.incarnation}".encode())  # makes the ids of its letters unique

@@ -17,7 +17,7 @@ from dataclasses import replace
 
 from zmqcluster.core import self as current_pid
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition, Listed, Progress
+from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition, Listed, Progress, known_catalogs
 from zmqcluster.otp.durable.indexes.hosts import Declared, Hosts, ask_hosts, wanted_here
 from zmqcluster.otp.durable.indexes.scan import CatalogChanged, Scan
 from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
@@ -84,7 +84,7 @@ class Backfill:
         if catalog != stored:
             if await self._store.write_catalog(self._kind, text, catalog.text) is None:
                 raise CatalogChanged
-            text, self._writer.catalogs[self._kind] = catalog.text, catalog
+            text, known_catalogs()[self._kind] = catalog.text, catalog
         if catalog.backfill is not None:
             if catalog.backfill.after is None and not await self._is_known_to_all(catalog):
                 await asyncio.sleep(LEASE_S + MARGIN_S)

@@ -17,7 +17,12 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from functools import lru_cache
 from typing import Any, Literal
 
-__all__ = ["Catalog", "Definition", "Listed", "Progress", "Status"]
+from zmqcluster.core import current_scheduler
+from zmqcluster.node_local import NodeKey
+
+__all__ = ["CATALOGS", "Catalog", "Definition", "Listed", "Progress", "Status", "known_catalogs"]
+
+CATALOGS: NodeKey[dict[str, Catalog]] = NodeKey("durable.catalogs")
 
 Status = Literal["waiting", "building", "complete", "dropping"]
 # {"attributes": [[name, [its types]], ...], "columns": [name, ...], "fingerprint": of all else that decides an entry}
@@ -111,6 +116,11 @@ class Catalog:
         total_count = max(backfill.total_count, backfill.done_count)
         text = f"{work} on {backfill.node} has read {backfill.done_count:,} of about {total_count:,} states"
         return f"{text}, and cannot continue: {backfill.problem}" if backfill.problem else text
+
+
+def known_catalogs() -> dict[str, Catalog]:
+    """Return the catalogs of the kinds that this node hosts, as it has last read or written them."""
+    return current_scheduler().node_local.setdefault(CATALOGS, {})
 
 
 def _known(cls: type[Any], stored: dict[str, Any]) -> Any:

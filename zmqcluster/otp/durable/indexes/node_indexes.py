@@ -15,7 +15,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.indexes.backfill import LEASE_S, Backfill, lacking
-from zmqcluster.otp.durable.indexes.catalog import Catalog
+from zmqcluster.otp.durable.indexes.catalog import Catalog, known_catalogs
 from zmqcluster.otp.durable.indexes.hosts import declared_here, hosted_classes, wanted_here
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
@@ -40,6 +40,7 @@ class NodeIndexes:
         self.until_s = math.inf
         self._writer = writer
         self._hosted = hosted_classes()
+        self._catalogs = known_catalogs()
         self._backfills: dict[str, Backfill] = {}
         self._announced: set[Any] = set()  # the classes for which the catalog has been read
         self._unused: set[Any] = set()
@@ -81,7 +82,7 @@ class NodeIndexes:
         """Called periodically, and when members change. An idle node whose kinds have no index reads nothing."""
         writer = self._writer
         has_committed = writer.commits and writer.commits[-1][1] >= self._read_s
-        if has_committed or writer.catalogs or self._backfills or self._unused or self._announced != self.classes:
+        if has_committed or self._catalogs or self._backfills or self._unused or self._announced != self.classes:
             self.refresh()
 
     async def _read_catalogs(self, requests: list[None]) -> list[None]:
@@ -106,9 +107,9 @@ class NodeIndexes:
             before, catalog = catalog, await change_catalog(store, kind, lambda stored: self._withdrawn(kind, stored))
             for name in sorted({*before.names_with("complete")} & {*catalog.names_with("waiting")} - {JOBS}):
                 log.warning(WITHDRAWN, name, kind, catalog.indexes[name].reason)
-        self._writer.catalogs.pop(kind, None)
+        self._catalogs.pop(kind, None)
         if catalog.indexes:
-            self._writer.catalogs[kind] = catalog
+            self._catalogs[kind] = catalog
         if not catalog.is_settled(wanted_here(kind, catalog)):
             if kind not in self._backfills:
                 was_empty = not catalog.indexes and not (await store.scan_states(kind, "", 1)).items

@@ -17,7 +17,7 @@ from typing import Any
 
 from zmqcluster.errors import StateNotEncodable
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.indexes.catalog import Catalog, Listed
+from zmqcluster.otp.durable.indexes.catalog import Catalog, Listed, known_catalogs
 from zmqcluster.otp.durable.indexes.hosts import hosted_classes, leave_to_instances
 from zmqcluster.otp.durable.indexes.job_entries import JOBS_DEFINITION, job_entries_in
 from zmqcluster.otp.durable.indexes.saved_attributes import read_attributes
@@ -169,7 +169,7 @@ class Scan:
         if (applied := await self._store.write_catalog(self._kind, self._text, text, repairs)) is None:
             raise CatalogChanged
         self._text = text
-        self._writer.catalogs[self._kind] = catalog
+        known_catalogs()[self._kind] = catalog
         return applied
 
     def _log_progress(self) -> None:

@@ -187,9 +187,9 @@ class Inbox(Feature):
             self._letters[:0] = page.items[::-1]
             self._is_hinted = self._is_hinted or page.may_have_more
             self._was_full = len(self._letters) >= PAGE_LETTERS_MAX
-            self._writer.letters_count += len(page.items)
+            self._writer.on_letters_read(len(page.items))
             if self.is_bulk:
-                self._writer.defers_commit = partial(bool, self._letters)
+                self._writer.defer_commit(partial(bool, self._letters))
         self._resume()
 
     def set_exception(self, _: BaseException) -> None:

@@ -70,7 +70,7 @@ class PostOffice:
         self.parked_count = 0
         self._timers: list[zc.Ref] = []
         self._pid = zc.spawn(self._run)
-        current_writer().on_mail = self._on_mail
+        current_writer().subscribe_to_mail(self._on_mail)
 
     def _on_mail(self, changes: list[Any]) -> None:
         for letter in (letter for change in changes for letter in change.rows.sent):
