@@ -20,8 +20,9 @@ from typing import Any, ClassVar
 
 from pydantic_ai import AgentRun, RunContext
 
-from zmqcluster.otp.durable.jobs.awaited_tasks import Waits, chain_of, held_by, is_timeout, waits_of
+from zmqcluster.otp.durable.jobs.awaited_tasks import Waits, is_timeout, waits_of
 from zmqcluster.private_names import changed_in
+from zmqcluster.runtime.introspection import chain_of, held_by, module_of
 
 __all__ = ["RUN", "IdleRuns"]
 
@@ -76,7 +77,7 @@ def _held_in(task: object) -> tuple[list[Any], set[str]]:
     own: list[Any] = []
     inner: list[Any] = []
     for coroutine in chain_of(task):
-        package = coroutine.cr_frame.f_globals.get("__name__", "").partition(".")[0]
+        package = module_of(coroutine).partition(".")[0]
         (inner if package in LIBRARIES else own).extend(held_by(coroutine))
     timeouts = [each for each in inner if is_timeout(each) and getattr(each, "deadline", 0) != math.inf]
     return own + timeouts, {each.run_id for each in inner if type(each) is AgentRun}

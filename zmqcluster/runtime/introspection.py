@@ -1,4 +1,8 @@
-"""The private names of the standard library that we read: what a task awaits, who waits for it, and the like.
+"""Introspection: reads bytecode, the frames of coroutines, and the private names of the standard library.
+
+It answers what a task awaits, who waits for it, what a coroutine holds, and what a caller will do with a result. All
+of that may change with a release of Python, so it stays in this file, whose tests run on each supported release.
+tests/conformance/test_interpreter_access.py refuses new uses elsewhere.
 
 asyncio has no public way to ask these. An attribute that a release of Python has removed raises ConfigError. Frames
 and callbacks are recognised by their names, and a changed name would only make us find less, so ``check_frames``
@@ -14,11 +18,14 @@ import asyncio
 import concurrent.futures.thread
 import contextlib
 import functools
+import gc
+import inspect
 import logging
 import sys
 import threading
-from collections.abc import Callable, Iterable
-from types import FrameType
+from collections.abc import Callable, Iterable, Iterator
+from opcode import opname
+from types import CellType, CoroutineType, FrameType, MethodType
 from typing import Any
 
 from zmqcluster.core import Process
@@ -30,17 +37,29 @@ __all__ = [
     "awaited_in",
     "call_before_pools_close",
     "callbacks_of",
+    "chain_of",
     "check_frames",
     "children_of",
     "contents_of_manager",
+    "enclosed_by",
     "has_exception",
+    "held_by",
+    "ids_used_by_tasks",
+    "is_awaited",
+    "is_dropped",
+    "is_dropped_or_tested",
     "is_gather",
     "is_gathering_callback",
+    "is_handling",
     "is_idle_pool_thread",
     "is_importing_main",
     "is_spent",
+    "items_of",
+    "module_of",
+    "package_of",
     "tasks_of_group",
     "timer_in",
+    "variables_of",
     "woken_by",
 ]
 
@@ -53,6 +72,131 @@ GENERATOR_MANAGERS: tuple[type[Any], ...] = (
     private_attribute(PYTHON, contextlib, "_AsyncGeneratorContextManager"),
 )
 CHANGED_FRAME = "%s. Until then a waiting job may stay in memory, and a resumed one waits for its timeouts again"
+
+# Names of instructions.
+PADDING = ("CACHE", "EXTENDED_ARG")
+AWAIT = (
+    *("GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND"),
+    *("PUSH_NULL", "LOAD_COMMON_CONSTANT"),  # since Python 3.15
+)
+DROP_OR_TEST_PREFIXES = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")
+INSTRUCTION_BYTES = 2
+
+
+# --- bytecode: what the frame ``caller`` will do with the result of the call that it is making
+
+
+def is_awaited(caller: FrameType) -> bool:
+    """Whether the caller will await the result at once."""
+    if not caller.f_code.co_flags & inspect.CO_COROUTINE:
+        return False
+    return _next_instruction(caller, PADDING) == "GET_AWAITABLE"
+
+
+def is_dropped(caller: FrameType) -> bool:
+    """Whether the caller will discard the result, with or without awaiting it first."""
+    return _next_instruction(caller, PADDING + AWAIT) == "POP_TOP"
+
+
+def is_dropped_or_tested(caller: FrameType) -> bool:
+    """Whether the caller will discard the result, or use it as a condition, without awaiting it."""
+    if "map" in caller.f_code.co_names:
+        return False  # in ``calls.extend(map(job.cancel, ids))`` the dropped result is that of ``extend``
+    return _next_instruction(caller, PADDING).startswith(DROP_OR_TEST_PREFIXES)
+
+
+def _next_instruction(caller: FrameType, skipped: tuple[str, ...]) -> str:
+    code = caller.f_code.co_code
+    position = caller.f_lasti + INSTRUCTION_BYTES
+    while opname[code[position]] in skipped:
+        position += INSTRUCTION_BYTES
+    return opname[code[position]]
+
+
+# --- coroutines. Only the garbage collector shows the stack of a frame, which has its context managers
+
+
+def chain_of(task: Any) -> list[Any]:
+    """Return the coroutine of a task, the one that it awaits, and so on. A compiled coroutine ends the chain."""
+    check_frames()
+    chain = []
+    coroutine = task.get_coro()
+    while coroutine is not None and getattr(coroutine, "cr_frame", None) is not None:
+        chain.append(coroutine)
+        if coroutine.cr_running:  # an exception is thrown through it: what it awaits is on top of its stack
+            inner = [each for each in gc.get_referents(coroutine) if type(each) is CoroutineType and each.cr_running]
+            coroutine = next((each for each in reversed(inner) if each not in chain), None)
+        else:
+            coroutine = coroutine.cr_await
+    return chain
+
+
+def held_by(coroutine: Any) -> Iterator[Any]:
+    """Iterate over the variables and context managers of a coroutine. Its stack has the ``__aexit__`` of each block."""
+    todo = gc.get_referents(coroutine)
+    seen = set()
+    while todo:
+        each = todo.pop()
+        if id(each) in seen:
+            continue
+        seen.add(id(each))
+        if type(each) in (MethodType, CellType):
+            todo += gc.get_referents(each)
+        elif (contents := contents_of_manager(each)) is not None:
+            todo += gc.get_referents(*contents)
+        else:
+            yield each
+
+
+def variables_of(coroutine: Any) -> list[Any]:
+    """Return the values of the variables of a coroutine, and of those that it awaits."""
+    variables: list[Any] = []
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        variables += frame.f_locals.values()
+        coroutine = coroutine.cr_await
+    return variables
+
+
+def is_handling(task: Any, error_type: type[BaseException]) -> bool:
+    """Whether a task waits in an ``except``, a ``finally`` or an ``__aexit__`` with such an exception."""
+    return any(type(each) is error_type for each in gc.get_referents(*chain_of(task)))
+
+
+def module_of(coroutine: Any) -> str:
+    """Return the name of the module that defines a coroutine; "" if it is compiled or has ended."""
+    return _global_of(coroutine, "__name__")
+
+
+def package_of(coroutine: Any) -> str:
+    """Return the name of the package that contains ``module_of``."""
+    return _global_of(coroutine, "__package__")
+
+
+def _global_of(coroutine: Any, name: str) -> str:
+    frame = getattr(coroutine, "cr_frame", None)
+    if frame is None:
+        return ""
+    return frame.f_globals.get(name) or ""
+
+
+def ids_used_by_tasks() -> set[int]:
+    """Return the ids of what the functions of asyncio's tasks refer to, such as the ``self`` of a method."""
+    variables = gc.get_referents(*(task.get_coro() for task in asyncio.all_tasks()))
+    enclosed = gc.get_referents(*(each for each in variables if type(each) is CellType))
+    return {id(each) for each in (*variables, *enclosed)}
+
+
+def enclosed_by(function: object) -> list[Any]:
+    """Return the values of the closure of a function."""
+    return gc.get_referents(*getattr(function, "__closure__", None) or ())
+
+
+def items_of(collection: object) -> list[Any]:
+    """Return the items of a list, tuple or set, or the values and keys of a dict. Keys that are text may be missing."""
+    return gc.get_referents(collection)
+
+
+# --- the private state of asyncio, contextlib, threading and multiprocessing
 
 
 def _read(owner: object, name: str) -> Any:
@@ -121,8 +265,9 @@ def contents_of_manager(manager: object) -> list[Any] | None:
     return None
 
 
-def awaited_in(frame: FrameType) -> list[Any]:
-    """Return the futures of a frame of ``asyncio.wait`` without a timeout, or of a TaskGroup's exit."""
+def awaited_in(coroutine: Any) -> list[Any]:
+    """Return the futures of a coroutine of ``asyncio.wait`` without a timeout, or of a TaskGroup's exit."""
+    frame = coroutine.cr_frame
     module = frame.f_globals.get("__name__")
     if module == "asyncio.tasks" and frame.f_code.co_name == "_wait" and frame.f_locals.get("timeout", 0) is None:
         return list(frame.f_locals.get("fs", ()))
@@ -131,8 +276,9 @@ def awaited_in(frame: FrameType) -> list[Any]:
     return []
 
 
-def timer_in(frame: FrameType) -> tuple[Any, asyncio.Future[None]] | None:
-    """Return the timer of a frame of ``asyncio.wait``, or of Python 3.11's ``wait_for``, and the future it sets."""
+def timer_in(coroutine: Any) -> tuple[Any, asyncio.Future[None]] | None:
+    """Return the timer of a coroutine of ``asyncio.wait``, or of Python 3.11's ``wait_for``, and the future it sets."""
+    frame = coroutine.cr_frame
     if frame.f_globals.get("__name__") != "asyncio.tasks":
         return None
     handle = frame.f_locals.get("timeout_handle")

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-import gc
 import logging
 import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
-from types import CellType
-from typing import Any
 
 from zmqcluster.core import (
     STATE_WRITER,
@@ -33,6 +29,7 @@ from zmqcluster.otp.durable.rows.garbage import collect_garbage
 from zmqcluster.otp.durable.rows.stored_format import GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import decode_entries
+from zmqcluster.runtime.introspection import ids_used_by_tasks
 from zmqcluster.stores.row_store import Stage
 
 __all__ = ["ASLEEP", "IdleRound"]
@@ -139,10 +136,7 @@ class IdleRound:
 
     @cached_property
     def _used_by_tasks(self) -> set[int]:
-        """The ids of what the functions of asyncio's tasks refer to, such as the ``self`` of a method."""
-        variables: list[Any] = gc.get_referents(*(task.get_coro() for task in asyncio.all_tasks()))
-        enclosed = gc.get_referents(*(each for each in variables if type(each) is CellType))
-        return {id(each) for each in (*variables, *enclosed)}
+        return ids_used_by_tasks()
 
     @cached_property
     def _with_timers(self) -> set[Pid]:

@@ -14,6 +14,7 @@ from typing import Any
 
 from zmqcluster.core import Cast, Scheduler
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.runtime.introspection import variables_of
 
 __all__ = ["TooManyValues", "may_have", "values_within", "variables_of_error"]
 
@@ -36,11 +37,7 @@ def may_have(scheduler: Scheduler, pid: Pid, value: object) -> bool:
 
 def _contents(scheduler: Scheduler, pid: Pid) -> list[Any]:
     server, coroutine = scheduler.server_of(pid), scheduler.coroutine_at(pid)
-    variables: list[Any] = []
-    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
-        variables += frame.f_locals.values()
-        coroutine = coroutine.cr_await
-    return [server, *variables, *scheduler.messages_at(pid)]
+    return [server, *variables_of(coroutine), *scheduler.messages_at(pid)]
 
 
 def variables_of_error(error: BaseException | None) -> Iterator[Any]:

@@ -2,4 +2,3 @@
 
 cpdef checked_key(to)
 cdef _check_name(str name)
-cpdef bint is_awaited(caller) except -1

@@ -6,11 +6,8 @@ Compiled as a part of the path of a letter: see docs/internals/decisions/compile
 
 from __future__ import annotations
 
-import inspect
 import math
 import sys
-from opcode import opmap
-from types import FrameType
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
@@ -20,9 +17,10 @@ from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.letters.posting import post
 from zmqcluster.otp.durable.own_state import is_dry_run
 from zmqcluster.otp.durable.retry_rules import misfit
+from zmqcluster.runtime.introspection import is_awaited
 from zmqcluster.stores.store import Key
 
-__all__ = ["MISFIT", "OnCommit", "checked_delay", "checked_key", "is_awaited"]
+__all__ = ["MISFIT", "OnCommit", "checked_delay", "checked_key"]
 
 KEY_BYTES_MAX = 2_000  # an entry of an index of PostgreSQL has at most 2,704
 OUTSIDE = (
@@ -73,7 +71,7 @@ class OnCommit:
                 return
             raise UsageError(OUTSIDE.format(name))
         if is_awaited(sys._getframe()):  # of the caller: compiled code has no frame
-            raise UsageError(AWAITED.format(name))
+            raise UsageError(AWAITED.format(name))  # Python's own error for awaiting None names no remedy
         own = waker_of(state.store_key.kind)
         if not own.has_workers:
             raise UsageError(NO_WORKER.format(name, own.kind))
@@ -107,13 +105,3 @@ def checked_delay(delay_s: object) -> float:
     if isinstance(delay_s, bool) or not isinstance(delay_s, int | float) or not 0 <= delay_s < math.inf:
         raise ConfigError(f"a delay is a finite number of seconds, 0 or more, not {delay_s!r}")
     return delay_s
-
-
-def is_awaited(caller: FrameType) -> bool:
-    """Whether the caller's next instruction is an await. Python's own error for awaiting None names no remedy."""
-    if not caller.f_code.co_flags & inspect.CO_COROUTINE:
-        return False
-    code, position = caller.f_code.co_code, caller.f_lasti + 2
-    while code[position] == opmap["CACHE"]:
-        position += 2
-    return code[position] == opmap["GET_AWAITABLE"]

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
-from zmqcluster.cluster.workers.mail.on_commit import MISFIT, checked_delay, checked_key, is_awaited
+from zmqcluster.cluster.workers.mail.on_commit import MISFIT, checked_delay, checked_key
 from zmqcluster.cluster.workers.mail.transactional.adapters import transaction_of
 from zmqcluster.cluster.workers.mail.transactional.send import Send
 from zmqcluster.cluster.workers.mail.transactional.transaction import SyncTransaction
@@ -20,6 +20,7 @@ from zmqcluster.otp.durable.jobs.handle_command import check_awaited, is_result_
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.letters.posting import new_body
 from zmqcluster.otp.durable.retry_rules import misfit
+from zmqcluster.runtime.introspection import is_awaited
 from zmqcluster.stores.store import Key
 
 __all__ = ["Enqueue"]

@@ -7,18 +7,14 @@ another library, a waiting job stays in memory, and a resumed one waits for its 
 from __future__ import annotations
 
 import asyncio
-import gc
 from collections.abc import Callable, Container, Iterable, Iterator
 from functools import partial
-from types import CellType, CoroutineType, MethodType
 from typing import Any, NamedTuple
 
 from zmqcluster.runtime import introspection
+from zmqcluster.runtime.introspection import chain_of, held_by
 
-__all__ = [
-    "Inspect", "Timer", "Waits",
-    "awaits_only", "chain_of", "gathering_of", "held_by", "is_handling", "is_timeout", "timers_around", "waits_of",
-]
+__all__ = ["Inspect", "Timer", "Waits", "awaits_only", "gathering_of", "is_timeout", "timers_around", "waits_of"]
 
 TIMEOUTS = ("Timeout", "CancelScope")  # also of async_timeout and anyio
 
@@ -46,7 +42,7 @@ def waits_of(task: Any) -> Waits | None:
     if not (chain := chain_of(task)):
         return None
     held = [each for coroutine in chain for each in held_by(coroutine)]
-    return Waits(held, introspection.awaited_in(chain[-1].cr_frame) or [introspection.awaited_by(task)])
+    return Waits(held, introspection.awaited_in(chain[-1]) or [introspection.awaited_by(task)])
 
 
 def is_timeout(value: object) -> bool:
@@ -75,15 +71,9 @@ def awaits_only(process: Any, tasks: Container[object], inspect: Inspect | None 
 def gathering_of(task: Any) -> object:
     """Return the ``gather`` or TaskGroup that alone waits for a task which is nothing but a ``zc.step``, or None."""
     callbacks = introspection.callbacks_of(task)
-    frame = getattr(task.get_coro(), "cr_frame", None)
-    if len(callbacks) != 1 or frame is None or frame.f_globals.get("__package__") != __package__:
+    if len(callbacks) != 1 or introspection.package_of(task.get_coro()) != __package__:
         return None
     return callbacks[0] if introspection.is_gathering_callback(callbacks[0]) else None
-
-
-def is_handling(task: Any, error_type: type[BaseException]) -> bool:
-    """Whether a task waits in an ``except``, a ``finally`` or an ``__aexit__`` with such an exception."""
-    return any(type(each) is error_type for each in gc.get_referents(*chain_of(task)))
 
 
 def timers_around(process: Any, *tasks: Any) -> Iterator[Timer]:
@@ -98,35 +88,6 @@ def timers_around(process: Any, *tasks: Any) -> Iterator[Timer]:
             seen |= found
 
 
-def chain_of(task: Any) -> list[Any]:
-    """Return the coroutine of a task, the one that it awaits, and so on."""
-    introspection.check_frames()
-    chain, coroutine = [], task.get_coro()
-    while coroutine is not None and getattr(coroutine, "cr_frame", None) is not None:
-        chain.append(coroutine)
-        if coroutine.cr_running:  # an exception is thrown through it: what it awaits is on top of its stack
-            inner = [each for each in gc.get_referents(coroutine) if type(each) is CoroutineType and each.cr_running]
-            coroutine = next((each for each in reversed(inner) if each not in chain), None)
-        else:
-            coroutine = coroutine.cr_await
-    return chain
-
-
-def held_by(coroutine: Any) -> Iterator[Any]:
-    """Iterate over its variables and its context managers: its stack has the ``__aexit__`` of each block."""
-    todo, seen = gc.get_referents(coroutine), set()
-    while todo:
-        if id(each := todo.pop()) in seen:
-            continue
-        seen.add(id(each))
-        if type(each) in (MethodType, CellType):
-            todo += gc.get_referents(each)
-        elif (contents := introspection.contents_of_manager(each)) is not None:
-            todo += gc.get_referents(*contents)
-        else:
-            yield each
-
-
 def _tasks_in(values: list[Any], seen: set[Any]) -> Iterator[Any]:
     """``seen`` gets the ids of the collections, which many tasks may share."""
     for value in values:
@@ -137,7 +98,7 @@ def _tasks_in(values: list[Any], seen: set[Any]) -> Iterator[Any]:
             continue
         else:
             seen.add(id(items))
-            items = gc.get_referents(items)
+            items = introspection.items_of(items)
         yield from (each for each in items if _is_task(each) and not _is_done(each))
 
 
@@ -154,7 +115,7 @@ def _timers_in(chain: list[Any]) -> Iterator[Timer]:
         for each in held_by(coroutine):
             if type(each) is asyncio.Timeout and (each.expired() or not introspection.is_spent(each)):
                 yield Timer(each, each.when() or 0.0, each.expired(), partial(each.reschedule, float("-inf")))
-        if (timer := introspection.timer_in(coroutine.cr_frame)) is not None:
+        if (timer := introspection.timer_in(coroutine)) is not None:
             handle, waiter = timer
             has_expired = waiter.done() and not waiter.cancelled()
             yield Timer(waiter, handle.when(), has_expired, partial(_release, waiter))
@@ -170,6 +131,6 @@ def _waiters_of(future: Any) -> Iterator[Any]:
     for callback in introspection.callbacks_of(future):
         owner = getattr(callback, "__self__", None)
         arguments = getattr(callback, "args", ())
-        enclosed = gc.get_referents(*getattr(callback, "__closure__", None) or ())
+        enclosed = introspection.enclosed_by(callback)
         for each in (owner, *arguments, *enclosed):
             yield from filter(asyncio.isfuture, (each, *introspection.woken_by(each)))

@@ -9,44 +9,28 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Callable
-from dis import opname
-from types import FrameType
 from typing import Any
 
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.jobs.lost_signals import warn_if_not_taken
 from zmqcluster.otp.durable.jobs.steps import STEPS
+from zmqcluster.runtime.introspection import is_dropped, is_dropped_or_tested
 
 __all__ = ["HandleCommand", "check_all_awaited", "check_awaited", "is_result_dropped"]
 
 NOT_AWAITED = "{0}(...) has done nothing, because it is not awaited: write await before it"
-DROPS_OR_TESTS = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")  # how such instructions begin
 BEGIN_TURNS = 8  # of the event loop, within which a new task begins its command, also through wait_for
-PADDING = ("CACHE", "EXTENDED_ARG")
-AWAIT = (
-    *("GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND"),
-    *("PUSH_NULL", "LOAD_COMMON_CONSTANT"),  # since Python 3.15
-)
 
 
 def check_awaited(name: str) -> None:
     """Raise UsageError if the result of the calling function is about to be dropped, or used as a condition."""
-    caller = sys._getframe(2)
-    # In ``calls.extend(map(job.cancel, ids))`` the dropped result is that of ``extend``.
-    if _next_instruction(caller).startswith(DROPS_OR_TESTS) and "map" not in caller.f_code.co_names:
+    if is_dropped_or_tested(sys._getframe(2)):
         raise UsageError(NOT_AWAITED.format(name))
 
 
 def is_result_dropped() -> bool:
     """Whether the result of the calling function is about to be dropped, perhaps after an ``await``."""
-    return _next_instruction(sys._getframe(2), PADDING + AWAIT) == "POP_TOP"
-
-
-def _next_instruction(caller: FrameType, skipped: tuple[str, ...] = PADDING) -> str:
-    code, position = caller.f_code.co_code, caller.f_lasti + 2
-    while opname[code[position]] in skipped:
-        position += 2
-    return opname[code[position]]
+    return is_dropped(sys._getframe(2))
 
 
 async def check_all_awaited(commands: dict[Any, str]) -> None:
