@@ -77,14 +77,12 @@ from zmqcluster.otp.application import Application
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec
 from zmqcluster.otp.durable.after_commit import after_commit
-from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
+from zmqcluster.otp.durable.alarms import cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.forgetting import forget
 from zmqcluster.otp.durable.functions import own_key, saved, states
 from zmqcluster.otp.durable.indexes.index import Index
 from zmqcluster.otp.durable.jobs.functions import current_job, sleep, step, step_key, wait
-from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.durable.jobs.method import job
-from zmqcluster.otp.durable.letters.delivery import Undelivered
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.position import Position
 from zmqcluster.otp.durable.rows.table import Table
@@ -93,6 +91,8 @@ from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
 from zmqcluster.otp.partition_supervisor import PartitionSupervisor
 from zmqcluster.otp.registry import Registered, Registry, Unregistered
 from zmqcluster.otp.requests import Request, Requests, abcast, multi_call, send_request
+from zmqcluster.otp.server.callback_arguments import Alarm, Undelivered
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.otp.shared import Shared, shared
 from zmqcluster.otp.state_machine import StateMachine
 from zmqcluster.otp.streams.method import stream

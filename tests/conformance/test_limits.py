@@ -190,7 +190,7 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.jobs.stored_format.NAME_LENGTH_MAX"),
         ],
         "failed jobs": [
-            of("otp.durable.jobs.failed_jobs.KEEP_S") / 86_400,
+            of("constants.KEEP_FAILED_JOBS_S") / 86_400,
             of("otp.durable.jobs.failed_jobs.ERRORS_MAX"),
         ],
         "suspended jobs that wait": [of("otp.durable.jobs.waiters.WAITERS_MAX")],

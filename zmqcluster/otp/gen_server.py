@@ -23,6 +23,7 @@ import logging
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
 
+from zmqcluster.constants import KEEP_FAILED_JOBS_S
 from zmqcluster.core import Addressed, Behaviour, Call, call, caller, cast, check_reason, current_scheduler, new_handle
 from zmqcluster.errors import ConfigError, NotRegistered, Refusal, ServerExited, UsageError
 from zmqcluster.exits import Normal
@@ -31,11 +32,10 @@ from zmqcluster.otp.durable.annotations_in_init import warn_of_annotations_in_in
 from zmqcluster.otp.durable.field_defaults import OF_HANDLES
 from zmqcluster.otp.durable.fields import DurableFields, durable_fields
 from zmqcluster.otp.durable.jobs.end_letters import warn_of_unusable_handler
-from zmqcluster.otp.durable.jobs.failed_jobs import KEEP_S, keep_s_of
-from zmqcluster.otp.durable.jobs.listing import JobInfo
+from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
 from zmqcluster.otp.durable.jobs.own_methods import add_durable_methods
-from zmqcluster.otp.durable.letters.delivery import Undelivered
 from zmqcluster.otp.server.attributes import attributes_of
+from zmqcluster.otp.server.callback_arguments import Undelivered
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.near_misses import warn_of_near_misses
@@ -58,6 +58,7 @@ _log = logging.getLogger("zmqcluster.gen_server")
 
 if TYPE_CHECKING:
     from zmqcluster.otp.durable.server_state import ServerState
+    from zmqcluster.otp.server.job_info import JobInfo
     from zmqcluster.otp.server.start_types import Starter  # pyright: ignore[reportMissingModuleSource]
 else:
     Starter = Addressed
@@ -107,7 +108,7 @@ class GenServer(Starter):
     hibernate_after_s: ClassVar[float | None] = None  # idle time after which the memory of the mailbox is freed
     max_delivery_attempts: ClassVar[int] = 10  # for a message of ``on_commit`` or ``enqueue``: about nine minutes
     forget_after_s: ClassVar[float | None] = None  # a durable state that has not changed for this long is deleted
-    keep_failed_jobs_s: ClassVar[float | None] = KEEP_S  # for a retry; None keeps them for ever
+    keep_failed_jobs_s: ClassVar[float | None] = KEEP_FAILED_JOBS_S  # for a retry; None keeps them for ever
     if TYPE_CHECKING:  # at run time they would hide those of a mixin, and forbid typed methods of these names
         roll_back_refusals: ClassVar[bool | None] = None  # True discards what a call has changed before it refuses
         # A subclass may also use these names for attributes and methods. Each checker allows that in another form.

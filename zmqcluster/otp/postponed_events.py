@@ -9,7 +9,7 @@ from __future__ import annotations
 from zmqcluster.core import Down, Exit, UndroppableMessage, current_scheduler, message_bytes
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import MailboxFull
-from zmqcluster.otp.durable.alarm_timers import Alarm
+from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.otp.state_machine_events import Called, Event, Received, Told
 from zmqcluster.runtime.overload import report_overload
 

@@ -7,13 +7,12 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass, field
 from functools import partial
 from types import CoroutineType
 from typing import Any
 
 from zmqcluster.constants import STATE_BYTES_MAX
-from zmqcluster.core import hide_from_collector, message
+from zmqcluster.core import hide_from_collector
 from zmqcluster.errors import CommitTooLarge
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.agenda import SKEW_MS, Work
@@ -24,6 +23,7 @@ from zmqcluster.otp.durable.durable_timers import DurableTimers
 from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.server.callback_arguments import Alarm
 
 __all__ = ["Alarm", "Alarms"]
 
@@ -35,19 +35,6 @@ ALARM_BYTES = 10  # in the saved state, beside its name
 TOO_MANY = "the alarms of a server are part of its state, which has at most {} bytes"
 HELD = "%s %r: the alarm %r waits for a release in which %s has a method handle_info, or until it is cancelled"
 CONTINUED = "%s %r: the repeating alarm %r continues, after a node of an older release has rung or cancelled it"
-
-
-@message(tag="durable.alarm")
-@dataclass(frozen=True, slots=True)
-class Alarm:
-    """Message to a server: its alarm ``name`` rings. ``at_ms`` is the Unix time for which it was set.
-
-    ``attempt`` starts at 1 and grows each time that the handler raises. Comparisons ignore it.
-    """
-
-    name: str
-    at_ms: int
-    attempt: int = field(default=1, compare=False)
 
 
 class Alarms(DurableTimers):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
+from zmqcluster.constants import KEEP_FAILED_JOBS_S
 from zmqcluster.core import encode
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.expiry.subject import EXPIRY
@@ -34,15 +35,14 @@ from zmqcluster.otp.durable.rows.server_rows import reader_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import is_duration
 
-__all__ = ["KEEP_S", "discard_failed", "find_failed", "keep_failed", "keep_s_of", "reopen_failed"]
+__all__ = ["discard_failed", "find_failed", "keep_failed", "keep_s_of", "reopen_failed"]
 
 ERRORS_MAX = 5  # earlier ones that a job keeps: the first, and the latest
-KEEP_S = 30 * 86_400.0
 
 
 def keep_s_of(fields: Any) -> float:
     """Return ``keep_failed_jobs_s`` of a class, also if it is annotated like an attribute. Raises ConfigError."""
-    keep_s = fields.defaults.get("keep_failed_jobs_s", getattr(fields.cls, "keep_failed_jobs_s", KEEP_S))
+    keep_s = fields.defaults.get("keep_failed_jobs_s", getattr(fields.cls, "keep_failed_jobs_s", KEEP_FAILED_JOBS_S))
     if keep_s is not None and not is_duration(keep_s):
         name = fields.cls.__qualname__
         raise ConfigError(f"{name}.keep_failed_jobs_s is a number of seconds, or None for ever, not {keep_s!r:.80}")

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from zmqcluster.otp.durable.jobs.job_info import JobInfo, StepInfo
 from zmqcluster.otp.durable.jobs.permits.records import awaited_limits, only_waits
 from zmqcluster.otp.durable.jobs.signals import Signals
 from zmqcluster.otp.durable.jobs.stored_format import (
@@ -27,6 +26,7 @@ from zmqcluster.otp.durable.jobs.stored_format import (
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.server.job_info import JobInfo, StepInfo
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 

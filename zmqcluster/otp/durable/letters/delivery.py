@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -31,6 +30,7 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_entries import FORMER_LIVES
 from zmqcluster.otp.durable.tracing import Destination, Tracer
 from zmqcluster.otp.durable.write_set import WriteSet
+from zmqcluster.otp.server.callback_arguments import Undelivered
 from zmqcluster.stores.row_store import Letter
 
 __all__ = ["MISFITS", "Delivery", "Undelivered"]
@@ -47,22 +47,6 @@ FAILED = ABOUT + "has failed at attempt %d of %d. Such errors are not logged aga
 LOST = ABOUT + "was lost with its worker or node at attempt %d, and may be the cause. It waits for %d s"
 WAITS = ABOUT + "waits, with later ones of that sender, for a release that can handle it: %r"
 PARKED = ABOUT + "is parked until it is retried or dropped from the command line: %r"
-
-
-@dataclass(frozen=True, slots=True)
-class Undelivered:
-    """Argument of ``handle_undelivered``: a message that was sent with ``on_commit`` has had no effect, and never will.
-
-    The worker with the key ``receiver`` and the durable name ``kind`` has refused it, or has failed at every attempt.
-    ``error`` is a copy of the last error, as a caller on another node would get it.
-    """
-
-    kind: str
-    receiver: str
-    method: str
-    arguments: tuple[Any, ...]
-    keywords: dict[str, Any]
-    error: Exception
 
 
 class Delivery:

@@ -1,4 +1,6 @@
-"""JobInfo, and the form in which it is sent and stored.
+"""JobInfo, the description of a job that ``handle_job_ended`` and listings give, and the form in which it is sent.
+
+It is plain data. It is defined here because ``GenServer`` names it, and must not import the code of durable servers.
 
 A program may return one from a call, or keep it in its state. Stores and nodes of release 0.3 have this format: eight
 fields, and the later ones as JSON in the name of a further step.
@@ -12,7 +14,6 @@ from typing import Any, Literal
 
 from zmqcluster.core import message
 from zmqcluster.native.message_types import register_stand_in
-from zmqcluster.otp.durable.jobs.stored_format import Status
 
 __all__ = ["LATER", "JobInfo", "StepInfo"]
 
@@ -49,7 +50,7 @@ class JobInfo:
 
     id: str
     name: str
-    status: Status | Literal["retrying", "failed", "cancelled"]
+    status: Literal["running", "sleeping", "suspended", "interrupted", "waiting", "retrying", "failed", "cancelled"]
     attempt: int
     started_ms: int
     wake_ms: int | None = None
