@@ -21,6 +21,7 @@ from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.stored_format import JobRecord
 from zmqcluster.otp.durable.jobs.waiters import WAKE
+from zmqcluster.otp.durable.peer_requests import ask_any
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import spawn
@@ -71,15 +72,14 @@ async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> An
         return replies[0]
     if job_id not in await stored_jobs(worker):
         return None
-    problem: ClusterError = NotHosted(f"no node runs the Workers of {worker.kind!r}")
-    for peer in node().nodes_without_clients():
-        try:
-            replies = await erpc.call(peer, call_if_hosted, *worker, job_id, method, arguments, timeout_s=TIMEOUT_S)
-            if replies:
-                return replies[0]
-        except ClusterError as error:
-            problem = error
-    raise problem
+
+    async def ask(peer: str) -> list[Any] | None:
+        return await erpc.call(peer, call_if_hosted, *worker, job_id, method, arguments, timeout_s=TIMEOUT_S) or None
+
+    answer = await ask_any(node().nodes_without_clients(), ask, skip_on=(ClusterError,))
+    if answer.value is None:
+        raise answer.last_error or NotHosted(f"no node runs the Workers of {worker.kind!r}")
+    return answer.value[0]
 
 
 @remote(name="zmqcluster.workers:call_job")

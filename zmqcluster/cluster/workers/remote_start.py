@@ -8,7 +8,6 @@ The members therefore never count a client: not for placement, a quorum, or thei
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Any
 
 from zmqcluster.cluster.registry.via import RegistryVia
@@ -19,6 +18,7 @@ from zmqcluster.core import SLOW_STARTS_CAUSE, current_scheduler, hash64
 from zmqcluster.errors import NoMember, NotExported, Overloaded, RemoteBusy, RemoteError, RemoteExit
 from zmqcluster.ids import Pid
 from zmqcluster.otp import erpc
+from zmqcluster.otp.durable.peer_requests import ask_any
 from zmqcluster.runtime.current_node import node
 
 __all__ = ["START_FOR_CALL", "START_FOR_CLIENT", "start_remotely"]
@@ -33,23 +33,31 @@ async def start_remotely(name: RegistryVia, key: str, timeout_s: float, *, is_fo
     Raises as ``ClusterSupervisor.ensure``, and NoMember at once if no peer can. The client takes the layout of that
     peer, and raises LayoutChanged if ``name`` is of another. The start for a call may be refused with Overloaded.
     """
-    here, before = node(), name.whereis()
-    peers, busy = here.nodes_without_clients(), None
-    for peer in sorted(peers, key=lambda peer: hash64(f"{peer} {name.key}".encode())):
-        with suppress(NotExported, RemoteExit):  # it has no workers, or stops
-            try:
-                in_use, pid = await _ask(peer, RegistryVia(name.scope, key), timeout_s, is_for_call)
-            except RemoteBusy as error:
-                busy = Overloaded(name, timeout_s, error.limit, SLOW_STARTS_CAUSE)
-                continue
-            except RemoteError as error:
-                raise error.error or error from None
-            if in_use is not None:
-                directory = current_scheduler().node_local.get(DIRECTORIES[name.scope])
-                shards = 0 if name.key == key else count_of(name.key)
-                if directory is not None and directory.follow(in_use, key) != shards:
-                    raise LayoutChanged
-                return await _wait_for_name(name, pid, before)
+    here = node()
+    before = name.whereis()
+    peers = here.nodes_without_clients()
+    busy: Overloaded | None = None
+
+    async def ask(peer: str) -> tuple[Any, Pid | None] | None:
+        nonlocal busy
+        try:
+            in_use, pid = await _ask(peer, RegistryVia(name.scope, key), timeout_s, is_for_call)
+        except RemoteBusy as error:
+            busy = Overloaded(name, timeout_s, error.limit, SLOW_STARTS_CAUSE)
+            return None
+        except RemoteError as error:
+            raise error.error or error from None
+        return None if in_use is None else (in_use, pid)
+
+    in_order = sorted(peers, key=lambda peer: hash64(f"{peer} {name.key}".encode()))
+    answer = await ask_any(in_order, ask, skip_on=(NotExported, RemoteExit))  # the peer has no workers, or stops
+    if answer.value is not None:
+        in_use, pid = answer.value
+        directory = current_scheduler().node_local.get(DIRECTORIES[name.scope])
+        shards = 0 if name.key == key else count_of(name.key)
+        if directory is not None and directory.follow(in_use, key) != shards:
+            raise LayoutChanged
+        return await _wait_for_name(name, pid, before)
     if busy is not None and is_for_call:
         raise busy
     if peers:

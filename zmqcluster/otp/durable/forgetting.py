@@ -17,7 +17,6 @@ from zmqcluster.errors import CallTimeout, ClusterError, NotInProcess, ProcessEx
 from zmqcluster.exits import Kill, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.after_commit import start_after_deletion
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.functions import OWN_KEY
@@ -25,6 +24,7 @@ from zmqcluster.otp.durable.jobs.permits.limit_use import check_unused, is_limit
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.letters.inbox import Inbox, pause_inbox
 from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
+from zmqcluster.otp.durable.peer_requests import ask_all
 from zmqcluster.otp.durable.row_sweep import names_a_life, remove_ended_lives, row_store_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
@@ -176,7 +176,7 @@ async def _delete(
 async def _pause_on_all_nodes(key: Key) -> None:
     """A node that does not answer only makes the deletion take more tries."""
     pause_inbox(*key)
-    await erpc.multicall(node().nodes_without_clients(), pause_inbox, *key, timeout_s=PAUSE_ANSWER_S)
+    await ask_all(pause_inbox, *key, timeout_s=PAUSE_ANSWER_S)
 
 
 async def _end_stale(pid: Pid) -> None:

@@ -15,7 +15,7 @@ from zmqcluster.cluster.workers.follow.publisher import READ_S_MAX, names_of_log
 from zmqcluster.cluster.workers.waker import WAKERS
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
-from zmqcluster.otp import erpc
+from zmqcluster.otp.durable.peer_requests import answers_of_all
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 
@@ -63,8 +63,7 @@ class DeclaredLogs:
         """Return the Logs of all hosts, or nothing if those of one are unknown."""
         found = {current_scheduler().node: logs_of(self._kind)}
         try:
-            for peer in node().nodes_without_clients():
-                found[peer] = await erpc.call(peer, logs_of, self._kind, timeout_s=READ_S_MAX)
+            found |= await answers_of_all(logs_of, self._kind, timeout_s=READ_S_MAX)
         except ClusterError:
             return {}
         connected = node().nodes("this", "connected")

@@ -5,11 +5,11 @@ The node does not know which peers run them, so it asks one after another, and s
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
 
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ClusterError
+from zmqcluster.otp.durable.peer_requests import ask_any
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import register
 
@@ -30,11 +30,15 @@ async def ask_hosts(name: str, hosts: list[str], first: str, request: object, ti
     After ``first``, each node has its own order, which spreads the load.
     """
     scheduler = current_scheduler()
-    for host in sorted(hosts, key=lambda host: (host != first, hash64(f"{scheduler.node} {host}".encode()))):
-        with suppress(ClusterError):  # that node, or its store, is lost
-            if is_connected(host) and (reply := await scheduler.call((name, host), request, timeout_s)):
-                return host, reply
-    return "", None
+
+    async def ask(host: str) -> Any:
+        if not is_connected(host):
+            return None
+        return await scheduler.call((name, host), request, timeout_s) or None
+
+    in_order = sorted(hosts, key=lambda host: (host != first, hash64(f"{scheduler.node} {host}".encode())))
+    answer = await ask_any(in_order, ask, skip_on=(ClusterError,))  # that node, or its store, is lost
+    return answer.host, answer.value
 
 
 class Relay:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.errors import ClusterError, NotExported
+from zmqcluster.errors import NotExported
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.awake_servers import awake_servers
@@ -15,6 +13,7 @@ from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition
 from zmqcluster.otp.durable.indexes.job_entries import JOBS_DEFINITION, job_entries_in
 from zmqcluster.otp.durable.indexes.server_entries import rewrite_entries
 from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.peer_requests import ask_all
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 
@@ -72,28 +71,21 @@ def rewrite_here(kind: str, names: list[str], dropped: list[str]) -> None:
 async def leave_to_instances(kind: str, names: list[str], dropped: list[str]) -> None:
     """A server that changes all the time refuses each repair, so its own commit must do that work."""
     rewrite_here(kind, names, dropped)
-    await _ask_all(rewrite_here, kind, names, dropped)
+    await ask_all(rewrite_here, kind, names, dropped, timeout_s=ANSWER_S)
 
 
 async def ask_hosts(kind: str) -> Hosts:
+    """Ask the other members which indexes of a kind they maintain."""
     own = node()
-    answers = await _ask_all(declared_here, kind)
-    declared = {peer: answer for peer, answer in answers.items() if isinstance(answer, dict)}
-    has_failed = any(isinstance(answer, ClusterError) for answer in answers.values())
-    has_others = answers.keys() != set(own.nodes_without_clients())
-    is_searching = not answers and any(getattr(each, "expects_peers", False) for each in own.topologies)
+    outcomes = await ask_all(declared_here, kind, timeout_s=ANSWER_S)
+    declared = {}
+    has_failed = False
+    for peer, outcome in outcomes.items():
+        if isinstance(outcome, erpc.Failed):
+            has_failed |= not isinstance(outcome.error, NotExported)  # a program without servers lacks the function
+        elif isinstance(outcome.value, dict):
+            declared[peer] = outcome.value
+    have_members_changed = outcomes.keys() != set(own.nodes_without_clients())
+    is_searching = not outcomes and any(getattr(each, "expects_peers", False) for each in own.topologies)
     is_missing = own.links is not None and (own.links.lost_nodes() or own.unreached_nodes())
-    return Hosts(declared, not (has_failed or has_others or is_searching or is_missing))
-
-
-async def _ask_all(function: Callable[..., object], *arguments: object) -> dict[str, Any]:
-    async def ask(peer: str) -> object:
-        try:
-            return await erpc.call(peer, function, *arguments, timeout_s=ANSWER_S)
-        except NotExported:  # its program has no servers
-            return None
-        except ClusterError as error:
-            return error
-
-    peers = sorted(node().nodes_without_clients())
-    return dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))
+    return Hosts(declared, not (has_failed or have_members_changed or is_searching or is_missing))

@@ -15,6 +15,7 @@ from zmqcluster.otp.durable.indexes.definition import IndexDefinition
 from zmqcluster.otp.durable.indexes.hosts import ask_hosts, hosted_classes
 from zmqcluster.otp.durable.indexes.query import Query
 from zmqcluster.otp.durable.indexes.saved_attributes import read_attributes
+from zmqcluster.otp.durable.peer_requests import ask_any
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.stored_format import ROWS
 from zmqcluster.otp.durable.saved_rows import saved_collections
@@ -128,18 +129,30 @@ class IndexReader:
 
 
 async def ask_any_host(kind: str, index: str, function: Callable[..., Any], *arguments: object) -> Any:
-    """``function`` returns None on a node that does not host the kind, and a text if its store is unreachable."""
-    peers, problem = node().nodes_without_clients(), None
+    """Return what an exported function returns on a host of the kind, for a node without a store.
+
+    ``function`` returns None on a node that does not host the kind, and a text if the store is unreachable.
+
+    Raises:
+        OSError: no host can reach its store. IndexNotReady: there is no host.
+    """
+    store_error: OSError | None = None
+
+    async def ask(peer: str) -> Any:
+        nonlocal store_error
+        reply = await erpc.call(peer, function, *arguments, timeout_s=HOST_S)
+        if isinstance(reply, str):
+            store_error = OSError(f"{peer} cannot reach its store: {reply}")
+            return None
+        return reply
+
+    peers = node().nodes_without_clients()
     first = hash64(str(node().name).encode()) % len(peers) if peers else 0  # clients prefer different hosts
-    for peer in peers[first:] + peers[:first]:
-        try:
-            if (answer := await erpc.call(peer, function, *arguments, timeout_s=HOST_S)) is not None:
-                if not isinstance(answer, str):
-                    return answer
-                problem = OSError(f"{peer} cannot reach its store: {answer}")
-        except (NotExported, NoConnectionError, NoProcessError, RemoteExit):
-            continue
-    raise problem or IndexNotReady(kind, index, NO_HOST)
+    host_is_gone = (NotExported, NoConnectionError, NoProcessError, RemoteExit)
+    answer = await ask_any(peers[first:] + peers[:first], ask, skip_on=host_is_gone)
+    if answer.value is None:
+        raise store_error or IndexNotReady(kind, index, NO_HOST)
+    return answer.value
 
 
 async def _with_attributes(fields: Any, hits: list[Hit]) -> list[Found]:

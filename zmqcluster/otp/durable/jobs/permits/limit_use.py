@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
-from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.awake_servers import AWAKE
 from zmqcluster.otp.durable.due_times import ALARMS
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, key_of_limit
+from zmqcluster.otp.durable.peer_requests import answers_of_all
 from zmqcluster.otp.durable.state_entries import entry_of
-from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.store import Key, Store
 
@@ -45,8 +44,10 @@ async def check_not_active(store: Store, key: Key, now_ms: int) -> None:
 
 async def runs_anywhere(name: str) -> bool:
     """Raises ClusterError if a member does not answer."""
-    peers = node().nodes_without_clients()
-    return runs_limit(name) or any([await erpc.call(each, runs_limit, name, timeout_s=ANSWER_S) for each in peers])
+    if runs_limit(name):
+        return True
+    answers = await answers_of_all(runs_limit, name, timeout_s=ANSWER_S)
+    return any(answers.values())
 
 
 @remote(name="zmqcluster.workers:runs_limit")

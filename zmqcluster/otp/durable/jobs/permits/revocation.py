@@ -11,7 +11,6 @@ from enum import IntEnum
 from uuid import uuid4
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.awake_servers import AWAKE
 from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
@@ -22,9 +21,9 @@ from zmqcluster.otp.durable.jobs.permits.limit_use import ANSWER_S
 from zmqcluster.otp.durable.jobs.permits.records import awaited_limits
 from zmqcluster.otp.durable.jobs.permits.server_permits import has_permits
 from zmqcluster.otp.durable.jobs.stored_format import JOBS, PERMITS
+from zmqcluster.otp.durable.peer_requests import answers_of_all
 from zmqcluster.otp.durable.state_entries import entry_of, with_entries
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import IndexedChange
 from zmqcluster.stores.store import Key, Saved
@@ -66,9 +65,8 @@ def _without_permits(state: bytes, now_ms: int) -> tuple[bytes, int | None]:
 async def presence_of(workers: list[Key]) -> list[Presence]:
     """Ask all members. Raises ClusterError if one does not answer."""
     keys = [(each.kind, each.name) for each in workers]
-    peers = node().nodes_without_clients()
-    answers = [await erpc.call(peer, local_presence, keys, timeout_s=ANSWER_S) for peer in peers]
-    return [Presence(max(each)) for each in zip(local_presence(keys), *answers, strict=True)]
+    answers = await answers_of_all(local_presence, keys, timeout_s=ANSWER_S)
+    return [Presence(max(each)) for each in zip(local_presence(keys), *answers.values(), strict=True)]
 
 
 @remote(name="zmqcluster.workers:presence")
