@@ -9,8 +9,8 @@ from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Tracked
 from zmqcluster.cluster.groups.pubsub import PubSub
-from zmqcluster.cluster.limits.handle import Limit
-from zmqcluster.cluster.limits.status import LimitHolder, LimitStatus
+from zmqcluster.cluster.limits.limit import Limit
+from zmqcluster.cluster.limits.settings import LimitHolder, LimitStatus
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.supervisor.handle import ChildState, ClusterSupervisor

@@ -195,12 +195,12 @@ def figures() -> dict[str, list[float]]:
         ],
         "suspended jobs that wait": [of("otp.durable.jobs.waiters.WAITERS_MAX")],
         "wake-ups of such jobs": [of("cluster.workers.job_calls.IN_FLIGHT_MAX")],
-        "holders of a": [of("cluster.limits.settings.HOLDERS_MAX"), of("cluster.limits.status.SHOWN_HOLDERS_MAX")],
-        "the backlog of a limit": [of("cluster.limits.cached_table.ENTRIES_MAX")],
+        "holders of a": [of("cluster.limits.settings.HOLDERS_MAX"), of("cluster.limits.settings.SHOWN_HOLDERS_MAX")],
+        "the backlog of a limit": [of("cluster.limits.backlog.ENTRIES_MAX")],
         "requests of one job": [
             of(f"otp.durable.jobs.permits.attempt_permits.{name}") for name in ("ASKED_MAX", "ASKED_IN_ALL_MAX")
         ],
-        "the terms of a": [of("cluster.limits.handle.GROUP_LENGTH_MAX"), of("cluster.limits.backlog.PRIORITY_MAX")],
+        "the terms of a": [of("cluster.limits.limit.GROUP_LENGTH_MAX"), of("cluster.limits.backlog.PRIORITY_MAX")],
         "priorities that remember": [of("cluster.limits.backlog.CURSORS_MAX")],
         "outcomes of ended jobs": [of("otp.durable.jobs.outcomes.KEPT_MS") / 1000],
         "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],

@@ -17,7 +17,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.wire_samples import message_lines
-from zmqcluster.cluster.limits.handle import _server_class
+from zmqcluster.cluster.limits.limit import _server_class
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.child_spec import child_spec

@@ -9,7 +9,7 @@ import pytest
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
 from tests.simulation.limit_faults import restored_revision
-from zmqcluster.cluster.limits import courier
+from zmqcluster.cluster.limits import delivery
 from zmqcluster.otp.durable.jobs.permits.revocation import revoke_permits
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
@@ -205,12 +205,12 @@ def test_grant_from_before_a_restore_begins_nothing(shared, monkeypatch):
         revision = restored_revision(store)
         store.rows.update({key: ("restore", saved._replace(revision=revision)) for key, (_, saved) in rows.items()})
         store.alarms, store.row_table, store.mail_table, store.entry_table = tables
-        return await courier.call_job(*arguments)
+        return await delivery.call_job(*arguments)
 
     shared.queue("late")
     store = shared.cluster.store
     rows, tables = dict(store.rows), copy.deepcopy((store.alarms, store.row_table, store.mail_table, store.entry_table))
-    monkeypatch.setattr(courier, "call_job", restore_and_call)
+    monkeypatch.setattr(delivery, "call_job", restore_and_call)
     shared.ask(shared.limit.reset)
     shared.run(1)
     assert not shared.peak  # the restored limit is paused

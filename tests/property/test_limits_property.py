@@ -9,10 +9,9 @@ from unittest.mock import patch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zmqcluster.cluster.limits import cached_table
-from zmqcluster.cluster.limits.backlog import PRIORITY_MAX, Backlog, _hash_of
-from zmqcluster.cluster.limits.cached_table import CachedTable
-from zmqcluster.cluster.limits.protocol.rate_window import RateWindow
+from zmqcluster.cluster.limits import backlog as backlog_module
+from zmqcluster.cluster.limits.backlog import PRIORITY_MAX, Backlog, CachedTable, _hash_of
+from zmqcluster.cluster.limits.protocol import RateWindow
 from zmqcluster.otp.durable.jobs.permits.terms import Request
 from zmqcluster.otp.durable.rows.stored_format import encode_value
 from zmqcluster.otp.durable.rows.table_keys import encode_table_key
@@ -70,7 +69,7 @@ def test_cached_table_answers_as_a_dict(random, sizes):
             assert table == model
             assert len(cache._keys) + len(cache._bounds) <= sizes["ENTRIES_MAX"] + 8
 
-    with patch.multiple(cached_table, **sizes):
+    with patch.multiple(backlog_module, **sizes):
         asyncio.run(run())
 
 
@@ -119,7 +118,7 @@ def test_backlog_serves_by_priority_turn_and_arrival(random, sizes):
             await backlog.remove(each)
         assert await backlog.peek(full.__contains__) is None and not any(tables)
 
-    with patch.multiple(cached_table, **sizes):
+    with patch.multiple(backlog_module, **sizes):
         asyncio.run(run())
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.simulation.limit_faults import Limits
-from zmqcluster.cluster.limits.protocol.rate_window import RateWindow
+from zmqcluster.cluster.limits.protocol import RateWindow
 from zmqcluster.cluster.limits.server import LimitServer
 from zmqcluster.otp.durable.jobs import commands
 from zmqcluster.otp.durable.jobs.permits.records import permits_in

@@ -14,8 +14,7 @@ from dataclasses import asdict
 from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.limits.settings import Settings, checked_settings
-from zmqcluster.cluster.limits.status import SHOWN_HOLDERS_MAX
+from zmqcluster.cluster.limits.settings import SHOWN_HOLDERS_MAX, Settings, checked_settings
 from zmqcluster.commands.chosen_store import add_store, run_with_store
 from zmqcluster.commands.command import (
     DONE,

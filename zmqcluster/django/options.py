@@ -9,7 +9,7 @@ from typing import Any
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from zmqcluster.cluster.limits.handle import Limit
+from zmqcluster.cluster.limits.limit import Limit
 from zmqcluster.django.worker import limit_name, task_workers
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.background import Background

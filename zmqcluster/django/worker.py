@@ -6,7 +6,7 @@ import asyncio
 from functools import cache
 from typing import Any, ClassVar
 
-from zmqcluster.cluster.limits.handle import Limit
+from zmqcluster.cluster.limits.limit import Limit
 from zmqcluster.cluster.workers import Workers
 from zmqcluster.django.execution import execute, failure
 from zmqcluster.django.framework import InvalidTask

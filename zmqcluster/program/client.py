@@ -18,7 +18,7 @@ from typing import Any, Self, Unpack
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.pubsub import PubSub
-from zmqcluster.cluster.limits.handle import Limit
+from zmqcluster.cluster.limits.limit import Limit
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.workers import Workers

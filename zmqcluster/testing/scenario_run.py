@@ -11,7 +11,7 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
-from zmqcluster.cluster.limits.handle import Limit
+from zmqcluster.cluster.limits.limit import Limit
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.workers import Workers
 from zmqcluster.errors import ConfigError, UsageError

@@ -1,7 +1,16 @@
 """``Limit``: concurrency and rate limits for the jobs of a whole cluster.
 
-    a job ── ask, a letter ──> backlog.py ──> holders.py ── grant, courier.py ──> the job ── release, a letter ──>
+A limit is one durable worker. A job asks it for a *permit*, which occupies one of the limit's *slots*. The limit
+answers with a *grant*, which allows one try. A permit belongs to a job, which always resumes, so it needs no lease.
 
-A limit is one durable worker (server.py). A permit belongs to a job, which always resumes, so it needs no lease. The
-job's side is in otp/durable/jobs/permits/.
+    the job's worker ── ask, a letter ──> backlog ──> holders ── grant, a call ──> the job ── release, a letter ──>
+
+    limit.py      the public class
+    settings.py   a limit's key in the store, its settings, and its status
+    protocol.py   the phases of a permit, the messages, and the rate window; no I/O
+    permits.py    the side of the job and its worker: asking, taking a grant, releasing
+    server.py     the limit's own worker, and its holders
+    backlog.py    the requests that wait
+    delivery.py   the calls that bring a grant to its job, and the revocation of one that cannot arrive
+    recovery.py   the audit of holders, the warning of deadlocks, and limits that a deploy has removed
 """

@@ -1,36 +1,64 @@
-"""The settings of a limit, by name. None means no bound."""
+"""What describes a limit from outside: its settings, and the status that it reports.
+
+A setting of None means no bound. The settings in force are those that the code *declares*, with the *overrides* of
+``Limit.set`` on top of them.
+"""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any, TypedDict
 
+from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
 
-__all__ = ["HOLDERS_MAX", "Settings", "checked_settings", "is_amount"]
+__all__ = [
+    "HOLDERS_MAX",
+    "SHOWN_HOLDERS_MAX",
+    "LimitHolder",
+    "LimitStatus",
+    "Settings",
+    "checked_settings",
+    "is_amount",
+]
 
-HOLDERS_MAX = 100_000  # also without ``running``: they are in the limit's memory
-PERIOD_S_MIN, PERIOD_S_MAX = 0.001, 366 * 86_400
+HOLDERS_MAX = 100_000  # also without ``running``, because all holders are in the limit's memory
+SHOWN_HOLDERS_MAX = 100  # in a status
+PERIOD_S_MIN = 0.001
+PERIOD_S_MAX = 366 * 86_400
+
+
+# --- settings
 
 
 class Settings(TypedDict, total=False):
+    """The keywords of ``Limit`` and of ``Limit.set``."""
+
     running: int | None
     running_per_group: int | None
     rate: tuple[float, float] | None
 
 
 def checked_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Raises ConfigError."""
+    """Return the settings with the rate as a tuple. Raise ConfigError for an unknown name or an invalid value."""
+    checked = dict(settings)
     for name, value in settings.items():
         if name not in Settings.__annotations__:
             raise ConfigError(f"a limit has the settings {', '.join(Settings.__annotations__)}, not {name!r:.80}")
-        if value is not None:
-            (_check_rate if name == "rate" else _check_count)(name, value)
-    return {name: tuple(value) if name == "rate" and value else value for name, value in settings.items()}
+        if value is None:
+            continue
+        if name == "rate":
+            _check_rate(name, value)
+            checked[name] = tuple(value)
+        else:
+            _check_count(name, value)
+    return checked
 
 
 def is_amount(value: Any) -> bool:
+    """Return whether the value is a number of at least 0 that a float holds exactly enough."""
     return type(value) in (int, float) and 0 <= value < 2**53 and math.isfinite(value)
 
 
@@ -47,3 +75,41 @@ def _check_rate(name: str, value: Any) -> None:
             f"{name} is None, or a number above 0 and a period of up to a year in seconds, such as (600, 60.0); "
             f"not {value!r:.80}"
         )
+
+
+# --- status
+
+
+@message(tag="limit.holder")
+@dataclass(frozen=True, slots=True)
+class LimitHolder:
+    """A job of the worker ``kind`` and ``key`` that has a permit: for ``step``, or for all of it if that is empty."""
+
+    kind: str
+    key: str
+    job_id: str
+    step: str
+    group: str
+    held_s: float
+
+
+@message(tag="limit.status")
+@dataclass(frozen=True, slots=True)
+class LimitStatus:
+    """A limit at one moment.
+
+    Attributes:
+        holders: how many permits are given out. ``oldest_holders`` describes the first 100.
+        backlog: how many requests wait. The first of them has waited for ``oldest_wait_s``.
+        settings: ``running``, ``running_per_group`` and ``rate``, as they are in force.
+        declared: the same, as the code has them. ``overrides`` are those that ``set`` has replaced.
+    """
+
+    name: str
+    holders: int
+    backlog: int
+    oldest_wait_s: float
+    settings: dict[str, Any]
+    declared: dict[str, Any]
+    overrides: dict[str, Any]
+    oldest_holders: tuple[LimitHolder, ...]

@@ -1,4 +1,4 @@
-"""SavedHolder: the holder of a permit, with its job, as the store has them. See cluster/limits/holders.py."""
+"""SavedHolder: the holder of a permit, with its job, as the store has them. See cluster/limits/server.py."""
 
 from __future__ import annotations
 

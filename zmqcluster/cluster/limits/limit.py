@@ -1,4 +1,8 @@
-"""``Limit``: the public class."""
+"""``Limit``: the public class, and the supervisor that runs a limit on a node.
+
+A limit is a ``Workers`` with one key. Each limit has a server class of its own, because a class has one kind in the
+store. The ``Limit`` object checks arguments, and calls that worker.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +15,7 @@ from uuid import UUID
 
 from zmqcluster.cluster.limits.backlog import PRIORITY_MAX
 from zmqcluster.cluster.limits.server import DECLARED, LimitServer
-from zmqcluster.cluster.limits.settings import Settings, checked_settings, is_amount
-from zmqcluster.cluster.limits.status import LimitStatus
+from zmqcluster.cluster.limits.settings import LimitStatus, Settings, checked_settings, is_amount
 from zmqcluster.cluster.workers import Workers
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
 from zmqcluster.cluster.workers.waker import waker_of
@@ -27,6 +30,8 @@ __all__ = ["Limit"]
 
 NAME = re.compile(r"[\w.:/-]{1,100}")
 GROUP_LENGTH_MAX = 200
+# Nodes send the path of a limit's server class to each other, so its module is a part of the wire format.
+WIRE_MODULE = "zmqcluster.cluster.limits.handle"
 
 
 class Limit(HasTerms):
@@ -53,8 +58,8 @@ class Limit(HasTerms):
             raise ConfigError(f"a limit has a name of 1 to 100 letters, digits and _ . : / -, not {name!r:.120}")
         self.name = str.__str__(name)
         self._declared = checked_settings({"running": running, "running_per_group": running_per_group, "rate": rate})
-        self._workers = Workers(_server_class(self.name), start=[key_of_limit(self.name).name])
         self._key = key_of_limit(self.name).name
+        self._workers = Workers(_server_class(self.name), start=[self._key])
 
     def __call__(self, *, group: str | int | UUID = "", priority: int = 0, cost: float = 1) -> Terms:
         """Return the value of ``limit=`` for one step or job.
@@ -68,7 +73,8 @@ class Limit(HasTerms):
             raise ConfigError(f"priority is an int from {-PRIORITY_MAX} to {PRIORITY_MAX}, not {priority!r:.80}")
         if not is_amount(cost):
             raise ConfigError(f"cost is a number of at least 0, not {cost!r:.80}")
-        if (rate := self._declared["rate"]) is not None and cost > max(1, rate[0]):
+        rate = self._declared["rate"]
+        if rate is not None and cost > max(1, rate[0]):
             raise ConfigError(
                 f"a cost of {cost} is above the {rate[0]} in a period that the code of {self!r} declares: "
                 "lower the cost, or raise rate= there. set() does not raise this bound"
@@ -81,14 +87,17 @@ class Limit(HasTerms):
 
     async def reset(self, *names: str) -> None:
         """Return to the settings of the code: to the named ones, or to all."""
-        await self._workers[self._key].override({}, [*(checked_settings(dict.fromkeys(names)) or self._declared)])
+        named = checked_settings(dict.fromkeys(names))
+        await self._workers[self._key].override({}, list(named or self._declared))
 
     async def status(self) -> LimitStatus:
         """Return the holders, the backlog, the oldest wait and the settings."""
         return await self._workers[self._key].report()
 
     def child_spec(self) -> ChildSpec:
-        """A supervisor calls this before it starts any child, so the jobs of earlier children wait and are not held."""
+        """Return the child spec that runs the limit on this node."""
+        # A supervisor calls this before it starts any child. From now on the limit counts as running here, so the jobs
+        # of earlier children wait for it, and are not held.
         with suppress(NotInProcess):
             waker_of(key_of_limit(self.name).kind).has_workers = True
         arguments = (self.name, self._declared, *self._workers.child_spec().args)
@@ -103,6 +112,8 @@ class Limit(HasTerms):
 
 
 class LimitSupervisor(WorkersSupervisor):
+    """The supervisor of a limit's ``Workers``. It also notes the settings that this node's code declares."""
+
     async def init(self, name: str, declared: dict[str, Any], *others: Any) -> Stop | None:  # type: ignore[override]
         _check_node(name)
         current_scheduler().node_local.setdefault(DECLARED, {})[name] = declared
@@ -110,6 +121,7 @@ class LimitSupervisor(WorkersSupervisor):
 
 
 def _check_node(name: str) -> None:
+    """Raise ConfigError if this node cannot run the limit."""
     if not isinstance(node().store, RowStore):
         raise ConfigError(f"the limit {name!r} needs a store with rows: pass SQLite or PostgreSQL as store= to zc.run")
     if waker_of(key_of_limit(name).kind).starter is not None:
@@ -118,11 +130,13 @@ def _check_node(name: str) -> None:
 
 @cache
 def _server_class(name: str) -> type[LimitServer]:
+    """Return the server class of the limit with this name."""
     keywords = {"durable": key_of_limit(name).kind}
-    return new_class(f"Limit({name})", (LimitServer,), keywords, lambda body: body.update(__module__=__name__))
+    return new_class(f"Limit({name})", (LimitServer,), keywords, lambda body: body.update(__module__=WIRE_MODULE))
 
 
 def _checked_group(group: object) -> str:
+    """Return a group as text that UTF-8 can encode. Raises ConfigError."""
     text = str.__str__(group) if isinstance(group, str) else str(group)
     if not isinstance(group, str | int | UUID) or len(text) > GROUP_LENGTH_MAX:
         raise ConfigError(f"group is a str of at most {GROUP_LENGTH_MAX} characters, an int or a UUID: {group!r:.80}")
