@@ -26,7 +26,8 @@ from benchmarks.plan import BACKLOGS, BUSY, QUEUES
 from tests.support.postgres_server import new_database
 from zmqcluster.cluster.limits.backlog import _hash_of
 from zmqcluster.otp.durable.jobs.permits.node_limits import node_limits
-from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, Request
+from zmqcluster.otp.durable.jobs.permits.terms import Request
+from zmqcluster.otp.durable.jobs.record import WHOLE_JOB
 
 JOBS = [(tasks, job) for tasks in (awake, asleep) for job in ("limited_job", "limited_step")]
 EMPTY_COUNT, SLOW_COUNT, STEP_S = 3_000, 400, 0.1

@@ -12,7 +12,7 @@ import zmqcluster as zc
 from benchmarks.commits.commit_ours import WAIT_S, call_from_all
 from benchmarks.jobs.jobs_waiting import PAUSE_S, until
 from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
+from zmqcluster.otp.durable.jobs.host import ServerJobs
 
 KIND = "benchmark sleeping tasks"
 SLOTS_COUNT = 10

@@ -12,9 +12,9 @@ from zmqcluster.otp.durable.jobs import handle, method, steps
 from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
+from zmqcluster.otp.durable.jobs.record import JobRecord, StepRecord
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
 from zmqcluster.otp.durable.jobs.steps import Steps
-from zmqcluster.otp.durable.jobs.stored_format import JobRecord, StepRecord
 
 
 def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
@@ -77,4 +77,4 @@ def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
 
 
 def steps_are_not_deleted(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("zmqcluster.otp.durable.jobs.server_jobs.row_range", lambda job_id: (b"", b""))
+    patch.setattr("zmqcluster.otp.durable.jobs.host.row_range", lambda job_id: (b"", b""))

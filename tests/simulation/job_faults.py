@@ -17,7 +17,7 @@ from unittest.mock import patch
 import zmqcluster as zc
 from tests.simulation.campaigns import run_command
 from tests.simulation.job_workers import BUILDERS, KIND, PAYING, RESULT, Builder, Note, Plan, Step, Witness
-from zmqcluster.otp.durable.jobs.stored_format import FAILED
+from zmqcluster.otp.durable.jobs.record import FAILED
 from zmqcluster.testing import FaultRun
 
 __all__ = ["Jobs"]
@@ -39,7 +39,7 @@ class Jobs(Witness):
         super().__init__(run, stack)
         inline_bytes = INLINE_BYTES[self.simulation.seed % len(INLINE_BYTES)]
         stack.enter_context(patch("zmqcluster.otp.durable.jobs.sequencer.AWAKE_S_MAX", AWAKE_S_MAX))
-        stack.enter_context(patch("zmqcluster.otp.durable.jobs.server_jobs.INLINE_BYTES_MAX", inline_bytes))
+        stack.enter_context(patch("zmqcluster.otp.durable.jobs.record.INLINE_BYTES_MAX", inline_bytes))
         self.acknowledged: set[int] = set()
         self.plans: dict[int, Plan] = {}
         self.told: list[tuple[int, str]] = []  # the outcomes that waiters got, with the number of the job

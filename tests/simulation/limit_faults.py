@@ -26,11 +26,10 @@ from tests.simulation.workload import Workload
 from zmqcluster.cluster.limits.backlog import request_of
 from zmqcluster.cluster.limits.server import LimitServer
 from zmqcluster.otp.durable.jobs.listing import records_in
-from zmqcluster.otp.durable.jobs.permits.records import Permit, permits_in
-from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, Request, key_of_limit
+from zmqcluster.otp.durable.jobs.permits.terms import Request, key_of_limit
+from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, JobRecord, Permit
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.steps import STEPS
-from zmqcluster.otp.durable.jobs.stored_format import JobRecord
 from zmqcluster.otp.durable.rows.stored_format import decode_value
 from zmqcluster.stores.backup_rows import Restore
 from zmqcluster.stores.row_store import StoredRow
@@ -152,7 +151,7 @@ class Limits(Workload):
             raise ConnectionError
 
     def _check_try(self, job: JobRecord, name: str, *, is_limited: bool) -> None:
-        granted = {step: each[1:3] for step, each in permits_in(job.details).items() if each.status == "granted"}
+        granted = {step: each[1:3] for step, each in job.permits.items() if each.status == "granted"}
         if (is_limited and name not in granted) or (job.name == "whole" and WHOLE_JOB not in granted):
             self.problems.append(f"{name!r} runs without a permit: {job}")
         elif granted.get(name) in self._used:
@@ -236,14 +235,14 @@ class Limits(Workload):
 
     def _permits_of(self, limit: str) -> dict[str, Permit]:
         saved = (record for each in self._jobs.values() for record in each.values())
-        return {each.ticket: each for job in saved for each in permits_in(job.details).values() if each.limit == limit}
+        return {each.ticket: each for job in saved for each in job.permits.values() if each.limit == limit}
 
     def _rows_of(self, limit: str) -> list[StoredRow]:
         table, key = self.store.row_table, key_of_limit(limit)
         return [row for each, life in table.lives() if each == key for row in table.rows_of(key, life)]
 
     def _describe(self) -> str:
-        unfinished = [(key.name, *job[:6], job.details) for key, each in self._jobs.items() for job in each.values()]
+        unfinished = [(key.name, job) for key, each in self._jobs.items() for job in each.values()]
         rows = [(row.collection, decode_value(row.value)) for name in SETTINGS for row in self._rows_of(name)]
         return f"{unfinished}, {rows}"
 

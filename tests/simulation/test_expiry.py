@@ -17,7 +17,7 @@ from zmqcluster.otp.durable import row_sweep
 from zmqcluster.otp.durable.expiry.host import ExpiryHost
 from zmqcluster.otp.durable.expiry.start_gate import StartGate
 from zmqcluster.otp.durable.expiry.sweep_record import SWEEPS
-from zmqcluster.otp.durable.jobs.stored_format import ENDED
+from zmqcluster.otp.durable.jobs.record import ENDED
 from zmqcluster.otp.durable.reply_generations import GENERATIONS
 from zmqcluster.otp.durable.state_entries import entry_of, with_entries
 from zmqcluster.otp.durable.state_format import REPLIES, noted_entries

@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.cluster.workers import job_calls
 from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.jobs import waiters
+from zmqcluster.otp.durable.jobs import record
 from zmqcluster.testing import Simulation
 
 EVENTS: list[Any] = []
@@ -121,7 +121,7 @@ def test_a_job_that_could_not_resume_its_wait_stays_in_memory(simulation, way):
 
 
 def test_a_job_that_nobody_would_wake_stays_in_memory(simulation, monkeypatch):
-    monkeypatch.setattr(waiters, "WAITERS_MAX", 0)
+    monkeypatch.setattr(record, "WAITERS_MAX", 0)
     assert begin(simulation) == "running"
     end_child(simulation)
     assert "result" in EVENTS

@@ -11,7 +11,6 @@ from tests.simulation.limit_faults import Limits
 from zmqcluster.cluster.limits.protocol import RateWindow
 from zmqcluster.cluster.limits.server import LimitServer
 from zmqcluster.otp.durable.jobs import commands
-from zmqcluster.otp.durable.jobs.permits.records import permits_in
 from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
 from zmqcluster.otp.durable.jobs.permits.terms import Pace
 
@@ -67,7 +66,7 @@ def grant_counts_twice(patch: pytest.MonkeyPatch) -> str:
     """A resumed job repeats a lost try with the grant that it had."""
 
     def on_resume(permits: ServerPermits) -> None:
-        for step, permit in permits_in(permits._details).items():
+        for step, permit in permits._job.permits.items():
             if permit.status != "asked":
                 permits.grant(step, permit, Pace())
 

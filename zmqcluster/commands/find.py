@@ -22,7 +22,7 @@ from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition
 from zmqcluster.otp.durable.indexes.query import Query
 from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 from zmqcluster.stores.store import Store
 

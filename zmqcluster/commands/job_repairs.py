@@ -20,10 +20,9 @@ from zmqcluster.commands.command import DONE, FAILED, Options, print_remark, pri
 from zmqcluster.commands.repair_letters import POLL_S, RepairLetters
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.otp.durable.job_search.saved_job import SavedJob
+from zmqcluster.otp.durable.jobs.host import JOBS_MAX
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
-from zmqcluster.otp.durable.jobs.server_jobs import JOBS_MAX
-from zmqcluster.otp.durable.jobs.stored_format import SIGNALS
 from zmqcluster.otp.durable.letters.descriptions import describe
 from zmqcluster.otp.durable.reply_rows import WINDOW_S
 from zmqcluster.stores.row_store import Letter, RowStore
@@ -94,7 +93,7 @@ class JobRepairs:
         if command == "retry":
             keywords.update(from_step=options.from_step, force=options.force)
         elif command == "signal":
-            wait = (job.record.details or {})[SIGNALS][options.send][0]
+            wait = job.record.last_wait(options.send)
             keywords.update(name=options.send, value=self._value, wait=wait)
         return Repair(job.key, "discard" if command == "cancel" and job.failure else command, job.info.id, keywords)
 

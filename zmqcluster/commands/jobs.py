@@ -34,7 +34,6 @@ from zmqcluster.otp.durable.job_search.job_filter import STATUSES, JobFilter, sh
 from zmqcluster.otp.durable.job_search.saved_job import SavedJob, jobs_of_worker
 from zmqcluster.otp.durable.job_search.search import JobSearch
 from zmqcluster.otp.durable.jobs.signals import checked_signal
-from zmqcluster.otp.durable.jobs.stored_format import HELD_AT
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.sql_rows import now_ms
@@ -130,7 +129,7 @@ async def _held(store: RowStore, wanted: JobFilter, options: Options) -> AsyncIt
     """A held job is tried again from time to time, and has another status for that moment. Jobs are repeated."""
     for status in ("waiting", "interrupted", "running", "waiting"):
         async for job in _matches(store, wanted._replace(status=status), options):
-            if status == "waiting" or HELD_AT in (job.record.details or ()):
+            if status == "waiting" or job.record.was_held:
                 yield job
 
 

@@ -21,7 +21,7 @@ from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import is_internal, readable_state, shown
-from zmqcluster.otp.durable.jobs.stored_format import COUNT as JOBS_COUNT
+from zmqcluster.otp.durable.jobs.record import COUNT as JOBS_COUNT
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations

@@ -22,7 +22,7 @@ from zmqcluster.native.codec import split_parts
 from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
 from zmqcluster.otp.durable.job_search.saved_job import ALL_IDS
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of_failed, job_rows, jobs_in, records_in
-from zmqcluster.otp.durable.jobs.stored_format import FAILED, FailedJob, JobRecord, StepRecord, step_name
+from zmqcluster.otp.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, step_name
 from zmqcluster.otp.durable.letters.body import body_of
 from zmqcluster.otp.durable.letters.descriptions import describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE

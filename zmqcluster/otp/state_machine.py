@@ -104,7 +104,7 @@ class StateMachine(GenServer):
     _state: Any  # the current state: the name of its method, or a value. A durable machine saves it as a field
 
     def __init_subclass__(cls, **keywords: Any) -> None:
-        if cls._has_jobs:  # it would fire the timeout that wakes them: see durable/jobs/stored_format.py
+        if cls._has_jobs:  # it would fire the timeout that wakes them: see durable/jobs/record.py
             raise ConfigError(f"{cls.__qualname__} is a StateMachine, which cannot have a job: give it to a GenServer")
         super().__init_subclass__(**keywords)
         for name, value in vars(cls).items():

@@ -27,8 +27,8 @@ from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.functions import current_steps, step
+from zmqcluster.otp.durable.jobs.record import ACCEPTED
 from zmqcluster.otp.durable.jobs.running_step import STEP
-from zmqcluster.otp.durable.jobs.stored_format import ACCEPTED
 from zmqcluster.pydantic_ai.idle_runs import IdleRuns
 
 __all__ = ["Runs", "current_runs", "unused_name"]

@@ -14,17 +14,9 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import decode
 from zmqcluster.otp.durable.jobs.listing import records_in
+from zmqcluster.otp.durable.jobs.record import ENDED, JOBS, Outcome, StepRecord, Tries, step_name
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
-from zmqcluster.otp.durable.jobs.stored_format import (
-    ENDED,
-    JOBS,
-    REPEATS,
-    Outcome,
-    StepRecord,
-    Tries,
-    signal_of,
-    step_name,
-)
+from zmqcluster.otp.durable.jobs.signals import signal_of
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing.simulated_store import Commit, Failure
@@ -93,7 +85,7 @@ class JobBoundaries:
             if job_id in self._failed:
                 self._failed.remove(job_id)
                 yield _saving(f"the retry of {job}")
-                for step, count in (record.details or {}).get(REPEATS, {}).items():
+                for step, count in record.repeats.items():
                     self._name_key(change.key, job_id, step.decode(errors="surrogatepass"), count)
         for job_id, name, row in _rows_of_jobs(change):
             if name and job_id in self.names and self._rows.get((job_id, name)) != row:
@@ -136,7 +128,7 @@ def _saving(what: str) -> Event:
 def _rows_of_jobs(change: Change) -> Iterator[tuple[str, bytes, bytes]]:
     """Yield each row that a change writes, after its job and its name. Each change repeats the inline ones."""
     for job_id, record in records_in(change.state).items():
-        for name, inline in (record.inline or {}).items():
+        for name, inline in record.inline.items():
             yield job_id, name, inline
     for collection, key, row in change.rows.written if isinstance(change, RowChange) else ():
         if collection == JOBS and row is not None:

@@ -8,7 +8,7 @@ import pytest
 from tests.support.checkouts import ERROR, KIND, PLANS, Checkout, listed, run_checkouts, start, world
 from tests.support.running import run
 from zmqcluster.commands import chosen_store, job_repairs, jobs
-from zmqcluster.otp.durable.jobs import server_jobs
+from zmqcluster.otp.durable.jobs import host
 from zmqcluster.runtime.wall_clock import wall_clock
 
 
@@ -88,7 +88,7 @@ def test_one_command_retries_more_jobs_than_a_worker_may_have(shop, terminal, mo
     shop.start(*["failed"] * 7, "sleeping", key="busy")
     world.is_down = False
     for limit, outcome in ((1, "7 skipped"), (3, "7 delivered")):
-        for module in (server_jobs, job_repairs):
+        for module in (host, job_repairs):
             monkeypatch.setattr(module, "JOBS_MAX", limit)
         assert shop.jobs("--retry") == (limit == 1) and outcome in terminal.err
     assert shop.serve() == [("busy", "sleeping")] and len(world.charges) == 14

@@ -26,10 +26,9 @@ from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.permits.limit_use import STALLED_MS
-from zmqcluster.otp.durable.jobs.permits.records import Permit, permit_in
 from zmqcluster.otp.durable.jobs.permits.revocation import revoke_permits
 from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
-from zmqcluster.otp.durable.jobs.stored_format import JobRecord
+from zmqcluster.otp.durable.jobs.record import JobRecord, Permit
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send
@@ -64,7 +63,7 @@ def permit_of(request: Request, jobs: dict[str, JobRecord]) -> Permit | None:
     """Return the permit that the stored jobs of a worker have for a request, or None if it is released."""
     if request.job_id not in jobs:
         return None
-    permit = permit_in(jobs[request.job_id].details, request.step)
+    permit = jobs[request.job_id].permit(request.step)
     return permit if permit is not None and permit.ticket == request.ticket else None
 
 

@@ -25,11 +25,9 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, DecodeError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.jobs.permits.node_limits import time_of_ticket
-from zmqcluster.otp.durable.jobs.permits.records import permits_in
 from zmqcluster.otp.durable.jobs.permits.revocation import Presence, presence_of
 from zmqcluster.otp.durable.jobs.permits.terms import Pace, Request
-from zmqcluster.otp.durable.jobs.signals import Signals
-from zmqcluster.otp.durable.jobs.stored_format import JobRecord
+from zmqcluster.otp.durable.jobs.record import JobRecord
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.process import send
@@ -115,10 +113,10 @@ DEADLOCK = (
 
 def _is_blocked(job: JobRecord) -> bool:
     """Return whether a job has long waited for a permit or for the result of another job."""
-    if job.status != "suspended" or Signals(job.details or {}).awaited():
+    if job.status != "suspended" or job.awaited_signals:
         return False
     since_ms = current_writer().clock.unix_ms() - BLOCKED_S * 1000
-    requested = [each for each in permits_in(job.details).values() if each.status == JobSide.REQUESTED]
+    requested = [each for each in job.permits.values() if each.status == JobSide.REQUESTED]
     return all(time_of_ticket(each.ticket) <= since_ms for each in requested)
 
 

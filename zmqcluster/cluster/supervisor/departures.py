@@ -30,7 +30,7 @@ from zmqcluster.core import (
     work_at,
 )
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
+from zmqcluster.otp.durable.jobs.host import ServerJobs
 from zmqcluster.otp.streams.open_streams import has_open_streams
 
 __all__ = ["FINISH_S", "HANDLER_S", "Departures", "is_busy", "stop_before_next_message"]

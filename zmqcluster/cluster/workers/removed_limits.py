@@ -18,7 +18,7 @@ from zmqcluster.otp.durable.job_search.job_filter import JobFilter
 from zmqcluster.otp.durable.job_search.pages import find_jobs
 from zmqcluster.otp.durable.jobs.permits.limit_use import runs_anywhere, runs_limit
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, key_of_limit
-from zmqcluster.otp.durable.jobs.stored_format import NEVER_MS
+from zmqcluster.otp.durable.jobs.record import NEVER_MS
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until

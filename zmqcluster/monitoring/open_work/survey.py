@@ -15,7 +15,7 @@ from zmqcluster.otp.durable.job_search.job_filter import JobFilter, shown_status
 from zmqcluster.otp.durable.job_search.job_index import JobIndex
 from zmqcluster.otp.durable.job_search.search import JobSearch
 from zmqcluster.otp.durable.jobs.listing import JobInfo
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import Letter, RowStore

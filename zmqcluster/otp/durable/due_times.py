@@ -2,7 +2,7 @@
 
     ALARMS                     {name: when it rings next}
     TIMEOUTS                   {name: (when it is due, content)}
-    JOBS                       {id: JobRecord}: see jobs/stored_format.py
+    JOBS                       {id: [method, status, attempt, when it was started, when it is due, ...]}
     REPEATS                    {name: [the time of the schedule that rings next, *Schedule]}
     RETRIES[ALARMS], ...       {name: [when it is retried, the time for which it was set, attempts that have failed]}
     MARKS[ALARMS], ...         {name: [when it is due, attempts that were lost, whether one has begun]}
@@ -19,10 +19,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.otp.durable.jobs.stored_format import JOBS, NEVER_MS, JobRecord
-
 __all__ = [
-    "ALARMS", "DEADLINE", "JOBS", "MARKS", "REPEATS", "RETRIES", "ROLLBACK_ALARM", "TIMEOUTS",
+    "ALARMS", "DEADLINE", "JOBS", "MARKS", "NEVER_MS", "REPEATS", "RETRIES", "ROLLBACK_ALARM", "TIMEOUTS",
     "attempts_of", "next_wake_ms", "stalled_repeats",
 ]
 
@@ -30,7 +28,9 @@ ALARMS, TIMEOUTS, REPEATS = "zc.alarms", "zc.timeouts", "zc.alarms.repeats"
 DEADLINE, ROLLBACK_ALARM = "zc.forget", "zc.forget_after_s"
 RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
 MARKS = {ALARMS: "zc.alarms.marks", TIMEOUTS: "zc.timeouts.marks"}
-JOB_WAKE_MS = JobRecord._fields.index("wake_ms")
+JOBS = "zc.jobs"
+NEVER_MS = 1 << 49  # the time of a job that waits without a timeout
+_JOB_DUE_MS = 4  # the only position in the record of a job that is known outside jobs/record.py
 
 
 def next_wake_ms(state: dict[str, Any]) -> int | None:
@@ -43,7 +43,7 @@ def next_wake_ms(state: dict[str, Any]) -> int | None:
     # This runs at each commit. If the timeouts have the time of the first job, the jobs need not be read.
     if JOBS in state and JOBS not in state.get(TIMEOUTS, ()):
         for job in state[JOBS].values():
-            due_ms = job[JOB_WAKE_MS]
+            due_ms = job[_JOB_DUE_MS]
             if due_ms < (NEVER_MS if first_ms is None else first_ms):
                 first_ms = due_ms
     if first_ms is None and DEADLINE in state:

@@ -15,7 +15,7 @@ from typing import Any
 
 from zmqcluster.core import encode
 from zmqcluster.errors import Refusal, UsageError
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
+from zmqcluster.otp.durable.jobs.host import ServerJobs
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.current_test import current_test
 

@@ -15,11 +15,14 @@ from zmqcluster.otp.durable.due_times import (
     next_wake_ms,
     stalled_repeats,
 )
-from zmqcluster.otp.durable.jobs.stored_format import JOBS, NEVER_MS, JobRecord
+from zmqcluster.otp.durable.jobs.record import JOBS, NEVER_MS, Job
 
 
 def jobs(*wake_times_ms: int) -> dict[str, list[object]]:
-    return {str(wake_ms): list(JobRecord("pay", "sleeping", 1, 100, wake_ms)) for wake_ms in wake_times_ms}
+    entries: dict[str, dict[str, list[object]]] = {JOBS: {}}
+    for wake_ms in wake_times_ms:
+        Job.start(entries, str(wake_ms), "pay", 100).suspend("sleeping", wake_ms, 100)
+    return entries[JOBS]
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.otp.durable.expiry.subject import EXPIRY, Edit, Subject
-from zmqcluster.otp.durable.jobs.stored_format import FAILED, FAILURES, JOBS, FailedJob, row_range
+from zmqcluster.otp.durable.jobs.record import FAILED, FAILURES, JOBS, FailedJob, row_range
 from zmqcluster.otp.durable.rows.garbage import DELETED_ROWS_MAX
 from zmqcluster.otp.durable.rows.reader import unread_range
 from zmqcluster.otp.durable.write_set import WriteSet
@@ -72,7 +72,7 @@ async def _delete_next(subject: Subject, checkpoint: list[Any]) -> Edit | None:
             return
         for key, job in expired.items():
             writes.put(FAILED, key, None)
-            if job.record.room_bytes < 0:
+            if job.record.has_stored_rows:
                 writes.delete_range(JOBS, *row_range(key.decode()))
             count = subject.entries.get(FAILED, {}).get(job.record.name, 0) - 1
             subject.put(FAILED, job.record.name, count if count > 0 else None)
@@ -88,7 +88,7 @@ async def _read_expired(subject: Subject, number: int, start: bytes) -> tuple[di
     """Return as many jobs as one commit should delete, and the key at which to continue."""
     page = await subject.reader.page(FAILED, start, END, READ_JOBS_MAX)
     jobs = {key: job for key, row in page.items if (job := FailedJob.of(row)).number <= number}
-    with_rows, rows_count = [key for key, job in jobs.items() if job.record.room_bytes < 0], 0
+    with_rows, rows_count = [key for key, job in jobs.items() if job.record.has_stored_rows], 0
     counts = await asyncio.gather(*[subject.reader.count(JOBS, *row_range(key.decode())) for key in with_rows])
     for key, count in zip(with_rows, counts, strict=True):
         if rows_count >= DELETED_ROWS_MAX:

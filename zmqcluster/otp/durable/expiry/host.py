@@ -20,8 +20,8 @@ from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.expiry.subject import Edit, Subject
 from zmqcluster.otp.durable.expiry.sweep_time import SweepTime
 from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
-from zmqcluster.otp.durable.jobs.stored_format import FAILED
+from zmqcluster.otp.durable.jobs.host import ServerJobs
+from zmqcluster.otp.durable.jobs.record import FAILED
 from zmqcluster.otp.durable.reply_rows import window_s_of
 from zmqcluster.otp.durable.rows.server_rows import reader_of, rows_of
 from zmqcluster.otp.durable.saved_state import SavedState

@@ -12,7 +12,7 @@ from functools import partial
 from zmqcluster.otp.durable.expiry.failed_jobs import expire_failed_jobs
 from zmqcluster.otp.durable.expiry.subject import EXPIRY, Edit, Subject
 from zmqcluster.otp.durable.jobs.outcomes import KEPT_MS, outcome_key
-from zmqcluster.otp.durable.jobs.stored_format import ENDED
+from zmqcluster.otp.durable.jobs.record import ENDED
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX, KeptReplies
 from zmqcluster.otp.durable.reply_generations import Generations, prefix_of
 from zmqcluster.otp.durable.reply_rows import position_of

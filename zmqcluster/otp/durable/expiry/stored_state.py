@@ -11,7 +11,7 @@ from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.due_times import next_wake_ms
 from zmqcluster.otp.durable.expiry.subject import Edit
 from zmqcluster.otp.durable.indexes.job_entries import job_entries
-from zmqcluster.otp.durable.jobs.stored_format import FAILED, JOBS
+from zmqcluster.otp.durable.jobs.record import FAILED, JOBS
 from zmqcluster.otp.durable.state_format import NOTES, REPLIES, noted_entries, split_entries
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.stores.row_store import RowChange

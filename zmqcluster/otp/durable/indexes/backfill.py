@@ -21,7 +21,7 @@ from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition, Listed, 
 from zmqcluster.otp.durable.indexes.hosts import Declared, Hosts, ask_hosts, wanted_here
 from zmqcluster.otp.durable.indexes.scan import CatalogChanged, Scan
 from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import spawn

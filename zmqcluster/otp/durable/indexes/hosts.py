@@ -12,7 +12,7 @@ from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition
 from zmqcluster.otp.durable.indexes.job_entries import JOBS_DEFINITION, job_entries_in
 from zmqcluster.otp.durable.indexes.server_entries import rewrite_entries
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.peer_requests import ask_all
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote

@@ -19,8 +19,7 @@ from typing import Any
 from zmqcluster.core import CommitTracker
 from zmqcluster.errors import DecodeError
 from zmqcluster.otp.durable.indexes.catalog import Definition
-from zmqcluster.otp.durable.jobs.listing import status_of
-from zmqcluster.otp.durable.jobs.stored_format import FAILED, JOBS, JobRecord, encode_name
+from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, all_just_run, encode_name, records_of
 from zmqcluster.otp.durable.state_entries import entry_of
 
 __all__ = [
@@ -35,7 +34,6 @@ HASH_BYTES, SURPLUS_BYTES = 8, 4
 OUTDATED = ""  # in the ``entries`` of a running server: its JobEntries, until the next commit
 FEW_JOBS = 4  # to go through so many after a message is faster than to decode a state
 NO_COLUMNS = b"{}"
-NAME, STATUS, WAKE_MS, DETAILS = map(JobRecord._fields.index, ("name", "status", "wake_ms", "details"))
 
 
 @lru_cache(1024)
@@ -65,12 +63,12 @@ def job_entries(internal: Mapping[str, Any]) -> dict[bytes, bytes]:
     surplus: dict[str, int] = {}
     if failed := internal.get(FAILED):
         triples, surplus = {("failed", method, "") for method in failed}, {"failed": sum(failed.values())}
-    for entry in (internal.get(JOBS) or {}).values():
-        status, signals = status_of(entry[STATUS], entry[WAKE_MS], entry[DETAILS] if len(entry) > DETAILS else None)
+    for record in records_of(internal).values():
+        status = record.shown_status
         if status != "running":
             surplus[status] = surplus.get(status, 0) + 1
-            for signal in signals or ("",):
-                triples.add((status, entry[NAME], signal))
+            for signal in record.awaited_signals or ("",):
+                triples.add((status, record.name, signal))
     if not triples:
         return {}
     for status, _, _ in triples:
@@ -105,12 +103,8 @@ class JobEntries:
     def on_change(self, state: CommitTracker) -> None:
         """Have server_entries.py call ``on_settled`` with the next change, unless all jobs just run."""
         internal = state.extra_fields
-        if not (self._sent or self._is_outdated or FAILED in internal):
-            for entry in internal[JOBS].values() if JOBS in internal else ():
-                if len(entry) > DETAILS or entry[STATUS] != "running":
-                    break
-            else:
-                return
+        if not (self._sent or self._is_outdated or FAILED in internal) and all_just_run(internal):
+            return
         state.indexed = {**(state.indexed or {}), JOBS: self}
 
     def on_settled(self, state: Any) -> None:

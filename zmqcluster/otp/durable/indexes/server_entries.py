@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from zmqcluster.core import CommitTracker
 from zmqcluster.otp.durable.indexes.columns import json_of
 from zmqcluster.otp.durable.indexes.job_entries import OUTDATED
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.state_format import split_entries
 from zmqcluster.stores.row_store import IndexedChange
 from zmqcluster.stores.store import Change

@@ -16,7 +16,7 @@ from zmqcluster.otp.durable.indexes.job_entries import (
 )
 from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
 from zmqcluster.otp.durable.job_search.job_filter import JobFilter
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 from zmqcluster.stores.row_store import Page
 

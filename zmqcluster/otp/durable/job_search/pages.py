@@ -10,7 +10,7 @@ from zmqcluster.otp.durable.indexes.reader import ask_any_host
 from zmqcluster.otp.durable.job_search.job_filter import JobFilter
 from zmqcluster.otp.durable.job_search.search import START, JobSearch, Position
 from zmqcluster.otp.durable.jobs.listing import JobInfo
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote

@@ -7,7 +7,7 @@ from typing import NamedTuple, cast
 
 from zmqcluster.otp.durable.job_search.job_filter import JobFilter
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed, job_rows, records_in, with_steps
-from zmqcluster.otp.durable.jobs.stored_format import FAILED, FailedJob, JobRecord
+from zmqcluster.otp.durable.jobs.record import FAILED, FailedJob, JobRecord
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.state_entries import entry_of

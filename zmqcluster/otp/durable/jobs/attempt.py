@@ -16,7 +16,7 @@ from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.jobs.permits.terms import Pace, Terms
-from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, Status, StepRecord
+from zmqcluster.otp.durable.jobs.record import JobRecord, Outcome, Status, StepRecord
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import process_info, send, spawn

@@ -30,16 +30,15 @@ from zmqcluster.otp.durable.jobs import commands
 from zmqcluster.otp.durable.jobs.commands import check_id
 from zmqcluster.otp.durable.jobs.functions import step
 from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awaited, is_result_dropped
+from zmqcluster.otp.durable.jobs.host import RESULT, ServerJobs
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.lost_signals import warn_of_dropped
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
-from zmqcluster.otp.durable.jobs.own_methods import CANCEL, LIST, WAIT
+from zmqcluster.otp.durable.jobs.own_methods import CANCEL, LIST
 from zmqcluster.otp.durable.jobs.result_waits import waiting_for_result
 from zmqcluster.otp.durable.jobs.running_step import STEP
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import is_duration
@@ -184,7 +183,7 @@ class BoundJob(Generic[P, R_co]):
     def unfinished(self) -> builtins.list[JobInfo]:
         """Return the jobs of this method that have not ended, the oldest first. Callers use ``list``."""
         state = self._own_state("unfinished", f"write await worker.{self._method.name}.list()")
-        return [job for job in infos_of(state.extra_fields.get(JOBS, {})) if self._is_own(job.name)]
+        return [job for job in infos_of(state.extra_fields) if self._is_own(job.name)]
 
     def _is_own(self, name: str) -> bool:
         return name == self._method.name or name in self._method.names
@@ -269,7 +268,7 @@ class BoundJob(Generic[P, R_co]):
         while True:
             began_s = current_scheduler().loop.time()
             try:
-                if (reply := await self._call(WAIT, advice).within(2 * POLL_S)(job_id)) is not None:
+                if (reply := await self._call(RESULT, advice).within(2 * POLL_S)(job_id)) is not None:
                     return reply
             except IN_FAILOVER as error:
                 if not self._is_restarted and not isinstance(error, CallTimeout):

@@ -9,23 +9,19 @@ from typing import Any
 from zmqcluster.core import encode
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable import tracing
-from zmqcluster.otp.durable.jobs.entry import NAME, STATUS, details_of, put_row
 from zmqcluster.otp.durable.jobs.failed_jobs import discard_failed, find_failed, reopen_failed
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
-from zmqcluster.otp.durable.jobs.signals import EARLY_MAX, Signals, checked_signal
-from zmqcluster.otp.durable.jobs.stored_format import (
-    ACCEPTED,
-    HELD_AT,
-    JOBS,
+from zmqcluster.otp.durable.jobs.host import ServerJobs
+from zmqcluster.otp.durable.jobs.record import (
     WAIT,
     FailedJob,
-    JobRecord,
+    Job,
     Outcome,
     StepRecord,
     encode_bounded,
     encode_name,
     row_name,
 )
+from zmqcluster.otp.durable.jobs.signals import EARLY_MAX, checked_signal
 from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["accept", "cancel", "check_id", "discard", "is_named", "retry", "signal"]
@@ -45,64 +41,68 @@ def is_named(cls: type[Any], saved_name: str, method: str | None) -> bool:
     return method in (None, saved_name) or getattr(cls, saved_name, 0) is getattr(cls, method or "", None)
 
 
-def _unfinished(state: SavedState, method: str | None, job_id: str | None) -> dict[str, list[Any]]:
-    if job_id is not None:
+def _unfinished(state: SavedState, method: str | None, job_id: str | None) -> list[Job]:
+    """Return the unfinished jobs that a command is meant for."""
+    if job_id is None:
+        jobs = Job.all(state.extra_fields)
+    else:
         check_id(job_id)
-    table = state.extra_fields.get(JOBS, {})
-    ids = table if job_id is None else [job_id] if job_id in table else []
-    return {each: table[each] for each in ids if is_named(state.fields.cls, table[each][NAME], method)}
+        job = Job.find(state.extra_fields, job_id)
+        jobs = [] if job is None else [job]
+    return [job for job in jobs if is_named(state.fields.cls, job.name, method)]
 
 
 def cancel(state: SavedState, method: str | None, job_id: str | None = None) -> bool:
     """End an unfinished job, or all of them; return whether there was one."""
-    jobs, found = state.feature(ServerJobs), _unfinished(state, method, job_id)
-    for each, entry in found.items():
-        jobs.end(each, Outcome(entry[NAME], "cancelled"), jobs.attempts.get(each))
-    jobs.on_change()
-    return bool(found)
+    host = state.feature(ServerJobs)
+    jobs = _unfinished(state, method, job_id)
+    for job in jobs:
+        host.end(job, Outcome(job.name, "cancelled"), host.attempts.get(job.id))
+    host.on_change()
+    return bool(jobs)
 
 
 def signal(state: SavedState, method: str | None, name: str, value: object = None, job_id: str | None = None) -> bool:
     """Give a signal to one unfinished job, or to all; return whether one has taken it."""
-    name, jobs, now_ms = checked_signal(name), state.feature(ServerJobs), state.writer.clock.unix_ms()
+    name = checked_signal(name)
+    host = state.feature(ServerJobs)
+    now_ms = state.writer.clock.unix_ms()
     record = StepRecord("signal", 0, WAIT, now_ms, encode_bounded("the value of the signal {!r}", name, value))
-    found = _unfinished(state, method, job_id).items()
-    takers = {each: entry for each, entry in found if _takes(state, each, entry, name, now_ms)}
+    takers = [job for job in _unfinished(state, method, job_id) if _takes(state, job, name, now_ms)]
     if not takers:  # nothing has changed, so a letter can be refused without a restart
         return False
     writes = state.pending_rows().reserve(len(takers) * len(record.value), "the signal", name)
-    if (tracer := tracing.tracer) is not None:
-        record = record._replace(trace=tracer.send(tracing.Destination("signal", state.store_key, name)))
+    if tracing.tracer is not None:
+        record = record._replace(trace=tracing.tracer.send(tracing.Destination("signal", state.store_key, name)))
     row = encode(tuple(record) if record.trace else record[:5])
-    for each, entry in takers.items():
-        signals = Signals(details_of(entry))
-        is_awaited, step = name in signals.awaited(), signals.take(name)
-        put_row(state, each, entry, encode_name(row_name("signal", step)), row)
-        writes.callbacks.append(partial(jobs.on_signal, each, step, record))
-        if is_awaited and entry[STATUS] == "suspended":
-            jobs.resume_soon(each, entry)
-    jobs.on_change()
+    for job in takers:
+        is_awaited = name in job.awaited_signals
+        step = job.take_signal(name)
+        host.put_row(job, encode_name(row_name("signal", step)), row)
+        writes.callbacks.append(partial(host.on_signal, job.id, step, record))
+        if is_awaited and job.status == "suspended":
+            host.resume_soon(job)
+    host.on_change()
     return True
 
 
-def _takes(state: SavedState, job_id: str, entry: list[Any], name: str, now_ms: int) -> bool:
-    signals = Signals(JobRecord.of(entry).details or {})
-    if (is_full := signals.is_full_for(name)) and state.writer.may_log((state.store_key.kind, entry[NAME], TOO_EARLY)):
-        log.warning(TOO_EARLY, *state.store_key, entry[NAME], job_id, EARLY_MAX, name)
-    return not is_full and signals.takes(name, now_ms)
+def _takes(state: SavedState, job: Job, name: str, now_ms: int) -> bool:
+    if not job.has_no_room_for(name):
+        return job.takes_signal(name, now_ms)
+    if state.writer.may_log((state.store_key.kind, job.name, TOO_EARLY)):
+        log.warning(TOO_EARLY, *state.store_key, job.name, job.id, EARLY_MAX, name)
+    return False
 
 
 def accept(state: SavedState, method: str | None, job_id: str | None = None) -> bool:
     """Resume a held job, or all, with the saved results whatever their arguments were; return whether there was one."""
-    jobs = state.feature(ServerJobs)
-    found = _unfinished(state, method, job_id).items()
-    held = {each: entry for each, entry in found if HELD_AT in (JobRecord.of(entry).details or ())}
-    for each, entry in held.items():
-        details = details_of(entry)
-        details[ACCEPTED] = max(details[HELD_AT], details.get(ACCEPTED, 0))
-        if entry[STATUS] == "waiting":  # else it is making another try
-            jobs.resume_soon(each, entry)
-    jobs.on_change()
+    host = state.feature(ServerJobs)
+    held = [job for job in _unfinished(state, method, job_id) if job.was_held]
+    for job in held:
+        job.accept_steps()
+        if job.status == "waiting":  # else it is making another try
+            host.resume_soon(job)
+    host.on_change()
     return bool(held)
 
 
@@ -116,11 +116,9 @@ async def retry(
         return False
     jobs = state.feature(ServerJobs)
     jobs.check_room()
-    if (record := await reopen_failed(state, job_id, job, from_step, force)) is None:
+    if (reopened := await reopen_failed(state, job_id, job, from_step, force)) is None:
         return False
-    entry = list(record)
-    state.put(JOBS, job_id, entry)
-    jobs.resume_soon(job_id, entry)
+    jobs.resume_soon(reopened)
     jobs.on_change()
     return True
 

@@ -6,12 +6,12 @@ Its sender is the job. So a letter that keeps failing delays no other, and is pa
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 from typing import Any
 
 from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.jobs.entry import Entry, trace_of
-from zmqcluster.otp.durable.jobs.listing import JobInfo
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed
+from zmqcluster.otp.durable.jobs.record import JOBS, FailedJob, Job
 from zmqcluster.otp.durable.letters.inbox import MailHint
 from zmqcluster.otp.durable.letters.posting import CLOCK, new_body, new_letter
 from zmqcluster.otp.durable.retry_rules import misfit
@@ -20,7 +20,7 @@ from zmqcluster.otp.server.server_classes import alike
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.store import Key
 
-__all__ = ["TELL_END", "hint_own_inbox", "tell_end", "warn_of_unusable_handler"]
+__all__ = ["TELL_END", "hint_own_inbox", "tell_cancelled", "tell_failed", "warn_of_unusable_handler"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -28,12 +28,20 @@ TELL_END = "@job ended"  # the method of the letter
 HANDLER = "handle_job_ended"
 
 
-def tell_end(state: SavedState, job: JobInfo, entry: Entry) -> None:
+def tell_failed(state: SavedState, job_id: str, failed: FailedJob) -> None:
+    _tell_end(state, info_of_failed(job_id, failed), failed.record.trace)
+
+
+def tell_cancelled(state: SavedState, job: Job) -> None:
+    _tell_end(state, replace(info_of(job.id, job), status="cancelled", wake_ms=None), job.trace)
+
+
+def _tell_end(state: SavedState, job: JobInfo, trace: str) -> None:
     """Add the letter to the running handler's change, if the class takes it."""
     if state.fields.cls._handles_job_ends():
         rows, now_ms = state.pending_rows(), state.writer.clock.unix_ms()
         clock, body = state.extra_fields.setdefault(CLOCK, [0, 0]), new_body(TELL_END, (job,), {})
-        body = body.replace(trace=trace_of(entry))
+        body = body.replace(trace=trace)
         rows.writes().send(new_letter(Key(JOBS, job.id), rows.life, clock, state.store_key, body, now_ms))
         rows.writes().callbacks.append(lambda: hint_own_inbox(state))
 

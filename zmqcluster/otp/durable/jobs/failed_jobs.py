@@ -6,29 +6,21 @@ import math
 from typing import Any
 
 from zmqcluster.constants import KEEP_FAILED_JOBS_S
-from zmqcluster.core import encode
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.expiry.subject import EXPIRY
 from zmqcluster.otp.durable.jobs.listing import job_rows
-from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
-from zmqcluster.otp.durable.jobs.signals import Signals
-from zmqcluster.otp.durable.jobs.stored_format import (
-    ACCEPTED,
-    ERRORS,
+from zmqcluster.otp.durable.jobs.record import (
     FAILED,
     FAILURES,
-    FIRST_RUNS,
-    HELD_AT,
     JOBS,
-    REPEATS,
-    RETRYING,
     FailedJob,
-    JobRecord,
+    Job,
     encode_name,
     is_job_id,
     row_key,
     row_range,
 )
+from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
 from zmqcluster.otp.durable.reply_rows import window_s_of
 from zmqcluster.otp.durable.rows.reader import key_after
 from zmqcluster.otp.durable.rows.server_rows import reader_of
@@ -36,8 +28,6 @@ from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import is_duration
 
 __all__ = ["discard_failed", "find_failed", "keep_failed", "keep_s_of", "reopen_failed"]
-
-ERRORS_MAX = 5  # earlier ones that a job keeps: the first, and the latest
 
 
 def keep_s_of(fields: Any) -> float:
@@ -53,7 +43,7 @@ def keep_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
     """Add a job to the running handler's change."""
     number = state.extra_fields[FAILURES] = state.extra_fields.get(FAILURES, 0) + 1
     job = job._replace(number=number)
-    state.pending_rows().writes().put(FAILED, job_id.encode(), encode((list(job.record), *job[1:])))
+    state.pending_rows().writes().put(FAILED, job_id.encode(), job.to_row())
     _count(state, job, 1)
 
 
@@ -74,43 +64,24 @@ def _is_removed(state: SavedState, job_id: str) -> bool:
 
 def discard_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
     _remove(state, job_id, job)
-    if job.record.room_bytes < 0:
+    if job.record.has_stored_rows:
         state.pending_rows().writes().delete_range(JOBS, *row_range(job_id))
 
 
 async def reopen_failed(
     state: SavedState, job_id: str, job: FailedJob, from_step: str | None, force: bool
-) -> JobRecord | None:
+) -> Job | None:
     """Return the record with which a job continues. If it raises UsageError, nothing has changed."""
     rows = {name: row async for name, row in job_rows(reader_of(state), job_id, job.record)}
     if _is_removed(state, job_id):  # by another task of the handler
         return None
     now_ms = state.writer.clock.unix_ms()
     plan = plan_retry(job, rows, from_step, now_ms, None if force else window_s_of(state.fields), repeat=True)
-    inline, details = job.record.inline or {}, job.record.details or {}
-    for name in map(encode_name, plan.rows):
-        inline.pop(name, None)
-        if job.record.room_bytes < 0:
+    if job.record.has_stored_rows:
+        for name in map(encode_name, plan.rows):
             state.pending_rows().writes().put(JOBS, row_key(job_id, name), None)
-    for name in map(encode_name, plan.repeated):
-        repeats = details.setdefault(REPEATS, {})
-        repeats[name] = repeats.get(name, 0) + 1
-    for step in plan.waits:
-        Signals(details).reset(step)
-    if ACCEPTED in details:  # the numbers of the removed steps are used again
-        details[ACCEPTED] = min(details[ACCEPTED], plan.last_number)
-    details[FIRST_RUNS] = plan.first_runs
-    details.pop(HELD_AT, None)
-    _keep_error(details, job)
     _remove(state, job_id, job)
-    return job.record._replace(status="interrupted", wake_ms=now_ms, losses=0, holds=0, inline=inline, details=details)
-
-
-def _keep_error(details: dict[str, Any], job: FailedJob) -> None:
-    errors = details.setdefault(ERRORS, [])
-    errors.append([job.failed_ms, job.error_type, job.text])
-    del errors[1 : 1 - ERRORS_MAX]
-    details.pop(RETRYING, None)
+    return Job.retry(state.extra_fields, job_id, job, plan, now_ms)
 
 
 def _remove(state: SavedState, job_id: str, job: FailedJob) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from zmqcluster.core import decode, encode
 from zmqcluster.otp.durable.jobs.attempt import SAVE, SAVE_ALL, Attempt
-from zmqcluster.otp.durable.jobs.stored_format import StepRecord, Tries, encode_name, row_name, step_name
+from zmqcluster.otp.durable.jobs.record import StepRecord, Tries, encode_name, row_name, step_name
 
 __all__ = ["History", "Turn"]
 

@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from zmqcluster.otp.durable.jobs.permits.records import awaited_limits, only_waits
-from zmqcluster.otp.durable.jobs.signals import Signals
-from zmqcluster.otp.durable.jobs.stored_format import (
-    ERRORS,
+from zmqcluster.otp.durable.jobs.record import (
     JOBS,
     NEVER_MS,
-    PERMITS,
-    RETRYING,
-    SIGNALS,
     FailedJob,
     JobRecord,
-    Status,
     StepRecord,
-    Tries,
+    decode_name,
+    records_in,
+    records_of,
     row_range,
     step_name,
 )
@@ -39,46 +34,31 @@ __all__ = [
     "inline_rows",
     "job_rows",
     "jobs_in",
-    "records_in",
     "saved_jobs",
-    "status_of",
     "with_steps",
 ]
 
 
-def status_of(saved: Status, wake_ms: int, details: dict[str, Any] | None) -> tuple[Any, Sequence[str]]:
-    """Return the status of an unfinished job, and the signals that it awaits.
-
-    Its saved status only says whether it has an attempt, which may be waiting.
-    """
-    if not details:
-        return saved, ()
-    signals = Signals(details).awaited() if SIGNALS in details else ()
-    if RETRYING in details and saved != "waiting":
-        is_left_over = saved == "sleeping" and wake_ms > _tries_of(details).retry_ms  # the step has succeeded on 0.2
-        return saved if is_left_over else "retrying", signals
-    is_waiting = signals or (PERMITS in details and only_waits(details))
-    return "suspended" if is_waiting and saved == "running" else saved, signals
-
-
-def _tries_of(details: dict[str, Any]) -> Tries:
-    return Tries(*details[RETRYING][1 : 1 + len(Tries._fields)])
-
-
 def info_of(job_id: str, record: JobRecord) -> JobInfo:
-    """Return an unfinished job."""
-    wake_ms = None if record.status == "running" or record.wake_ms >= NEVER_MS else record.wake_ms
-    job = JobInfo(job_id, record.name, record.status, record.attempt, record.started_ms, wake_ms, record.problem)
-    if not (details := record.details):
+    """Describe an unfinished job."""
+    has_wake_time = record.status != "running" and record.wake_ms < NEVER_MS
+    job = JobInfo(
+        id=job_id,
+        name=record.name,
+        status=record.shown_status,
+        attempt=record.attempt,
+        started_ms=record.started_ms,
+        wake_ms=record.wake_ms if has_wake_time else None,
+        problem=record.problem,
+        signals=tuple(record.awaited_signals),
+        earlier_errors=record.earlier_errors,
+        limits=record.awaited_limits,
+    )
+    if record.retrying is None or job.status == "sleeping":
         return job
-    errors = tuple(map(tuple, details.get(ERRORS, ())))
-    status, signals = status_of(record.status, record.wake_ms, details)
-    job = replace(job, status=status, signals=tuple(signals), earlier_errors=errors, limits=awaited_limits(details))
-    if RETRYING in details and status != "sleeping":
-        step, tries = details[RETRYING][0], _tries_of(details)
-        job = replace(job, step=step, tries=tries.failed_count, error_type=tries.error_type, error=tries.text)
-        return job if job.status == "waiting" else replace(job, wake_ms=tries.retry_ms)
-    return job
+    step, tries = record.retrying
+    job = replace(job, step=step, tries=tries.failed_count, error_type=tries.error_type, error=tries.text)
+    return job if job.status == "waiting" else replace(job, wake_ms=tries.retry_ms)
 
 
 def info_of_failed(job_id: str, failed: FailedJob) -> JobInfo:
@@ -87,19 +67,14 @@ def info_of_failed(job_id: str, failed: FailedJob) -> JobInfo:
     return replace(job, step=step, tries=failed.tries_count, error_type=failed.error_type, error=failed.text)
 
 
-def infos_of(table: dict[str, list[Any]]) -> list[JobInfo]:
-    """Return the jobs in the entry JOBS of a state."""
-    return [info_of(job_id, JobRecord.of(entry)) for job_id, entry in table.items()]
+def infos_of(entries: Mapping[str, Any]) -> list[JobInfo]:
+    """Describe the unfinished jobs of a running server, whose state has these ``zc.*`` entries."""
+    return [info_of(job_id, record) for job_id, record in records_of(entries).items()]
 
 
 def jobs_in(state: bytes | None) -> list[JobInfo]:
-    """Return the unfinished jobs of a stored state, without their steps. Raises DecodeError."""
-    return infos_of(entry_of(state, JOBS) or {})
-
-
-def records_in(state: bytes | None) -> dict[str, JobRecord]:
-    """Return the records of the unfinished jobs of a stored state, by id. Raises DecodeError."""
-    return {job_id: JobRecord.of(entry) for job_id, entry in (entry_of(state, JOBS) or {}).items()}
+    """Describe the unfinished jobs of a stored state, without their steps. Raises DecodeError."""
+    return [info_of(job_id, record) for job_id, record in records_in(state).items()]
 
 
 async def saved_jobs(store: RowStore, key: Key, state: bytes | None) -> list[JobInfo]:
@@ -121,14 +96,14 @@ def with_steps(job: JobInfo, rows: Iterable[tuple[str, bytes]]) -> JobInfo:
 
 def inline_rows(record: JobRecord) -> dict[str, bytes]:
     """Return the rows in a job's record, by the names that ``job_rows`` gives them."""
-    return {name.decode("utf-8", "surrogatepass"): row for name, row in (record.inline or {}).items()}
+    return {decode_name(name): row for name, row in record.inline.items()}
 
 
 async def job_rows(reader: RowReader, job_id: str, record: JobRecord) -> AsyncIterator[tuple[str, bytes]]:
     """Iterate over the names and rows of a job's steps. The row of its arguments has the empty name."""
     for name, row in inline_rows(record).items():
         yield name, row
-    if record.room_bytes < 0:
+    if record.has_stored_rows:
         prefix, end = row_range(job_id)
         async for key, row in reader.scan(JOBS, (prefix, end)):
             yield key[len(prefix) :].decode(errors="surrogatepass"), row

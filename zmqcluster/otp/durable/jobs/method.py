@@ -25,12 +25,11 @@ from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.otp.durable.jobs.own_methods import OWN_METHODS, methods_of
 from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits, begin_whole_job
-from zmqcluster.otp.durable.jobs.permits.records import permit_in
-from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, HasTerms, Terms, terms_of
+from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
+from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, JobRecord, Outcome, encode_bounded, encode_name
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
-from zmqcluster.otp.durable.jobs.stored_format import JobRecord, Outcome, encode_bounded, encode_name
 from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.gen_server import GenServer
@@ -139,8 +138,8 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         if problem := misfit(self.function, len(arguments), *keywords):
             attempt.end(held(f"its saved arguments do not fit: {problem}"))
             return
-        details = {} if isinstance(origin, bytes) else origin.details or {}
-        is_limited = self.limit is not None or (details and permit_in(details, WHOLE_JOB))
+        details = {} if isinstance(origin, bytes) else origin.details
+        is_limited = self.limit is not None or (isinstance(origin, JobRecord) and origin.permit(WHOLE_JOB))
         terms = await self._take_permit(attempt, encoded) if is_limited else None
         steps = Steps(attempt, history, details)
         if terms is not None:
@@ -209,7 +208,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
 async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, bytes]]:
     """Return the encoded arguments and the finished steps. Raises DecodeError."""
     rows = inline_rows(record)
-    if record.room_bytes < 0:
+    if record.has_stored_rows:
         reader = RowReader(attempt.writer.row_store, attempt.key, attempt.life, attempt.writer.queries.ask)
         rows = {name: row async for name, row in job_rows(reader, attempt.id, record)}
     if (arguments := rows.pop("", None)) is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from zmqcluster.otp.durable.jobs.stored_format import StepRecord
+from zmqcluster.otp.durable.jobs.record import StepRecord
 
 __all__ = ["OpenStep"]
 

@@ -14,7 +14,7 @@ from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, en
 from zmqcluster.errors import NotSaved, Refusal
 from zmqcluster.otp.durable.expiry.subject import EXPIRY
 from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
-from zmqcluster.otp.durable.jobs.stored_format import ENDED, JOBS, Outcome, is_job_id
+from zmqcluster.otp.durable.jobs.record import ENDED, JOBS, Outcome, is_job_id
 from zmqcluster.otp.durable.rows.garbage import delete_later
 from zmqcluster.otp.durable.rows.reader import key_after
 from zmqcluster.otp.durable.rows.server_rows import reader_of

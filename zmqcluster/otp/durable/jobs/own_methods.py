@@ -3,78 +3,45 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
 from functools import wraps
 from typing import Any
 
 from zmqcluster.core import CallMethod, CastMethod
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError
 from zmqcluster.otp.durable.jobs import commands
-from zmqcluster.otp.durable.jobs.attempt import ASK, CALL, CAST, RELEASE, SAVE, SAVE_ALL
+from zmqcluster.otp.durable.jobs.attempt import ASK, RELEASE
 from zmqcluster.otp.durable.jobs.end_letters import TELL_END
-from zmqcluster.otp.durable.jobs.entry import details_of
 from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
+from zmqcluster.otp.durable.jobs.host import HOST_METHODS, ServerJobs, named
 from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
 from zmqcluster.otp.durable.jobs.permits.grants import take_grant
 from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request, Terms
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
-from zmqcluster.otp.durable.jobs.signals import Signals, checked_signal
-from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord
-from zmqcluster.otp.durable.jobs.waiters import WAKE, WATCH, add_waiter
+from zmqcluster.otp.durable.jobs.record import record_of
+from zmqcluster.otp.durable.jobs.signals import checked_signal
 from zmqcluster.otp.durable.letters.inbox import Inbox
-from zmqcluster.otp.durable.once import call_once, refuse_misfit
 from zmqcluster.otp.durable.saved_state import SavedState
 
-__all__ = ["CANCEL", "LIST", "OWN_METHODS", "REPAIR", "WAIT", "add_durable_methods", "is_repair", "methods_of"]
+__all__ = ["CANCEL", "LIST", "OWN_METHODS", "REPAIR", "add_durable_methods", "is_repair", "methods_of"]
 
-CANCEL, LIST, REPAIR, WAIT = "@job cancel", "@job list", "@job repair", "@job wait"
+CANCEL, LIST, REPAIR = "@job cancel", "@job list", "@job repair"
 REPAIRS = ("accept", "cancel", "discard", "retry", "signal")
 REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
 NOT_TAKEN = "no job {0} has taken the signal {1!r}: it has ended, or that wait has had its signal or its timeout"
 
 
-def _call(
-    server: Any, job_id: str, number: int, name: str, key: str | None, /, *arguments: Any, **keywords: Any
-) -> Any:
-    server._saved.feature(ServerJobs).check_current(job_id, number)
-    method = getattr(type(server), name)
-    function = method.handler if isinstance(method, CallMethod) else method.function
-    if key is not None:
-        return call_once({name: function}, server, name, key, *arguments, **keywords)
-    try:
-        return function(server, *arguments, **keywords)
-    except TypeError as error:
-        refuse_misfit(server, function, error)
-        raise
-
-
-def _cast(server: Any, job_id: str, number: int, name: str, /, *arguments: Any, **keywords: Any) -> Any:
-    if server._saved.feature(ServerJobs).is_current(job_id, number):
-        return getattr(type(server), name).function(server, *arguments, **keywords)
-    return None
-
-
-def _save(server: Any, job_id: str, number: int, name: bytes, row: bytes) -> None:
-    server._saved.feature(ServerJobs).save_step(job_id, number, name, row)
-
-
-def _save_all(server: Any, job_id: str, number: int, rows: dict[bytes, bytes], retrying: list[Any] | None) -> None:
-    server._saved.feature(ServerJobs).save_rows(job_id, number, rows, retrying)
-
-
 def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...]) -> int:
     jobs: ServerJobs = server._saved.feature(ServerJobs)
-    jobs.check_current(job_id, number)
-    recheck_ms = jobs.permits(job_id).ask(step, Terms(*terms))
+    job = jobs.running(job_id, number)
+    recheck_ms = jobs.permits(job).ask(step, Terms(*terms))
     jobs.on_change()
     return recheck_ms
 
 
 def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
     jobs: ServerJobs = server._saved.feature(ServerJobs)
-    jobs.check_current(job_id, number)
+    job = jobs.running(job_id, number)
     for step in steps:
-        jobs.permits(job_id).release(step)
+        jobs.permits(job).release(step)
     jobs.on_change()
 
 
@@ -110,8 +77,8 @@ async def _repair(
 
 
 def _last_wait(state: SavedState, job_id: str, signal: str) -> int | None:
-    entry = state.extra_fields.get(JOBS, {}).get(job_id)
-    return None if entry is None else Signals(JobRecord.of(entry).details or {}).last_number(signal)
+    record = record_of(state.extra_fields, job_id)
+    return None if record is None else record.last_wait(signal)
 
 
 def _cancel(server: Any, name: str, job_id: str | None) -> None:
@@ -119,52 +86,20 @@ def _cancel(server: Any, name: str, job_id: str | None) -> None:
 
 
 def _list(server: Any, name: str) -> list[JobInfo]:
-    jobs = infos_of(server._saved.extra_fields.get(JOBS, {}))
+    jobs = infos_of(server._saved.extra_fields)
     return [each for each in jobs if commands.is_named(type(server), each.name, name)]
 
 
-def _wait(server: Any, job_id: str) -> Any:
-    return server._saved.feature(ServerJobs).wait(job_id)
-
-
-def _watch(server: Any, job_id: str, waiter: list[str]) -> int | None:
-    """Return the age of a job in ms, if it is unfinished and will wake the waiter."""
-    entry = server._saved.extra_fields.get(JOBS, {}).get(job_id)
-    if entry is None or not add_waiter(details_of(entry), waiter):
-        return None
-    return int(server._saved.writer.clock.unix_ms() - JobRecord.of(entry).started_ms)
-
-
-def _wake(server: Any, job_id: str) -> None:
-    jobs = server._saved.feature(ServerJobs)
-    if (attempt := jobs.attempts.get(job_id)) is not None:
-        attempt.on_wake_up()
-    elif job_id in jobs.table and JobRecord.of(jobs.table[job_id]).status == "suspended":
-        jobs.resume_soon(job_id, jobs.table[job_id])
-        jobs.on_change()
-
-
-def _named(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
-    function.__name__ = function.__qualname__ = name
-    return function
-
-
 OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
-    CallMethod(_named(CALL, _call)),
-    CastMethod(_named(CAST, _cast)),
-    CallMethod(_named(SAVE, _save)),
-    CallMethod(_named(SAVE_ALL, _save_all)),
-    CallMethod(_named(ASK, _ask)),
-    CallMethod(_named(RELEASE, _release)),
-    CallMethod(_named(CANCEL, _cancel)),
-    CallMethod(_named(LIST, _list), read_only=True),
-    CallMethod(_named(WAIT, _wait), read_only=True),
-    CallMethod(_named(WATCH, _watch)),
-    CallMethod(_named(WAKE, _wake)),
+    *HOST_METHODS,
+    CallMethod(named(ASK, _ask)),
+    CallMethod(named(RELEASE, _release)),
+    CallMethod(named(CANCEL, _cancel)),
+    CallMethod(named(LIST, _list), read_only=True),
 )
-REPAIR_METHOD: CallMethod[..., Any] = CallMethod(_named(REPAIR, _repair), raises=REFUSED)
-GRANT_METHOD: CallMethod[..., Any] = CallMethod(_named(GRANT, _grant))
-END_METHOD: CallMethod[..., Any] = CallMethod(_named(TELL_END, _ended))
+REPAIR_METHOD: CallMethod[..., Any] = CallMethod(named(REPAIR, _repair), raises=REFUSED)
+GRANT_METHOD: CallMethod[..., Any] = CallMethod(named(GRANT, _grant))
+END_METHOD: CallMethod[..., Any] = CallMethod(named(TELL_END, _ended))
 
 
 def is_repair(name: str) -> bool:
@@ -208,5 +143,5 @@ def methods_of(job: Any, name: str) -> list[CallMethod[..., Any]]:
     async def discard(server: Any, job_id: str) -> bool:
         return await commands.discard(server._saved, job.name, job_id)
 
-    functions: list[Any] = [_named("start", start), signal, cancel, accept, retry, discard]
-    return [CallMethod(_named(f"{name}.{each.__name__}", each), raises=REFUSED) for each in functions]
+    functions: list[Any] = [named("start", start), signal, cancel, accept, retry, discard]
+    return [CallMethod(named(f"{name}.{each.__name__}", each), raises=REFUSED) for each in functions]

@@ -7,9 +7,9 @@ from typing import Any
 
 from zmqcluster.core import decode, encode
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
+from zmqcluster.otp.durable.jobs.record import NEVER_MS
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
 from zmqcluster.otp.durable.jobs.step_ends import on_cancelled, replay
-from zmqcluster.otp.durable.jobs.stored_format import NEVER_MS
 
 __all__ = ["run_rest"]
 

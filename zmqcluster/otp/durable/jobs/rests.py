@@ -8,7 +8,8 @@ from heapq import heappop, heappush
 from itertools import count
 
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
-from zmqcluster.otp.durable.jobs.stored_format import NEVER_MS, SLEEP, WAIT, Status, StepRecord, signal_of
+from zmqcluster.otp.durable.jobs.record import NEVER_MS, SLEEP, WAIT, Status, StepRecord
+from zmqcluster.otp.durable.jobs.signals import signal_of
 
 __all__ = ["Rests"]
 

@@ -1,7 +1,7 @@
 """Suspension of a job that waits for the results of other jobs.
 
     it has waited for a minute ──> each awaited job commits it as a waiter ──> its attempt ends, with a wake time
-    an awaited job ends ──> a wake-up (waiters.py) ──> it resumes, and asks again
+    an awaited job ends ──> a wake-up (host.py) ──> it resumes, and asks again
 
 A wake-up may be lost, and a forgotten worker sends none. The wake time covers both, and grows with the awaited job's
 age. A job stays in memory unless its next attempt would come to the same wait without repeating a step's work.
@@ -19,15 +19,13 @@ from typing import Any, NamedTuple
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
 from zmqcluster.otp.durable.jobs.attempt import Attempt, Pause
+from zmqcluster.otp.durable.jobs.host import WATCH
 from zmqcluster.otp.durable.jobs.listing import job_rows
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
-from zmqcluster.otp.durable.jobs.permits.records import permits_in
-from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB
+from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, record_of
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.sequencer import AWAKE_S_MAX, Sequencer
 from zmqcluster.otp.durable.jobs.steps import Steps
-from zmqcluster.otp.durable.jobs.stored_format import JOBS, JobRecord
-from zmqcluster.otp.durable.jobs.waiters import WATCH
 from zmqcluster.otp.durable.rows.server_rows import reader_of
 from zmqcluster.runtime.process import spawn
 
@@ -102,8 +100,8 @@ class ResultWaits:
     def _has_step_permit(self) -> bool:
         """A suspension would give it to another job in the middle of the step."""
         attempt = self._attempt
-        entry = None if attempt.state is None else attempt.state.extra_fields.get(JOBS, {}).get(attempt.id)
-        permits = {} if entry is None else permits_in(JobRecord.of(entry).details)
+        record = None if attempt.state is None else record_of(attempt.state.extra_fields, attempt.id)
+        permits = {} if record is None else record.permits
         return any(step != WHOLE_JOB and each.status == "granted" for step, each in permits.items())
 
     async def _suspend(self, order: Sequencer, awaited: list[Awaited]) -> None:
@@ -122,9 +120,9 @@ class ResultWaits:
     async def _are_saved(self, awaited: list[Awaited]) -> bool:
         """Whether the ids are in the job's rows. A job that was started outside of a step would be started again."""
         attempt, missing = self._attempt, [each.job_id.encode(errors="replace") for each in awaited]
-        if (state := attempt.state) is None or (entry := state.extra_fields.get(JOBS, {}).get(attempt.id)) is None:
+        if (state := attempt.state) is None or (record := record_of(state.extra_fields, attempt.id)) is None:
             return False
-        async for _, row in job_rows(reader_of(state), attempt.id, JobRecord.of(entry)):
+        async for _, row in job_rows(reader_of(state), attempt.id, record):
             missing = [each for each in missing if each not in row]
         self._is_resumable &= not missing
         return not missing

@@ -10,22 +10,12 @@ The command gives one ``from_step`` to many jobs, and may be run again after a l
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from zmqcluster.core import decode
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.jobs.stored_format import (
-    FIRST_RUNS,
-    WAIT,
-    FailedJob,
-    StepRecord,
-    Tries,
-    encode_name,
-    step_name,
-    wait_name,
-)
+from zmqcluster.otp.durable.jobs.record import WAIT, FailedJob, RetryPlan, StepRecord, Tries, encode_name, step_name
+from zmqcluster.otp.durable.jobs.signals import wait_name
 
-__all__ = ["RetryPlan", "plan_retry"]
+__all__ = ["plan_retry"]
 
 NAMED_MAX = 5
 COMPENSATED = (
@@ -45,16 +35,6 @@ TOO_LATE = (
     "the step {0!r} first ran more than {1:g} s ago, so a worker or a service may have forgotten its key, and repeat "
     "its effect. The job was not retried: check that, and retry with force"
 )
-
-
-class RetryPlan(NamedTuple):
-    """``rows`` are deleted. Of their steps, the ``repeated`` ones had succeeded, and ``waits`` need a new signal."""
-
-    rows: list[str]
-    repeated: list[str]
-    waits: list[str]
-    last_number: int  # of the rows that stay
-    first_runs: dict[bytes, int]  # the detail FIRST_RUNS
 
 
 class SavedSteps:
@@ -166,7 +146,7 @@ def _chosen(steps: SavedSteps, job: FailedJob, from_step: str | None, repeat: bo
 
 def _first_runs(job: FailedJob, steps: SavedSteps, removed: dict[str, StepRecord]) -> dict[bytes, int]:
     """Return since when each step that may run again has used its key, also before an earlier retry."""
-    found: dict[bytes, int] = dict((job.record.details or {}).get(FIRST_RUNS, {}))
+    found: dict[bytes, int] = dict(job.record.first_runs)
     for name, record in removed.items():
         if record.fingerprint >= 0:
             step = encode_name(step_name(name, record))

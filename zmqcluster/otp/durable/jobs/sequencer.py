@@ -20,10 +20,10 @@ from zmqcluster.otp.durable.jobs.attempt import Attempt, Pause, held
 from zmqcluster.otp.durable.jobs.awaited_tasks import Inspect, awaits_only, gathering_of
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
+from zmqcluster.otp.durable.jobs.record import StepRecord, encode_name
 from zmqcluster.otp.durable.jobs.replayed_timeouts import ReplayedTimeouts
 from zmqcluster.otp.durable.jobs.rests import Rests
 from zmqcluster.otp.durable.jobs.running_step import STEP
-from zmqcluster.otp.durable.jobs.stored_format import StepRecord, encode_name
 from zmqcluster.otp.durable.jobs.turns import MARGIN_S_MIN, Turns
 from zmqcluster.runtime.introspection import is_handling
 

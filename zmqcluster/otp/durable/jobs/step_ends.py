@@ -12,12 +12,12 @@ from zmqcluster.errors import ProcessExit
 from zmqcluster.otp.durable.jobs.attempt import Pause
 from zmqcluster.otp.durable.jobs.awaited_tasks import timers_around
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
-from zmqcluster.otp.durable.jobs.sequencer import Sequencer
-from zmqcluster.otp.durable.jobs.stored_format import (
+from zmqcluster.otp.durable.jobs.record import (
     ACCEPTED,
     StepRecord,
     row_name,
 )
+from zmqcluster.otp.durable.jobs.sequencer import Sequencer
 
 __all__ = ["on_cancelled", "record_cleanups", "replay"]
 

@@ -21,18 +21,12 @@ from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits
+from zmqcluster.otp.durable.jobs.record import REPEATS, SLEEP, WAIT, encode_name
 from zmqcluster.otp.durable.jobs.rest_runs import run_rest
 from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
+from zmqcluster.otp.durable.jobs.signals import NAME_LENGTH_MAX, wait_name
 from zmqcluster.otp.durable.jobs.step_function import StepFunction
-from zmqcluster.otp.durable.jobs.stored_format import (
-    NAME_LENGTH_MAX,
-    REPEATS,
-    SLEEP,
-    WAIT,
-    encode_name,
-    wait_name,
-)
 
 __all__ = ["STEPS", "Steps", "raised_by"]
 

@@ -14,7 +14,7 @@ from typing import Any
 from zmqcluster.otp.durable.jobs.awaited_tasks import awaits_only
 from zmqcluster.otp.durable.jobs.history import History, Turn
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
-from zmqcluster.otp.durable.jobs.stored_format import StepRecord
+from zmqcluster.otp.durable.jobs.record import StepRecord
 
 __all__ = ["MARGIN_S_MIN", "Turns"]
 

@@ -19,7 +19,7 @@ from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS
 from zmqcluster.otp.durable.fields import DurableFields
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.retention.deadline import Deadline, period_ms_of
 from zmqcluster.otp.durable.retention.retained_kind import retained_kind
 from zmqcluster.otp.durable.state_entries import IMPORTING, entry_of

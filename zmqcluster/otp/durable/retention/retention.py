@@ -20,7 +20,7 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.otp.durable.agenda import Feature, Work
 from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, REPEATS, ROLLBACK_ALARM, TIMEOUTS
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.letters.posting import CLOCK
 from zmqcluster.otp.durable.retention.deadline import Deadline, period_ms_of
 from zmqcluster.otp.durable.retention.retained_kind import retained_kind

@@ -13,7 +13,7 @@ from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog, read_catalog
 from zmqcluster.otp.durable.job_search import job_index, pages
 from zmqcluster.otp.durable.job_search.job_index import JobIndex
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
+from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key

@@ -13,7 +13,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.monitoring.metrics import METRICS
-from zmqcluster.otp.durable.jobs import node_jobs, server_jobs, steps
+from zmqcluster.otp.durable.jobs import host, node_jobs, steps
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.listing import saved_jobs
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
@@ -484,7 +484,7 @@ async def test_a_job_inherits_no_context_variable(desk, monkeypatch):
 async def test_jobs_and_steps_are_bounded(desk, monkeypatch):
     monkeypatch.setattr(node_jobs, "RUNNING_MAX", 2)
     monkeypatch.setattr(node_jobs, "QUEUED_MAX", 2)
-    monkeypatch.setattr(server_jobs, "JOBS_MAX", 3)
+    monkeypatch.setattr(host, "JOBS_MAX", 3)
     monkeypatch.setattr(steps, "STEPS_MAX", 2)
     ids = [await begin(lambda _: zc.sleep("a", 10)) for _ in range(3)]
     with pytest.raises(zc.TooManyJobs, match="job_desks 'd'"):

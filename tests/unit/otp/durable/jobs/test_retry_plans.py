@@ -8,7 +8,7 @@ import pytest
 import zmqcluster as zc
 from tests.unit.otp.durable.jobs import test_waits_and_repairs as base
 from tests.unit.otp.durable.jobs.test_waits_and_repairs import BODIES, DOWN, ENDED, RAN, begin, effect, ran, refunds
-from zmqcluster.otp.durable.jobs import server_jobs
+from zmqcluster.otp.durable.jobs import record
 from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
 from zmqcluster.otp.durable.jobs.listing import job_rows
 from zmqcluster.otp.durable.jobs.own_methods import REPAIR
@@ -22,7 +22,7 @@ pay = base.pay
 @pytest.fixture(autouse=True, params=["inline", "rows"])
 def storage(request, monkeypatch):
     if request.param == "rows":
-        monkeypatch.setattr(server_jobs, "INLINE_BYTES_MAX", 0)
+        monkeypatch.setattr(record, "INLINE_BYTES_MAX", 0)
 
 
 async def step(name, work_s=0.0, **options):

@@ -12,9 +12,9 @@ from zmqcluster.otp.durable.jobs.attempt import ASK, RELEASE, Attempt, Pause, he
 from zmqcluster.otp.durable.jobs.awaited_tasks import awaits_only
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.permits.node_limits import node_limits, why_unusable
-from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, Terms
+from zmqcluster.otp.durable.jobs.permits.terms import Terms
+from zmqcluster.otp.durable.jobs.record import NEVER_MS, PERMITS, WHOLE_JOB
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
-from zmqcluster.otp.durable.jobs.stored_format import NEVER_MS, PERMITS
 from zmqcluster.runtime.process import spawn
 
 __all__ = ["AttemptPermits", "begin_whole_job"]

@@ -5,14 +5,12 @@ from __future__ import annotations
 from typing import Literal
 
 from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.entry import DETAILS, STATUS, WAKE_MS
+from zmqcluster.otp.durable.jobs.host import ServerJobs
 from zmqcluster.otp.durable.jobs.permits.attempt_permits import STRAY_MS
-from zmqcluster.otp.durable.jobs.permits.records import permit_in
-from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits, has_permits
-from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, Pace, Request
+from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
+from zmqcluster.otp.durable.jobs.permits.terms import Pace, Request
+from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, Job
 from zmqcluster.otp.durable.jobs.sequencer import Sequencer
-from zmqcluster.otp.durable.jobs.server_jobs import ServerJobs
-from zmqcluster.otp.durable.jobs.stored_format import JOBS
 from zmqcluster.otp.durable.saved_state import SavedState
 
 __all__ = ["Answer", "take_grant"]
@@ -26,31 +24,31 @@ PAUSED_MS = 10_000
 def take_grant(state: SavedState, request: Request, pace: Pace, revision_max: int) -> Answer | int:
     """A state above ``revision_max`` may have been restored since the grant, and answers with its revision."""
     job_id, step = request.job_id, request.step
-    entry = state.extra_fields.get(JOBS, {}).get(job_id)
-    permit = permit_in(entry[DETAILS], step) if entry is not None and has_permits(entry) else None
-    if entry is None or permit is None or permit.ticket != request.ticket:
+    job = Job.find(state.extra_fields, job_id)
+    permit = None if job is None else job.permit(step)
+    if job is None or permit is None or permit.ticket != request.ticket:
         return "unknown"
     jobs = state.feature(ServerJobs)
     attempt = jobs.attempts.get(job_id)
     if permit.number > request.number or permit.status != "asked":
         if attempt is not None and step in attempt.grants:
-            _drop_if_unwanted(jobs, attempt, step)
+            _drop_if_unwanted(jobs, job, attempt, step)
         return "taken" if attempt is not None and step in attempt.grants else "spent"
-    if entry[STATUS] == "interrupted" and entry[WAKE_MS] >= state.writer.clock.unix_ms() + PAUSED_MS:
+    if job.status == "interrupted" and job.wake_ms >= state.writer.clock.unix_ms() + PAUSED_MS:
         return "paused"
     if state.loaded_revision > revision_max:
         return state.loaded_revision
-    if entry[STATUS] == "suspended":
-        jobs.resume_soon(job_id, entry)
+    if job.status == "suspended":
+        jobs.resume_soon(job)
         attempt = jobs.attempts.get(job_id)
     is_ready = attempt is not None and not attempt.is_over and not attempt.is_draining
     if is_ready:
-        ServerPermits(state, job_id, entry, attempt).grant(step, permit._replace(number=request.number), pace)
+        ServerPermits(state, job, attempt).grant(step, permit._replace(number=request.number), pace)
     jobs.on_change()
     return "taken" if is_ready else "later"
 
 
-def _drop_if_unwanted(jobs: ServerJobs, attempt: Attempt, step: str) -> None:
+def _drop_if_unwanted(jobs: ServerJobs, job: Job, attempt: Attempt, step: str) -> None:
     """A grant that no try spends would count against the rate for as long as the attempt runs."""
     if not isinstance(order := attempt.order, Sequencer):
         return
@@ -58,5 +56,5 @@ def _drop_if_unwanted(jobs: ServerJobs, attempt: Attempt, step: str) -> None:
         if all(each.permit != WHOLE_JOB for each in order.open.values()):  # the retry that asked for it was cancelled
             del attempt.grants[step]
     elif order.working and step not in order.open and order.loop.time() - order.began_s > STRAY_MS / 1000:
-        jobs.permits(attempt.id).release(step)  # a release has removed the step, and the job has gone on
+        jobs.permits(job).release(step)  # a release has removed the step, and the job has gone on
         jobs.on_change()

@@ -14,13 +14,10 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.otp.durable.awake_servers import AWAKE
 from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
-from zmqcluster.otp.durable.jobs.entry import DETAILS, STATUS, WAKE_MS
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.durable.jobs.permits.limit_use import ANSWER_S
-from zmqcluster.otp.durable.jobs.permits.records import awaited_limits
-from zmqcluster.otp.durable.jobs.permits.server_permits import has_permits
-from zmqcluster.otp.durable.jobs.stored_format import JOBS, PERMITS
+from zmqcluster.otp.durable.jobs.record import JOBS, Job
 from zmqcluster.otp.durable.peer_requests import answers_of_all
 from zmqcluster.otp.durable.state_entries import entry_of, with_entries
 from zmqcluster.otp.durable.state_writer import current_writer
@@ -53,11 +50,9 @@ async def revoke_permits(worker: Key, saved: Saved) -> bool:
 def _without_permits(state: bytes, now_ms: int) -> tuple[bytes, int | None]:
     """Return the new state, and when it is due."""
     entries = {name: value for name in (JOBS, ALARMS, TIMEOUTS, DEADLINE) if (value := entry_of(state, name))}
-    for job in filter(has_permits, entries[JOBS].values()):
-        if job[STATUS] in ("sleeping", "suspended") and awaited_limits(job[DETAILS]):
-            job[STATUS], job[WAKE_MS] = "interrupted", now_ms
+    for job in Job.all(entries):
+        if job.revoke_permits(now_ms):
             entries.setdefault(TIMEOUTS, {})[JOBS] = now_ms, None
-        del job[DETAILS][PERMITS]
     changed = {name: entries[name] for name in (JOBS, TIMEOUTS) if name in entries}
     return with_entries(state, changed), next_wake_ms(entries)
 

@@ -11,40 +11,33 @@ from functools import partial
 
 from zmqcluster.core import hash64
 from zmqcluster.otp.durable.jobs.attempt import Attempt, Grant, Pause
-from zmqcluster.otp.durable.jobs.entry import ATTEMPT, DETAILS, Entry, details_of
 from zmqcluster.otp.durable.jobs.permits.node_limits import node_limits, time_of_ticket
-from zmqcluster.otp.durable.jobs.permits.records import Permit, permit_in, permits_in
-from zmqcluster.otp.durable.jobs.permits.terms import WHOLE_JOB, Pace, Request, Terms, key_of_limit
-from zmqcluster.otp.durable.jobs.stored_format import JOBS, PERMITS
+from zmqcluster.otp.durable.jobs.permits.terms import Pace, Request, Terms, key_of_limit
+from zmqcluster.otp.durable.jobs.record import JOBS, WHOLE_JOB, Job, Permit
 from zmqcluster.otp.durable.letters.posting import CLOCK, new_body, new_letter
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.store import Key
 
-__all__ = ["ServerPermits", "has_permits"]
+__all__ = ["ServerPermits"]
 
 # A job that waits resumes now and then, and repeats its request: the limit's state may have been deleted.
 RECHECK_MS_MIN, RECHECK_MS_MAX = 3_600_000, 43_200_000
 
 
-def has_permits(entry: Entry) -> bool:
-    return len(entry) > DETAILS and PERMITS in (entry[DETAILS] or ())
-
-
 class ServerPermits:
     """A view of the permits of one job. ``attempt`` is its running one."""
 
-    __slots__ = ("_attempt", "_details", "_entry", "_job_id", "_state")
+    __slots__ = ("_attempt", "_job", "_state")
 
-    def __init__(self, state: SavedState, job_id: str, entry: Entry, attempt: Attempt | None = None) -> None:
-        self._state, self._job_id, self._entry, self._attempt = state, job_id, entry, attempt
-        self._details = details_of(entry)
+    def __init__(self, state: SavedState, job: Job, attempt: Attempt | None = None) -> None:
+        self._state, self._job, self._attempt = state, job, attempt
 
     def ask(self, step: str, terms: Terms) -> int:
         """Make sure that a grant comes. Return the Unix time at which to call this again."""
-        permit, now_ms = permit_in(self._details, step), self._state.writer.clock.unix_ms()
+        permit, now_ms = self._job.permit(step), self._state.writer.clock.unix_ms()
         if permit is None or permit.limit != terms.limit:
             self.release(step)
-            permit = Permit("asked", node_limits().new_ticket(now_ms, self._job_id, self._entry[ATTEMPT]), 0, 0, *terms)
+            permit = Permit("asked", node_limits().new_ticket(now_ms, self._job.id, self._job.attempt), 0, 0, *terms)
         elif self._attempt is not None and step in self._attempt.grants:
             return now_ms + RECHECK_MS_MIN
         elif permit.status != "asked":
@@ -63,17 +56,14 @@ class ServerPermits:
 
     def release(self, step: str) -> None:
         """Give a permit back, or withdraw its request."""
-        if (permit := permit_in(self._details, step)) is None:
+        if (permit := self._job.pop_permit(step)) is None:
             return
-        del self._details[PERMITS][step]
-        if not self._details[PERMITS]:
-            del self._details[PERMITS]
         if self._attempt is not None:
             self._attempt.grants.pop(step, None)
         self._send("release", step, permit)
 
     def release_all(self, kept: Collection[str] = ()) -> None:
-        for step in [each for each in self._details.get(PERMITS, ()) if each not in kept]:
+        for step in [each for each in self._job.permits if each not in kept]:
             self.release(step)
 
     def on_pause(self, pause: Pause) -> bool:
@@ -84,24 +74,24 @@ class ServerPermits:
         if pause.status == "interrupted":
             return False
         awaited = () if pause.status == "waiting" else pause.permits
-        whole = permit_in(self._details, WHOLE_JOB)
+        whole = self._job.permit(WHOLE_JOB)
         if pause.status != "waiting" and whole is not None and whole.status != "asked" and WHOLE_JOB not in awaited:
             self._put(WHOLE_JOB, whole._replace(status="kept"))
             awaited = (*awaited, WHOLE_JOB)
         self.release_all({*awaited})
-        permits = permits_in(self._details)
+        permits = self._job.permits
         return any(each not in permits or permits[each].status == "granted" for each in awaited)
 
     def on_resume(self) -> None:
-        if (whole := permit_in(self._details, WHOLE_JOB)) is not None and whole.status == "kept":
+        if (whole := self._job.permit(WHOLE_JOB)) is not None and whole.status == "kept":
             self.grant(WHOLE_JOB, whole, Pace())
 
     def _put(self, step: str, permit: Permit) -> Permit:
-        self._details.setdefault(PERMITS, {})[step] = list(permit)
+        self._job.put_permit(step, permit)
         return permit
 
     def _send(self, method: str, step: str, permit: Permit) -> None:
-        state, job_id = self._state, self._job_id
+        state, job_id = self._state, self._job.id
         request = Request(
             permit.ticket, permit.number, *state.store_key, job_id, step, permit.group, permit.priority, permit.cost
         )

@@ -8,11 +8,10 @@ from typing import NamedTuple
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.store import Key
 
-__all__ = ["GRANT", "KIND_PREFIX", "WHOLE_JOB", "HasTerms", "Pace", "Request", "Terms", "key_of_limit", "terms_of"]
+__all__ = ["GRANT", "KIND_PREFIX", "HasTerms", "Pace", "Request", "Terms", "key_of_limit", "terms_of"]
 
 KIND_PREFIX = "zmqcluster.limit:"
 GRANT = "@job grant"  # the call with which a limit delivers a grant
-WHOLE_JOB = ""  # in place of the name of a step
 
 
 class Terms(NamedTuple):
