@@ -22,6 +22,7 @@ import logging
 from zmqcluster.core import encode
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, DecodeError
+from zmqcluster.otp.durable.cleanup.stored_state import StoredState, edit_stored
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, stalled_repeats
 from zmqcluster.otp.durable.state_entries import entry_of
@@ -144,9 +145,13 @@ async def repair_stalled_alarms(writer: Committer, *, is_final: bool) -> None:
     for kind, marker in [each async for each in store.states(MARKER) if each[1].state != SEARCHED]:
         async for name, saved in store.states(kind):
             if _is_stalled(saved.state):  # the change is refused if the worker has started meanwhile
-                await writer.submit(Change(Key(kind, name), me, *saved, AT_ONCE_MS))
+                await edit_stored(writer, Key(kind, name), saved, _make_due, editor=me)
         if is_final:
             await writer.submit(Change(Key(MARKER, kind), me, marker.revision, marker.version, SEARCHED))
+
+
+def _make_due(state: StoredState) -> None:
+    state.wake_ms = AT_ONCE_MS
 
 
 def _is_stalled(state: bytes | None) -> bool:

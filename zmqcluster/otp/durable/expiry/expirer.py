@@ -17,11 +17,11 @@ from typing import NamedTuple
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, NoProcessError, NotRegistered
 from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.cleanup.stored_state import StoredState
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.expiry.host import HOST, ExpiryHost, is_in_touch
 from zmqcluster.otp.durable.expiry.rules import next_edit
 from zmqcluster.otp.durable.expiry.start_gate import HOLD_S_MAX, start_gate
-from zmqcluster.otp.durable.expiry.stored_state import StoredState
 from zmqcluster.otp.durable.expiry.subject import Subject
 from zmqcluster.otp.durable.expiry.sweep_time import SweepTime
 from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
@@ -31,9 +31,7 @@ from zmqcluster.otp.durable.rows.reader import RowReader
 from zmqcluster.otp.durable.state_entries import IMPORTING
 from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.current_node import node
-from zmqcluster.stores.index_store import IndexStore
-from zmqcluster.stores.row_store import RowChange
-from zmqcluster.stores.store import Key, Saved
+from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["EDITED_MAX", "Expirer", "window_s_of_kind"]
 
@@ -54,7 +52,7 @@ def _periods_s(kind: str) -> tuple[float, float]:
 
 
 class Plan(NamedTuple):
-    change: RowChange
+    change: Change
     writes: WriteSet
 
 
@@ -95,15 +93,18 @@ class Expirer:
         if all(saved.version > each.version for each in awake_servers(key.kind).classes):
             return None  # a later release of the class may have a longer window
         writer, state = self._writer, StoredState(key, saved)
+        state.decode_all()
         if not isinstance(life := state.entries.get(LIFE), int) or IMPORTING in state.entries:
             return None
         reader = RowReader(writer.row_store, key, life, writer.queries.ask)
         edit = await next_edit(Subject(state.entries, reader, time, *_periods_s(key.kind)))
         if edit is None:
             return None
-        return Plan(state.change(edit, step_id, life, isinstance(writer.store, IndexStore)), state.writes)
+        state.writes = WriteSet()
+        edit(state.writes)
+        return Plan(state.change(writer, step_id), state.writes)
 
-    async def _commit(self, changes: list[RowChange], time: SweepTime, step_id: str) -> list[Key]:
+    async def _commit(self, changes: list[Change], time: SweepTime, step_id: str) -> list[Key]:
         writer, peers = self._writer, node().nodes_without_clients()
         kind, names, began_s = changes[0].key.kind, [each.key.name for each in changes], writer.now_s()
         try:

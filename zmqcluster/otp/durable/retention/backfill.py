@@ -12,11 +12,9 @@ import logging
 import math
 from collections.abc import Callable
 from itertools import count
-from typing import Any
 
 from zmqcluster.errors import DecodeError
-from zmqcluster.native.codec import encode_noted
-from zmqcluster.native.notes import Undecoded
+from zmqcluster.otp.durable.cleanup.stored_state import StoredState, edit_stored
 from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.jobs.record import JOBS
@@ -26,7 +24,7 @@ from zmqcluster.otp.durable.state_entries import IMPORTING, entry_of
 from zmqcluster.otp.durable.state_format import split_entries
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.process import spawn_link
-from zmqcluster.stores.store import Change, Key, Saved
+from zmqcluster.stores.store import Key, Saved
 
 __all__ = ["DeadlineBackfill"]
 
@@ -85,14 +83,12 @@ class DeadlineBackfill:
         writer, period_ms = self._writer, period_ms_of(self._fields, contents)
         if old is not None and await self._holds(key, old, period_ms):
             return
-        if (await writer.read(key)).revision != saved.revision:
-            return  # the page may be old, and a store accepts any change of a row that was removed
-        name = f"deadline {writer.pid!r} {writer.pid.incarnation} {writer.clock.unix_ms()} {next(self._numbers)}"
-        new = self._kind.new_deadline(name, period_ms)
-        entries: dict[str, Any] = {}
-        new.save(entries)  # before the attributes, as a server encodes it: its next start must find no change
-        entries |= {entry: Undecoded(content) for entry, content in contents.items() if entry not in entries}
-        await writer.submit(Change(key, name, saved.revision, saved.version, encode_noted(entries)[0], new.wake_ms))
+        editor = f"deadline {writer.pid!r} {writer.pid.incarnation} {writer.clock.unix_ms()} {next(self._numbers)}"
+
+        def begin_period(state: StoredState) -> None:
+            self._kind.new_deadline(editor, period_ms).save(state.entries)
+
+        await edit_stored(writer, key, saved, begin_period, editor=editor, reread=True)
 
     async def _holds(self, key: Key, deadline: Deadline, period_ms: int) -> bool:
         writer = self._writer

@@ -8,21 +8,20 @@ become due, and ask again when the scan for due workers succeeds in starting the
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import partial
 from uuid import uuid4
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.otp.durable.awake_servers import AWAKE
-from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS, next_wake_ms
-from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
+from zmqcluster.otp.durable.cleanup.stored_state import StoredState, edit_stored
+from zmqcluster.otp.durable.due_times import TIMEOUTS
 from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.durable.jobs.permits.limit_use import ANSWER_S
 from zmqcluster.otp.durable.jobs.record import JOBS, Job
 from zmqcluster.otp.durable.peer_requests import answers_of_all
-from zmqcluster.otp.durable.state_entries import entry_of, with_entries
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.remote.exported_functions import remote
-from zmqcluster.stores.row_store import IndexedChange
 from zmqcluster.stores.store import Key, Saved
 
 __all__ = ["Presence", "presence_of", "revoke_permits"]
@@ -41,20 +40,16 @@ async def revoke_permits(worker: Key, saved: Saved) -> bool:
     if may_run and await presence_of([worker]) == [Presence.ACTIVE]:
         return False
     writer = current_writer()
-    state, wake_ms = _without_permits(saved.state, writer.clock.unix_ms())
-    change = IndexedChange(worker, f"revoke {uuid4()}", saved.revision, saved.version, state, wake_ms)
-    change.entries = {} if writer.indexes.store is None else {JOBS: job_entries_in(state)}
-    return await writer.submit(change)
+    edit = partial(_remove_permits, now_ms=writer.clock.unix_ms())
+    return await edit_stored(writer, worker, saved, edit, editor=f"revoke {uuid4()}")
 
 
-def _without_permits(state: bytes, now_ms: int) -> tuple[bytes, int | None]:
-    """Return the new state, and when it is due."""
-    entries = {name: value for name in (JOBS, ALARMS, TIMEOUTS, DEADLINE) if (value := entry_of(state, name))}
+def _remove_permits(state: StoredState, now_ms: int) -> None:
+    """Remove the permits of all jobs, and make the jobs that wait for one due."""
+    entries = state.decode(JOBS, TIMEOUTS)
     for job in Job.all(entries):
         if job.revoke_permits(now_ms):
             entries.setdefault(TIMEOUTS, {})[JOBS] = now_ms, None
-    changed = {name: entries[name] for name in (JOBS, TIMEOUTS) if name in entries}
-    return with_entries(state, changed), next_wake_ms(entries)
 
 
 async def presence_of(workers: list[Key]) -> list[Presence]:

@@ -1,0 +1,1 @@
+"""Background work on stored states: expiry of rows, retention, and deletion."""
