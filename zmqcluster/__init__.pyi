@@ -79,13 +79,13 @@ from zmqcluster.otp.child_spec import Child, ChildSpec
 from zmqcluster.otp.durable.after_commit import after_commit
 from zmqcluster.otp.durable.alarms import cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.forgetting import forget
-from zmqcluster.otp.durable.functions import own_key, saved, states
 from zmqcluster.otp.durable.indexes.index import Index
 from zmqcluster.otp.durable.jobs.functions import current_job, sleep, step, step_key, wait
 from zmqcluster.otp.durable.jobs.method import job
-from zmqcluster.otp.durable.rows.log import Log
-from zmqcluster.otp.durable.rows.position import Position
+from zmqcluster.otp.durable.rows.log import Log, Position
+from zmqcluster.otp.durable.rows.saved_rows import states
 from zmqcluster.otp.durable.rows.table import Table
+from zmqcluster.otp.durable.saved_state import own_key, saved
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
 from zmqcluster.otp.partition_supervisor import PartitionSupervisor

@@ -103,7 +103,7 @@ def figures() -> dict[str, list[float]]:
         "unanswered requests to": [of("stores.copies.protocol.copy_requests.OPEN_REQUESTS_MAX")],
         "a row of": [
             of("otp.durable.rows.collection.VALUE_BYTES_MAX") / MIB,
-            of("otp.durable.rows.table_keys.KEY_BYTES_MAX"),
+            of("otp.durable.rows.stored_format.KEY_BYTES_MAX"),
         ],
         "the key of an [index": [
             of("otp.durable.indexes.index.ATTRIBUTES_MAX"),
@@ -150,7 +150,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "arguments of one message": [of("constants.STATE_BYTES_MAX") / MIB],
         "items that a [reader": [
-            of("otp.durable.rows.reader.PAGE_ROWS"),
+            of("otp.durable.rows.collection.PAGE_ROWS"),
             of("stores.row_store.PAGE_BYTES_MAX") / MIB,
         ],
         "items of Logs that are pushed": [
@@ -207,12 +207,12 @@ def figures() -> dict[str, list[float]]:
         "replies that a server keeps": [
             of("otp.durable.reply_rows.WINDOW_S"),
             of("otp.durable.kept_replies.REPLIES_MAX"),
-            of("otp.durable.reply_generations.SLICE_ROWS"),
+            of("otp.durable.reply_rows.SLICE_ROWS"),
         ],
         "idempotency keys in memory": [
-            of("otp.durable.known_keys.KEYS_MAX"),
-            of("otp.durable.known_keys.NODE_KEYS_MAX"),
-            of("otp.durable.known_keys.FINGERPRINT_BYTES"),
+            of("otp.durable.reply_rows.KEYS_MAX"),
+            of("otp.durable.reply_rows.NODE_KEYS_MAX"),
+            of("otp.durable.reply_rows.FINGERPRINT_BYTES"),
             of("otp.durable.reply_rows.PREFETCH_MAX"),
         ],
         "recent events": [of("monitoring.recent_events.EVENTS_MAX")],
@@ -226,7 +226,7 @@ def figures() -> dict[str, list[float]]:
         "history of": [of("dashboard.cluster_history.SAMPLES_MAX"), of("dashboard.call_history.SPAN_MS") / 1000],
         "methods whose calls": [of("constants.CALL_METHODS_MAX")],
         "stored [traces]": [
-            of("otp.durable.alarm_traces.TRACES_MAX"),
+            of("otp.durable.alarms.TRACES_MAX"),
             *(of(f"monitoring.work_tracer.{name}") for name in ("TRACESTATE_LENGTH_MAX", "HOPS_MAX")),
         ],
         "subjects of one reason": [of("runtime.overload.SUBJECTS_MAX")],

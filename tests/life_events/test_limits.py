@@ -9,9 +9,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
-from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.forgetting import delete_state
 from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
+from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.testing import SimulatedStore, Simulation
 
 KIND, KEYS = "deployed limited tasks", [f"k{number}" for number in range(8)]

@@ -13,8 +13,7 @@ from zmqcluster.cluster.limits import backlog as backlog_module
 from zmqcluster.cluster.limits.backlog import PRIORITY_MAX, Backlog, CachedTable, _hash_of
 from zmqcluster.cluster.limits.protocol import RateWindow
 from zmqcluster.otp.durable.jobs.permits.terms import Request
-from zmqcluster.otp.durable.rows.stored_format import encode_value
-from zmqcluster.otp.durable.rows.table_keys import encode_table_key
+from zmqcluster.otp.durable.rows.stored_format import encode_table_key, encode_value
 
 STEPS_COUNT = 200
 RANDOMS = st.randoms(use_true_random=True)

@@ -11,13 +11,13 @@ import pytest
 from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
 from zmqcluster.cluster.workers.waker import Waker
 from zmqcluster.core import current_scheduler
-from zmqcluster.otp.durable.change_batch import ChangeBatch
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.forgetting import delete_state
 from zmqcluster.otp.durable.letters.body import Body, with_body
 from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.server_state import ServerState
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.durable.store_requests import ChangeBatch
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Letter, Page, RowChange
 from zmqcluster.stores.store import Key

@@ -13,8 +13,8 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.sharded_workers import KEYS, KIND, SHARDS, Meter, meters, running
 from zmqcluster.cluster.registry.server import RegistryServer
-from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.idle_round import ASLEEP
+from zmqcluster.otp.durable.saved_state import ASLEEP
+from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change

@@ -18,9 +18,8 @@ from zmqcluster.otp.durable.expiry.host import ExpiryHost
 from zmqcluster.otp.durable.expiry.start_gate import StartGate
 from zmqcluster.otp.durable.expiry.sweep_record import SWEEPS
 from zmqcluster.otp.durable.jobs.record import ENDED
-from zmqcluster.otp.durable.reply_generations import GENERATIONS
-from zmqcluster.otp.durable.state_entries import entry_of, with_entries
-from zmqcluster.otp.durable.state_format import REPLIES, noted_entries
+from zmqcluster.otp.durable.reply_rows import GENERATIONS
+from zmqcluster.otp.durable.state_format import REPLIES, entry_of, noted_entries, with_entries
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
 

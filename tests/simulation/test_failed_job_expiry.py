@@ -15,7 +15,7 @@ from tests.support.quick_expiry import quick_expiry
 from zmqcluster.otp.durable.expiry import failed_jobs
 from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
 from zmqcluster.otp.durable.jobs.record import FAILED, JOBS
-from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore
 

@@ -17,7 +17,7 @@ import zmqcluster as zc
 from tests.simulation.indexed_orders import CLIENT, INDEXED, KIND, SAVED_COUNT, Base, Shop, keys_of, orders, release
 from zmqcluster.otp.durable.indexes import scan
 from zmqcluster.otp.durable.indexes.saved_attributes import DryState
-from zmqcluster.otp.durable.state_entries import IMPORTING
+from zmqcluster.otp.durable.state_format import IMPORTING
 from zmqcluster.stores.store import Key, Saved
 
 

@@ -10,8 +10,8 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.cluster.workers import job_calls
-from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.jobs import record
+from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.testing import Simulation
 
 EVENTS: list[Any] = []

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from importlib.util import find_spec
 from unittest.mock import patch
 
 LAST = 4  # replies that always stay
+# Nodes of earlier releases run this file too, and they have the generations of replies in a module of their own.
+GENERATIONS_MODULE = "reply_generations" if find_spec("zmqcluster.otp.durable.reply_generations") else "reply_rows"
 
 
 @contextmanager
@@ -19,7 +22,7 @@ def quick_expiry(day_s: float = 10.0) -> Iterator[None]:
         "expiry.rules.KEPT_MS": day_s * 1000,
         "expiry.rules.REPLIES_MAX": LAST,
         "expiry.rules.DELETED_ROWS_MAX": 5,
-        "reply_generations.REPLIES_MAX": LAST,
+        f"{GENERATIONS_MODULE}.REPLIES_MAX": LAST,
         "reply_rows.WINDOW_S": day_s,
         "staleness.MISSING_S_MAX": 4 * day_s,
     }

@@ -34,9 +34,8 @@ from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.readable_state import is_internal, readable_state
-from zmqcluster.otp.durable.due_times import ALARMS, JOBS, TIMEOUTS, next_wake_ms
-from zmqcluster.otp.durable.reply_generations import GENERATIONS
-from zmqcluster.otp.durable.state_entries import with_entries
+from zmqcluster.otp.durable.reply_rows import GENERATIONS
+from zmqcluster.otp.durable.state_format import ALARMS, JOBS, TIMEOUTS, next_wake_ms, with_entries
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key

@@ -17,7 +17,7 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import has_member, readable_value, shown
 from zmqcluster.otp.durable.indexes.definition import MACHINE_STATE
 from zmqcluster.otp.durable.indexes.keys import EncodedValue, encode_value, first_value
-from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS
+from zmqcluster.otp.durable.rows.stored_format import AFTER_ALL_KEYS
 from zmqcluster.otp.durable.state_format import noted_entries
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 

@@ -7,9 +7,9 @@ from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import readable_value, shown
-from zmqcluster.otp.durable.rows.reader import RowReader
+from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of
-from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 

@@ -19,17 +19,24 @@ from zmqcluster.monitoring.open_work.repair_commands import job_commands, letter
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.native.codec import split_parts
-from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, RETRIES, TIMEOUTS, attempts_of
 from zmqcluster.otp.durable.job_search.saved_job import ALL_IDS
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of_failed, job_rows, jobs_in, records_in
 from zmqcluster.otp.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, step_name
 from zmqcluster.otp.durable.letters.body import body_of
 from zmqcluster.otp.durable.letters.descriptions import describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.reader import RowReader
+from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of
-from zmqcluster.otp.durable.state_entries import is_placeholder
-from zmqcluster.otp.durable.state_format import decode_or_keep, noted_entries
+from zmqcluster.otp.durable.state_format import (
+    ALARMS,
+    REPEATS,
+    RETRIES,
+    TIMEOUTS,
+    attempts_of,
+    decode_or_keep,
+    is_placeholder,
+    noted_entries,
+)
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter, RowStore, Stage

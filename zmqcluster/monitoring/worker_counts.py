@@ -68,7 +68,7 @@ def _counts(scheduler: Scheduler, directory: Directory) -> KindCounts | None:
     from zmqcluster.cluster.replica import running_replica
     from zmqcluster.cluster.replica_keys import SUPERVISORS
     from zmqcluster.cluster.workers.switch.server import LayoutServer
-    from zmqcluster.otp.durable.awake_servers import AWAKE
+    from zmqcluster.otp.durable.state_writer import AWAKE
 
     starter = directory.starter
     replica = running_replica(scheduler, SUPERVISORS.prefix + starter.supervisor.scope)

@@ -33,11 +33,12 @@ from typing import Any, ClassVar
 
 from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop
 from zmqcluster.errors import ConfigError, Refusal, UsageError
-from zmqcluster.otp.durable.alarm_timers import Alarm, Alarms
+from zmqcluster.otp.durable.alarms import Alarms
 from zmqcluster.otp.durable.saved_timers import SavedTimers
 from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.otp.postponed_events import PostponedEvents
 from zmqcluster.otp.server.attributes import attributes_of
+from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.otp.server.callbacks import apply_action, end_with_error
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.overridable import callback

@@ -21,7 +21,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 import zmqcluster as zc
 from zmqcluster.core import decode
 from zmqcluster.monitoring import work_tracer
-from zmqcluster.otp.durable import alarm_traces
+from zmqcluster.otp.durable import alarms
 from zmqcluster.otp.durable.jobs import node_jobs
 from zmqcluster.otp.durable.tracing import Destination
 from zmqcluster.stores.store import Key
@@ -299,10 +299,10 @@ def test_replaced_alarm_loses_its_trace(shop: Shop) -> None:
 
 
 def test_traces_of_alarms_are_bounded_and_cause_no_commit(shop: Shop) -> None:
-    names, at = [*map(str, range(alarm_traces.TRACES_MAX + 1))], datetime(2060, 1, 1, tzinfo=UTC)
+    names, at = [*map(str, range(alarms.TRACES_MAX + 1))], datetime(2060, 1, 1, tzinfo=UTC)
     for _ in range(2):
         shop.request(lambda: ada.arm(*names, at=at))
-    assert [len(each[alarm_traces.TRACES]) for each in shop.states()] == [alarm_traces.TRACES_MAX]
+    assert [len(each[alarms.TRACES]) for each in shop.states()] == [alarms.TRACES_MAX]
 
 
 def test_chain_of_letters_begins_a_new_trace_at_the_hop_limit(shop: Shop) -> None:

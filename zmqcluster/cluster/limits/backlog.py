@@ -23,9 +23,8 @@ from typing import Any
 
 from zmqcluster.otp.durable.jobs.permits.node_limits import time_of_ticket
 from zmqcluster.otp.durable.jobs.permits.terms import Request
-from zmqcluster.otp.durable.rows.stored_format import decode_value
+from zmqcluster.otp.durable.rows.stored_format import AFTER_ALL_KEYS, decode_table_key, decode_value, encode_table_key
 from zmqcluster.otp.durable.rows.table import Table
-from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, decode_table_key, encode_table_key
 
 __all__ = ["PRIORITY_MAX", "Backlog", "CachedTable", "request_of"]
 

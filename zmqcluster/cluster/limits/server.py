@@ -35,8 +35,8 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, Pace, Request
 from zmqcluster.otp.durable.letters.inbox import Inbox
-from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.rows.table import Table
+from zmqcluster.otp.durable.saved_state import own_state
 from zmqcluster.otp.gen_server import GenServer, call, cast
 from zmqcluster.runtime.process import cancel_timer, send_after, spawn, spawn_link
 

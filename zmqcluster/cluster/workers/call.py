@@ -12,9 +12,9 @@ from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import BoundCall, WorkerRequest, new_pair, request_of, speed_up_calls
 from zmqcluster.errors import ClusterError, DecodeError, NoSuchMethod, Overloaded
 from zmqcluster.native.error_copies import RefusedCopy
+from zmqcluster.otp.durable.agenda import is_misfit_error, misfit
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.steps import STEPS
-from zmqcluster.otp.durable.retry_rules import is_misfit_error, misfit
 from zmqcluster.stores.store import Key
 
 __all__ = ["WorkerCall"]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms
+from zmqcluster.otp.durable.agenda import BACKOFF_MS_MAX, backoff_ms
 
 __all__ = ["StartBackoff"]
 

@@ -38,9 +38,9 @@ from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, O
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
-from zmqcluster.otp.durable.awake_limit import AwakeLimit
 from zmqcluster.otp.durable.jobs.host import WAKE_JOB
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.otp.durable.sweeper import AwakeLimit
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until

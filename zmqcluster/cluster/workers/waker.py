@@ -27,9 +27,8 @@ from zmqcluster.core import at_end, current_scheduler, hash64
 from zmqcluster.errors import NoQuorum, Overloaded, StartFailed, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.letters.inbox import AT_EXIT, Inbox, MailHint
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.durable.state_writer import awake_servers, current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send

@@ -11,8 +11,7 @@ from zmqcluster.cluster.workers.waker import on_mail, waker_of
 from zmqcluster.core import LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.durable.state_writer import awake_servers, current_writer
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, records_in
 from zmqcluster.otp.durable.jobs.permits.terms import Request, key_of_limit
-from zmqcluster.otp.durable.rows.reader import RowReader
+from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.rows.stored_format import decode_value, saved_heads
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key

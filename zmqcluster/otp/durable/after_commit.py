@@ -15,8 +15,7 @@ from zmqcluster.errors import ConfigError, TooManyCallbacks
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.own_state import is_dry_run, own_state
-from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.saved_state import SavedState, is_dry_run, own_state
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import spawn

@@ -11,11 +11,16 @@ are in retry_rules.py. A server that does not run is started for its work by clu
 
 In a partition a mark may be that of a live *rival*, and each instance would interrupt the other's attempt. A node
 learns this when the store refuses its instance. Its next instances then leave marked work alone for a growing time.
+
+Rules for the retries of alarms, timeouts, letters and jobs: the backoff, and whether a release fits the work.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+import inspect
+import re
+from collections.abc import Awaitable, Callable
+from functools import lru_cache
 from types import CoroutineType, SimpleNamespace
 from typing import Any
 
@@ -23,6 +28,7 @@ from zmqcluster.core import (
     CommitTracker,
     UndroppableMessage,
     current_scheduler,
+    hash64,
     hide_from_collector,
     is_exiting,
     put_first,
@@ -34,12 +40,24 @@ from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.feature import Feature, Work
-from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX
 from zmqcluster.runtime.process import cancel_timer, send_after
 from zmqcluster.stores.store import Key
 
-__all__ = ["SKEW_MS", "Agenda", "AgendaDue", "Feature", "Work", "is_failure"]
+__all__ = [
+    "BACKOFF_MS_MAX",
+    "SKEW_MS",
+    "Agenda",
+    "AgendaDue",
+    "Feature",
+    "Work",
+    "backoff_ms",
+    "is_failure",
+    "is_misfit_error",
+    "misfit",
+    "spread_backoff_ms",
+]
 
+BACKOFF_MS_MAX = 300_000
 SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
 YIELD_S_MIN, YIELD_S_MAX = 60.0, BACKOFF_MS_MAX / 1000
 YIELD_CHECK_MS = 2_000  # how soon an instance that yields notices the end of the partition
@@ -214,3 +232,30 @@ class Agenda:
 def is_failure(reason: Any) -> bool:
     """Whether the running handler may be the cause of this exit reason."""
     return not (is_expected(reason) or isinstance(reason, Superseded | Killed))
+
+
+def backoff_ms(count: int) -> int:
+    """Return the pause after ``count`` failures: none after the first, which a restart may fix; then 2 s, 4 s, ..."""
+    return 0 if count <= 1 else min(1_000 << min(count - 1, 20), BACKOFF_MS_MAX)
+
+
+def spread_backoff_ms(count: int, work: object) -> int:
+    """Return half to all of the backoff, so that work which kills its node does not take the same others along."""
+    delay_ms = backoff_ms(count)
+    return delay_ms and delay_ms - hash64(f"{work!a} {count}".encode()) % (delay_ms // 2)
+
+
+@lru_cache(maxsize=1024)
+def misfit(method: Callable[..., object], count: int, /, *keywords: str) -> str:
+    """Return why a method does not take ``count`` arguments after its first, and these keywords; "" if it does."""
+    try:
+        inspect.signature(method).bind(*range(1 + count), **dict.fromkeys(keywords))
+    except TypeError as error:
+        return str(error)
+    return ""
+
+
+def is_misfit_error(error: Exception, method: Callable[..., object]) -> bool:
+    """Whether Python has raised ``error`` for the arguments of a method. On another node only its text tells."""
+    name = re.escape(getattr(method, "__qualname__", "?").rpartition("<locals>.")[2])
+    return isinstance(error, TypeError) and bool(re.search(rf"\b{name}\(\) (got|takes|missing) ", str(error)))

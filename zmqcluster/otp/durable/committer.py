@@ -9,6 +9,21 @@ time out, or are refused if the backlog is too large (native/process/durable_bac
 
 If the store refuses a change because another instance of the server has committed one, this instance is stale and
 stops. A revision check has the same effect. It runs before each reply while the instance may be stale (staleness.py).
+
+Batched queries: what the servers of a node ask of the store goes out in one request for each kind of query.
+
+The state writer sends them between its commits. A query therefore sees each change that was settled before it was
+asked, and no commit of this node is in flight while it runs.
+
+The ``Stage`` of a node's store, as the node has read it last.
+
+A node may know an earlier stage than the store has. That is safe: it then writes the replies of ``once`` twice.
+
+Size of a request that loads states. Commits wait for it, so it must not take long on a store that is slow per row.
+
+A request may take twice as long as the quickest one, which stands for the latency, plus ROWS_S. Only one that takes
+over twice as long makes the next ones smaller, so a store that is only far away gets full batches. At the smallest
+size the latency is measured again.
 """
 
 from __future__ import annotations
@@ -19,7 +34,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 from zmqcluster.core import (
     ChangeQueue,
@@ -32,14 +47,8 @@ from zmqcluster.core import (
 )
 from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
-from zmqcluster.otp.durable.change_batch import ChangeBatch, Lease
-from zmqcluster.otp.durable.load_batches import LoadBatches
-from zmqcluster.otp.durable.locked_changes import LockedChanges
 from zmqcluster.otp.durable.staleness import Staleness
-from zmqcluster.otp.durable.store_queries import Receiver, StoreQueries
-from zmqcluster.otp.durable.store_requests import StoreRequests
-from zmqcluster.otp.durable.store_stage import StoreStage
-from zmqcluster.otp.durable.write_set import WriteSet
+from zmqcluster.otp.durable.store_requests import ChangeBatch, Lease, LockedChanges, Request, StoreRequests, key_of
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.wall_clock import wall_clock
@@ -47,9 +56,14 @@ from zmqcluster.stores.row_store import RowChange, RowStore, Stage
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
 
-__all__ = ["ROWS_MAX", "Committer", "Wake"]
+__all__ = ["POLL_S", "ROWS_MAX", "Committer", "LoadBatches", "Receiver", "StoreQueries", "StoreStage", "Wake"]
 
 log = logging.getLogger("zmqcluster.durable")
+
+S = TypeVar("S", bound=CommitTracker)
+R = TypeVar("R")
+T = TypeVar("T")
+T_contra = TypeVar("T_contra", contravariant=True)
 
 COMMITS_MAX = 200  # that the dashboard sums up
 DEFER_TURNS_MAX = 8  # of the event loop, see ``defers_commit``
@@ -67,8 +81,10 @@ WENT_BACK = (
     "durable servers of this node end, and restart from the current contents of the store"
 )
 
+POLL_S = 30.0
 
-S = TypeVar("S", bound=CommitTracker)
+COUNT_MIN = 16
+ROWS_S = 0.1
 
 
 class Wake(LocalMessage):
@@ -114,7 +130,7 @@ class Committer(ChangeQueue):
         self._on_mail: Callable[[list[RowChange]], None] | None = None
         self._defers_commit: Callable[[], bool] | None = None
         self._letters_count = 0
-        self.followed: dict[Key, Callable[[Any, WriteSet], None]] = {}
+        self.followed: dict[Key, Callable[[Any, Any], None]] = {}
         self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
         self._logged = RateLimit()
@@ -180,7 +196,7 @@ class Committer(ChangeQueue):
         if self._on_mail is not None:
             self._on_mail(changes)
 
-    def follow(self, key: Key, on_commit: Callable[[Any, WriteSet], None]) -> None:
+    def follow(self, key: Key, on_commit: Callable[[Any, Any], None]) -> None:
         """Call ``on_commit`` with the server's state and its write set whenever rows of ``key`` are committed."""
         self.followed[key] = on_commit
 
@@ -405,3 +421,117 @@ class Committer(ChangeQueue):
         self.load_s = self.now_s() - began_s
         if 1 < (started_count := len(part)) <= FEW_STARTS:
             self._defers_commit = lambda: 0 < self.queued_count < started_count
+
+
+class Receiver(Protocol[T_contra]):
+    """Waits for one answer of the store: an ``asyncio.Future``, or a cheaper equivalent."""
+
+    def done(self) -> bool: ...
+
+    def set_result(self, result: T_contra, /) -> None: ...
+
+    def set_exception(self, error: BaseException, /) -> None: ...
+
+
+Waiting = dict[Request[Any, Any], list[tuple[Any, Receiver[Any]]]]
+
+
+class StoreQueries:
+    """The waiting queries of a node. ``wake`` tells the state writer of them; a request has ``count_max`` at most."""
+
+    def __init__(
+        self, requests: StoreRequests, locked: LockedChanges, wake: Callable[[], None], count_max: int
+    ) -> None:
+        self._requests = requests
+        self._locked = locked
+        self._wake = wake
+        self._count_max = count_max
+        self._waiting: Waiting = {}
+        self._taken: Waiting = {}
+        self.is_answering = False  # otherwise each query without an answer will see all that is committed now
+
+    @property
+    def has_waiting(self) -> bool:
+        return bool(self._waiting or self._taken)
+
+    def ask(self, request: Request[R, T], query: R) -> asyncio.Future[T]:
+        """Return a future of what ``request``, a method of the store, answers to ``query``. It waits out an outage."""
+        answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self.add(request, query, answer)
+        return answer
+
+    def add(self, request: Request[R, T], query: R, answer: Receiver[T]) -> None:
+        if not answer.done():
+            self._waiting.setdefault(request, []).append((query, answer))
+            self._wake()
+
+    def take(self) -> None:
+        """Select the queries that ``answer`` sends. Those that are asked later wait for the commit after that."""
+        waiting, self._waiting = self._waiting, {}
+        for request, queries in waiting.items():
+            self._taken.setdefault(request, []).extend(queries)
+
+    async def answer(self) -> None:
+        """Send the selected queries. If this is interrupted, the next call sends those that have no answer."""
+        self.is_answering = True
+        for request, queries in self._taken.items():
+            if locked := self._locked:
+                queries[:] = [q for q in queries if not locked.defers(key_of(q[0]), partial(self.add, request, *q))]
+            for first in range(0, len(queries), self._count_max):
+                if part := [each for each in queries[first : first + self._count_max] if not each[1].done()]:
+                    await self._send(request, part)
+        self._taken, self.is_answering = {}, False
+
+    async def _send(self, request: Request[R, T], queries: list[tuple[R, Receiver[T]]]) -> None:
+        results = await self._requests.ask(request, [query for query, _ in queries])
+        for (_, answer), result in zip(queries, results, strict=True):
+            if answer.done():
+                continue  # its process was cancelled
+            if isinstance(result, Exception):
+                answer.set_exception(result)
+            else:
+                answer.set_result(result)
+
+
+class StoreStage:
+    """``may_have_rows``: the store is of a kind that has rows, even if its tables are missing."""
+
+    def __init__(self, store: Store, queries: StoreQueries, now_s: Callable[[], float]) -> None:
+        self.present = Stage.NO_ROWS
+        self._store = store if isinstance(store, RowStore) else None
+        self.may_have_rows = self._store is not None
+        self._queries = queries
+        self._now_s = now_s
+        self._polled_s = now_s()
+
+    async def update(self, requests: list[None]) -> list[Stage]:
+        """Read the stage. This is a request to the store, for the state writer."""
+        if self._store is not None:
+            self.present = await self._store.stage()
+        return [self.present] * len(requests)
+
+    def refresh(self) -> asyncio.Future[Stage]:
+        """Run ``update`` with the node's next requests."""
+        self._polled_s = self._now_s()
+        stage = self._queries.ask(self.update, None)
+        stage.add_done_callback(lambda done: done.cancelled() or done.exception())  # it is logged; ``poll`` retries
+        return stage
+
+    def poll(self) -> None:
+        """Called periodically, to notice a migration by another node or by an administrator."""
+        if self.may_have_rows and self.present is not Stage.UPGRADED and self._now_s() - self._polled_s >= POLL_S:
+            self.refresh()
+
+
+class LoadBatches:
+    """``count`` is the number of states for the next request."""
+
+    def __init__(self, count_max: int) -> None:
+        self.count = self._count_max = count_max
+        self._quickest_s = math.inf
+
+    def on_loaded(self, count: int, took_s: float) -> None:
+        self._quickest_s = took_s if self.count == COUNT_MIN else min(self._quickest_s, took_s)
+        fitting = count * (2 * self._quickest_s + ROWS_S) / took_s if took_s else math.inf
+        at_least = COUNT_MIN if took_s > 2 * self._quickest_s else self.count
+        self.count = int(min(max(fitting, at_least), self._count_max))

@@ -26,7 +26,7 @@ from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.durable.field_defaults import take_defaults
 from zmqcluster.otp.durable.indexes.definition import Hints
 from zmqcluster.otp.durable.indexes.index import Index, indexes_in, install_indexes
-from zmqcluster.otp.durable.rows.attribute import CollectionAttribute, install_collections
+from zmqcluster.otp.durable.rows.declarations import CollectionAttribute, install_collections
 from zmqcluster.otp.durable.state_format import decode_entries, encode_state
 from zmqcluster.otp.server.near_misses import DURABLE_SETTINGS, SETTINGS
 from zmqcluster.runtime.process import is_duration

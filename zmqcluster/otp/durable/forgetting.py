@@ -19,14 +19,13 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.after_commit import start_after_deletion
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
-from zmqcluster.otp.durable.functions import OWN_KEY
 from zmqcluster.otp.durable.jobs.permits.limit_use import check_unused, is_limit
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.letters.inbox import Inbox, pause_inbox
 from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
 from zmqcluster.otp.durable.peer_requests import ask_all
 from zmqcluster.otp.durable.row_sweep import names_a_life, remove_ended_lives, row_store_of
-from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.saved_state import OWN_KEY, SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until

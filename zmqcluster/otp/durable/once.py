@@ -24,6 +24,7 @@ from zmqcluster.core import CastMethod, Continue, NoReply, Reply, ServerAction, 
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.native.notes import Undecoded
+from zmqcluster.otp.durable.agenda import is_misfit_error
 from zmqcluster.otp.durable.kept_replies import (
     MISSING,
     REFUSED,
@@ -34,9 +35,7 @@ from zmqcluster.otp.durable.kept_replies import (
     hash_of_arguments,
     hash_of_method,
 )
-from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations
-from zmqcluster.otp.durable.reply_rows import ReplyRows, RowsOfKey
-from zmqcluster.otp.durable.retry_rules import is_misfit_error
+from zmqcluster.otp.durable.reply_rows import GENERATIONS, Generations, ReplyRows, RowsOfKey
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Stage
 

@@ -8,13 +8,34 @@ tells expiry which replies are the last ones. Release 0.2 writes a stamp in each
 
 A server that knows all its keys (known_keys.py) queries the store only for a repeated one. Any other server also
 queries for a new key, and in the same request for the keys of the calls in its mailbox.
+
+Generations of the replies that a server stores as rows: which rows are kept, and which are being deleted.
+
+    number - 2: expired        number - 1: previous        number: current
+    deleted in slices          kept                        kept, and gets the new replies
+
+A new generation begins when the current one has REPLIES_MAX replies and is as old as the window. Each reply of the
+previous one is then both outside the window and not among the last REPLIES_MAX, so that generation expires.
+
+Age is measured with the monotonic clock of a node, never with the wall clock, which may jump. The time between two
+replies on different nodes is not counted, so an age is never too high. The sweep ends the generations of a server that
+moves often or is not called any more: see expiry/rules.py.
+
+A row's key begins with the number of its generation and a hash. A range of hashes thus holds a known share of the
+rows, and expiry needs no query.
+
+Membership filter of a server's idempotency keys: it shows that a key is new without a query to the store.
+
+It has a fingerprint of every key whose reply is a row. A server with too many keys has no filter, and neither has one
+whose node has used up its budget.
 """
 
 from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import islice
 from typing import Any
@@ -24,25 +45,36 @@ from zmqcluster.core import Call, current_scheduler, hash64
 from zmqcluster.errors import EncodeError, StateNotEncodable, StateTooLarge
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.notes import warn_once
+from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.agenda import Feature
 from zmqcluster.otp.durable.kept_replies import (
     ANY_METHOD,
     MISSING,
     REFUSED,
+    REPLIES_MAX,
     Found,
     KeptReplies,
     ReplyRecord,
     encoded_text,
     hash_of_method,
 )
-from zmqcluster.otp.durable.known_keys import KEYS_MAX, KnownKeys
-from zmqcluster.otp.durable.reply_generations import GENERATIONS, Generations, prefix_of
-from zmqcluster.otp.durable.rows.server_rows import reader_of
+from zmqcluster.otp.durable.rows.collection import reader_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import REPLIES, decode_or_keep
 from zmqcluster.runtime.process import is_duration
 
-__all__ = ["ReplyRows", "RowsOfKey", "position_of", "window_s_of"]
+__all__ = [
+    "GENERATIONS",
+    "KEYS_MAX",
+    "NODE_KEYS_MAX",
+    "Generations",
+    "KnownKeys",
+    "ReplyRows",
+    "RowsOfKey",
+    "position_of",
+    "prefix_of",
+    "window_s_of",
+]
 
 WINDOW_S = 86_400.0  # unless the class has ``once_window_s``
 DIGEST_BYTES = 16
@@ -51,6 +83,13 @@ AFTER_ALL = b"\xff" * 32  # appended to a prefix, it is above each key with that
 HEADER = struct.Struct(">Iq")
 PREFETCH_MAX = 256  # calls in the mailbox whose keys are looked up together
 ROWS_PER_QUERY = 64  # reading this many rows costs about as much as one query
+
+GENERATIONS = "zc.once.rows"  # entry of the state: the fields of Generations, as a list
+SLICE_ROWS = 16  # expired rows that each new one deletes, on average
+
+KEYS_MAX = 4_096  # of one server: a search takes a few microseconds
+NODE_KEYS_MAX = 4_000_000
+FINGERPRINT_BYTES = 4
 
 
 def window_s_of(fields: Any) -> float:
@@ -201,3 +240,126 @@ class ReplyRows(Feature):
                     yield key
                 case _:
                     pass
+
+
+def prefix_of(number: int) -> bytes:
+    """Return the first bytes of the row keys of a generation."""
+    return number.to_bytes(4)
+
+
+@dataclass
+class Generations:
+    """The generations of one server. A stamp is the highest one of its generation: see kept_replies.py."""
+
+    number: int = 0
+    count: int = 0
+    stamp: int = 0
+    previous_count: int = 0
+    previous_stamp: int = 0
+    expired_count: int = 0
+    deleted_count: int = 0  # of the expired rows
+    age_ms: int = 0  # of the current generation
+    clock: int = 0  # identifies the clock that showed ``clock_ms`` at the last reply
+    clock_ms: int = 0
+
+    @classmethod
+    def of(cls, entries: dict[str, Any]) -> Generations:
+        """Return the generations in the extra fields of a server."""
+        return cls(*entries.get(GENERATIONS, ()))
+
+    def save(self, entries: dict[str, Any]) -> None:
+        entries[GENERATIONS] = [*vars(self).values()]
+
+    @property
+    def kept_count(self) -> int:
+        return self.count + self.previous_count
+
+    def kept_numbers(self) -> list[int]:
+        """Return the generations whose rows are valid, the oldest first."""
+        return [self.number - 1, self.number] if self.previous_count else [self.number]
+
+    def add(self, stamp: int) -> None:
+        """Count a new row of the current generation."""
+        self.count += 1
+        self.stamp = max(self.stamp, stamp)
+
+    def advance(self, clock: int, now_ms: int, window_s: float) -> int:
+        """Begin a new generation if that is due. Return the highest stamp that has expired by this, or 0."""
+        if clock == self.clock:
+            self.age_ms += max(0, now_ms - self.clock_ms)
+        self.clock, self.clock_ms = clock, now_ms
+        if self.count < REPLIES_MAX or self.age_ms <= window_s * 1000 or self.deleted_count < self.expired_count:
+            return 0
+        return self.begin_next()
+
+    def begin_next(self) -> int:
+        """Let the previous generation expire, and return its stamp."""
+        expired_stamp = self.previous_stamp
+        self.expired_count, self.previous_count, self.previous_stamp = self.previous_count, self.count, self.stamp
+        self.number += 1
+        self.count = self.stamp = self.deleted_count = self.age_ms = 0
+        return expired_stamp
+
+    def take_slice(self) -> tuple[bytes, bytes] | None:
+        """Return the next range of expired row keys to delete, if there is one."""
+        if self.deleted_count >= self.expired_count:
+            return None
+        start = self._first_undeleted()
+        self.deleted_count = min(self.deleted_count + SLICE_ROWS, self.expired_count)
+        return start, self._first_undeleted()
+
+    def _first_undeleted(self) -> bytes:
+        share = (self.deleted_count << 64) // self.expired_count
+        return (((self.number - 2) << 64) + share).to_bytes(12)
+
+
+class Budget:
+    """The number of keys in all filters of a node."""
+
+    def __init__(self) -> None:
+        self.used_count = 0
+
+
+BUDGET = NodeKey[Budget]("durable.known_keys")
+
+
+class KnownKeys:
+    """The filter of one server. Keys are given as their digests."""
+
+    __slots__ = ("_budget", "_fingerprints")
+
+    def __init__(self) -> None:
+        self._budget = current_scheduler().node_local.setdefault(BUDGET, Budget())
+        self._fingerprints: bytearray | None = None
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether it has all keys. Otherwise it has none."""
+        return self._fingerprints is not None
+
+    def has_room_for(self, count: int) -> bool:
+        """Whether this many further keys fit."""
+        own_count = len(self._fingerprints or b"") // FINGERPRINT_BYTES
+        return own_count + count <= KEYS_MAX and self._budget.used_count + count <= NODE_KEYS_MAX
+
+    def may_have(self, digest: bytes) -> bool:
+        return self._fingerprints is None or digest[:FINGERPRINT_BYTES] in self._fingerprints
+
+    def fill(self, digests: Collection[bytes]) -> None:
+        """Begin with these keys, which are all that the server has."""
+        self.clear()
+        self._fingerprints = bytearray()
+        for digest in digests:
+            self.add(digest)
+
+    def add(self, digest: bytes) -> None:
+        if not self.has_room_for(1):
+            self.clear()
+        elif self._fingerprints is not None:
+            self._fingerprints += digest[:FINGERPRINT_BYTES]
+            self._budget.used_count += 1
+
+    def clear(self) -> None:
+        """Return the memory to the node's budget. Every key may then have a reply."""
+        self._budget.used_count -= len(self._fingerprints or b"") // FINGERPRINT_BYTES
+        self._fingerprints = None

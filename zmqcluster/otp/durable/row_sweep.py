@@ -22,7 +22,7 @@ from zmqcluster.otp.durable.expiry.sweep_record import TICK_S, SweepRecord
 from zmqcluster.otp.durable.expiry.sweep_time import SweepTime
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.otp.durable.state_entries import IMPORTING, entry_of
+from zmqcluster.otp.durable.state_format import IMPORTING, entry_of
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import RowStore, Stage

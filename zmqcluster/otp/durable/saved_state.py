@@ -2,6 +2,8 @@
 
 A feature keeps ``zc.*`` entries in ``extra_fields``, adds rows and letters to ``pending_rows``, and has the ``agenda``
 call it later. All of it commits with the attributes. server_state.py has the server's start and end.
+
+Finds the state of the running durable server.
 """
 
 from __future__ import annotations
@@ -11,18 +13,35 @@ import math
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from zmqcluster.core import CommitTracker, UndroppableMessage, current_scheduler, put_first
-from zmqcluster.errors import ProcessExit, ServerExited, UsageError
+from zmqcluster.core import CommitTracker, UndroppableMessage, current_scheduler, dictionary, put_first
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import NotInProcess, ProcessExit, ServerExited, UsageError
+from zmqcluster.exits import Shutdown
 from zmqcluster.otp.durable.agenda import Agenda, Feature
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.due_times import ALARMS, JOBS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.pending_rows import PendingRows
+from zmqcluster.otp.durable.state_format import ALARMS, JOBS, TIMEOUTS, next_wake_ms
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.stores.store import Key
 
-__all__ = ["Forgotten", "SavedState"]
+__all__ = [
+    "ASLEEP",
+    "DRY_RUN",
+    "OWN_KEY",
+    "Forgotten",
+    "SavedState",
+    "is_dry_run",
+    "own_key",
+    "own_server",
+    "own_state",
+    "saved",
+]
 
 F = TypeVar("F", bound=Feature)
+
+ASLEEP = Shutdown("asleep")  # the exit reason after ``sleep_after_s``, or above ``max_awake``
+OWN_KEY = "zmqcluster.own_key"  # in the dictionary of a process that runs beside a durable server
+DRY_RUN = "zmqcluster.dry_run"  # in the dictionary of a process: the server of indexes/saved_attributes.py
 
 
 class Forgotten(UndroppableMessage):
@@ -146,3 +165,49 @@ class SavedState(CommitTracker):
         """Wait until all changes are committed or refused."""
         if self.has_unsaved():
             await self.notify_when_saved(asyncio.get_running_loop().create_future())
+
+
+def is_dry_run() -> bool:
+    try:
+        return DRY_RUN in dictionary()
+    except NotInProcess:
+        return False
+
+
+def own_server() -> Any:
+    """Return the running server, or None."""
+    server = current_scheduler().server_of(current_pid())
+    return dictionary().get(DRY_RUN) if server is None else server
+
+
+def own_state(function: str) -> SavedState:
+    """Return the state of the running server. Raises UsageError, which names ``function``, if it is not durable."""
+    if (server := current_scheduler().server_of(current_pid())) is None:
+        server = own_server()
+    if server is None or server._durable is None:
+        raise UsageError(f"{function} is for the handlers of a durable server")
+    state: SavedState = server._saved
+    return state
+
+
+def own_key() -> str:
+    """Return the key of the running durable server: ``"aisha"`` in the worker that others call as ``donors["aisha"]``.
+
+    Its state is saved under this key. Outside of ``Workers`` it is the id of the child of a cluster supervisor, or the
+    name with which the server was started.
+    """
+    is_server = current_scheduler().server_of(current_pid()) is not None
+    key: Key | None = None if is_server else dictionary().get(OWN_KEY)
+    return own_state("own_key()").key if key is None else key.name
+
+
+async def saved() -> None:
+    """Wait until the store has this server's state: its changes are committed, and no other instance has a later one.
+
+    Await it before a side effect, or a read that must not be stale. A stale instance exits here.
+
+    Raises:
+        UsageError: the method was called with ``once``, whose change is committed together with its reply. Use
+            ``after_commit`` there.
+    """
+    await own_state("saved()").save_now(current_scheduler().server_of(current_pid()))

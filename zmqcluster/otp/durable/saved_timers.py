@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.otp.durable.due_times import TIMEOUTS
-from zmqcluster.otp.durable.durable_timers import DurableTimers
+from zmqcluster.otp.durable.alarms import DurableTimers
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_format import TIMEOUTS
 from zmqcluster.otp.state_machine_events import StateTimers, Timeout, TimeoutFired
 from zmqcluster.runtime.process import cancel_timer, send_after
 

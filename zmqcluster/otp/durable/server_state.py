@@ -28,10 +28,7 @@ from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutd
 from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.durable.agenda import AgendaDue, Feature
-from zmqcluster.otp.durable.alarm_timers import Alarms
-from zmqcluster.otp.durable.alarm_traces import TRACES
-from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, MARKS, REPEATS, RETRIES, next_wake_ms
+from zmqcluster.otp.durable.alarms import TRACES, Alarms
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.indexes.server_entries import (
     assume_entries,
@@ -47,12 +44,20 @@ from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.refusals import on_refusal
 from zmqcluster.otp.durable.retention.retention import Retention
+from zmqcluster.otp.durable.rows.declarations import open_collections
 from zmqcluster.otp.durable.rows.stored_format import ROWS
-from zmqcluster.otp.durable.rows.versions import open_collections
 from zmqcluster.otp.durable.saved_state import Forgotten, SavedState
-from zmqcluster.otp.durable.state_entries import is_placeholder
-from zmqcluster.otp.durable.state_format import split_entries
-from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
+from zmqcluster.otp.durable.state_format import (
+    ALARMS,
+    DEADLINE,
+    MARKS,
+    REPEATS,
+    RETRIES,
+    is_placeholder,
+    next_wake_ms,
+    split_entries,
+)
+from zmqcluster.otp.durable.state_writer import StateWriter, awake_servers, current_writer
 from zmqcluster.otp.durable.unknown_attributes import convert, restore_unknown, warn_of_unknown
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.current_test import CURRENT

@@ -5,23 +5,78 @@
 Releases that do not know notes (see native/notes.py) must be able to read a state. The optional notes are therefore
 moved from each entry to ``zc.notes``, which such a release writes back unchanged. If it has changed an entry, the
 checksum no longer matches, and that entry is read as it was written: by position.
+
+Single entries of a stored state, read and replaced without the classes of the program. See state_format.py.
+
+Stored format of the times at which a state is due. Its ``wake_ms`` is the first of the first three tables.
+
+    ALARMS                     {name: when it rings next}
+    TIMEOUTS                   {name: (when it is due, content)}
+    JOBS                       {id: [method, status, attempt, when it was started, when it is due, ...]}
+    REPEATS                    {name: [the time of the schedule that rings next, *Schedule]}
+    RETRIES[ALARMS], ...       {name: [when it is retried, the time for which it was set, attempts that have failed]}
+    MARKS[ALARMS], ...         {name: [when it is due, attempts that were lost, whether one has begun]}
+    DEADLINE                   [when ``forget_after_s`` is checked, ...]: see retention/deadline.py
+
+Times are Unix times in ms. An older release writes the tables that it does not know back unchanged. An entry of RETRIES
+or MARKS is therefore valid only if the alarm still has its time, and an entry of REPEATS may have lost its alarm.
+
+A state for which nothing else is due is due at its DEADLINE. Release 0.3 writes ROLLBACK_ALARM into the REPEATS of a
+state with a deadline. It is no alarm, and is ignored.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 from zlib import crc32
 
-from zmqcluster.core import decode
+from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import encode_noted, join_notes, split_notes, split_parts
 from zmqcluster.native.notes import Undecoded
 
-__all__ = ["NOTES", "REPLIES", "decode_entries", "decode_or_keep", "decode_state", "encode_state", "noted_entries"]
+__all__ = [
+    "ALARMS",
+    "DEADLINE",
+    "FORMER_LIVES",
+    "IMPORTING",
+    "JOBS",
+    "MARKS",
+    "NEVER_MS",
+    "NOTES",
+    "REPEATS",
+    "REPLIES",
+    "RETRIES",
+    "ROLLBACK_ALARM",
+    "TIMEOUTS",
+    "attempts_of",
+    "decode_entries",
+    "decode_or_keep",
+    "decode_state",
+    "encode_state",
+    "entry_of",
+    "is_placeholder",
+    "next_wake_ms",
+    "noted_entries",
+    "stalled_repeats",
+    "with_entries",
+]
 
 NOTES = "zc.notes"
 REPLIES = "zc.replies"
 _NOTES_TEXT = NOTES.encode()
+
+IMPORTING = "zc.importing"  # [life, Unix time in ms] of an import that is writing the rows of the next life
+FORMER_LIVES = "zc.former_lives"  # the numbers that this life had before imports; letters in transit name them
+
+ALARMS, TIMEOUTS, REPEATS = "zc.alarms", "zc.timeouts", "zc.alarms.repeats"
+DEADLINE, ROLLBACK_ALARM = "zc.forget", "zc.forget_after_s"
+RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
+MARKS = {ALARMS: "zc.alarms.marks", TIMEOUTS: "zc.timeouts.marks"}
+JOBS = "zc.jobs"
+NEVER_MS = 1 << 49  # the time of a job that waits without a timeout
+_JOB_DUE_MS = 4  # the only position in the record of a job that is known outside jobs/record.py
 
 
 def encode_state(state: dict[str, Any]) -> bytes:
@@ -91,3 +146,55 @@ def decode_or_keep(content: bytes) -> object:
         return decode(content)
     except DecodeError as error:
         return Undecoded(content, error.with_traceback(None))
+
+
+def entry_of(state: bytes | None, name: str) -> Any:
+    """Return an internal entry of a state, or None. Raises DecodeError."""
+    content = noted_entries(state).get(name) if state is not None and name.encode() in state else None
+    return None if content is None else decode(content)
+
+
+def with_entries(state: bytes, changed: Mapping[str, object], removed: tuple[str, ...] = ()) -> bytes:
+    """Return ``state`` with some entries set and others removed. Raises DecodeError."""
+    if not changed and not any(name.encode() in state for name in removed):
+        return state
+    noted_entries(state)  # which checks the notes
+    kept = {name: Undecoded(content) for name, content in split_entries(state).items() if name not in removed}
+    return encode_noted({**kept, **changed})[0]
+
+
+def is_placeholder(state: bytes | None) -> bool:
+    """Whether an unfinished import has written this state for a server that had none."""
+    return state is not None and state.startswith(_PLACEHOLDER_START)
+
+
+_PLACEHOLDER_START = encode({IMPORTING: None})[:-1]
+
+
+def next_wake_ms(state: dict[str, Any]) -> int | None:
+    """Return when a server with this state must be started, if it sleeps."""
+    first_ms: int | None = min(alarms.values()) if (alarms := state.get(ALARMS)) else None
+    if TIMEOUTS in state:
+        for due_ms, _ in state[TIMEOUTS].values():
+            if first_ms is None or due_ms < first_ms:
+                first_ms = due_ms
+    # This runs at each commit. If the timeouts have the time of the first job, the jobs need not be read.
+    if JOBS in state and JOBS not in state.get(TIMEOUTS, ()):
+        for job in state[JOBS].values():
+            due_ms = job[_JOB_DUE_MS]
+            if due_ms < (NEVER_MS if first_ms is None else first_ms):
+                first_ms = due_ms
+    if first_ms is None and DEADLINE in state:
+        first_ms = state[DEADLINE][0]
+    return first_ms
+
+
+def attempts_of(state: dict[str, Any], table: str, name: str, due_ms: int) -> tuple[int, int]:
+    """Return the original time of an alarm or timeout that is due at ``due_ms``, and its number of failures."""
+    retry_ms, at_ms, failures = state.get(RETRIES[table], {}).get(name, (None, 0, 0))
+    return (at_ms, failures) if retry_ms == due_ms else (due_ms, 0)
+
+
+def stalled_repeats(state: dict[str, Any]) -> list[str]:
+    """Return the repeating alarms without a next time: a node of an older release has rung or cancelled them."""
+    return [name for name in state.get(REPEATS, ()) if name not in state.get(ALARMS, ()) and name != ROLLBACK_ALARM]

@@ -8,6 +8,25 @@
 
 A row that is refused gets that error. One that times out by itself, twice with a probe after each, gets StoreTimeout.
 The probe is a commit, because a store that cannot write may still answer queries.
+
+Circuit breaker for the servers whose requests keep timing out, in a store that works.
+
+All servers of a node wait while such a request is tried. When it happens to a server twice in a row, its requests of
+that sort fail at once for PAUSE_FACTOR times as long as the node has waited for it. Callers that retry in a loop
+therefore take about a fifth of the node's time with the store.
+
+ChangeBatch: the changes of one request to the store, through all of its retries. It adds two rules to the store's.
+
+- A refusal proves that a change is not saved only if it answers the first try. After any other, an earlier try
+  may have been committed, and another instance may have built on it.
+- A store accepts everybody for a key without a row, and it removes old tombstones. An instance that the store has not
+  confirmed for UNCONFIRMED_S may have missed its tombstone, so it is refused if its row is gone.
+
+LockedChanges: the changes whose row another transaction has locked. Their servers wait, and all others commit.
+
+    a change meets a lock ──> it is kept ──one every RETRY_S──> sent again, unchanged ──> committed, or kept again
+
+What must follow such a change is deferred with it: the later changes, checks, loads and queries of its key.
 """
 
 from __future__ import annotations
@@ -16,18 +35,30 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
+from typing import Protocol, TypeVar
 
+from zmqcluster.core import CommitTracker, find_unconfirmed
 from zmqcluster.errors import ConfigError, StoreTimeout
 from zmqcluster.node_log import RateLimit
-from zmqcluster.otp.durable.request_breaker import RequestBreaker
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Store
 
-__all__ = ["Request", "StoreRequests", "key_of"]
+__all__ = [
+    "UNCONFIRMED_S",
+    "ChangeBatch",
+    "Lease",
+    "LockedChanges",
+    "Request",
+    "RequestBreaker",
+    "StoreRequests",
+    "key_of",
+]
 
 log = logging.getLogger("zmqcluster.durable")
+
+R = TypeVar("R")
+T = TypeVar("T")
 
 RETRY_S_MIN, RETRY_S_MAX = 0.05, 2.0
 SLOW = "%r has not answered for %g s: is its disk or its network slow, or is another process stopped that uses it?"
@@ -40,9 +71,16 @@ FAIL_FAST_S = 10.0  # after a row was given up, others get no such time: many ma
 SINGLES_MAX = 32  # a timeout takes far longer than an answer, so a request is split into many parts at once
 PROBE = Key("zc.probes", "store")  # it never has a state
 
-R = TypeVar("R")
-T = TypeVar("T")
 Request = Callable[[list[R]], Awaitable[Sequence[T]]]  # to the store, about many rows
+
+PAUSE_FACTOR = 4
+MEMORY_S = 600.0  # a timeout that is older counts no more
+SUBJECTS_MAX = 1_000
+
+UNCONFIRMED_S = 10.0  # two periodic checks. Tombstones last an hour, but by the clocks of other processes
+NOBODY, NO_REVISION = "nobody", -1
+
+RETRY_S = 0.25  # all servers wait while a try fails, which takes PostgreSQL 20 ms
 
 
 class StoreRequests:
@@ -272,3 +310,183 @@ def _now_s() -> float:
 
 def _clock(unix_ms: int) -> str:
     return time.strftime("%H:%M:%S UTC", time.gmtime(unix_ms / 1000))
+
+
+class RequestBreaker:
+    """A subject is a sort of request, with the key of a server. It is false while it knows of no timeout."""
+
+    def __init__(self) -> None:
+        self._timeouts: dict[Hashable, tuple[float, str]] = {}  # the end of its pause, and the cause; the oldest first
+
+    def __bool__(self) -> bool:
+        return bool(self._timeouts)
+
+    def refusal(self, subject: Hashable, now_s: float) -> str | None:
+        """Return why a request is not to be sent now; None if it is."""
+        until_s, cause = self._timeouts.get(subject, (now_s, ""))
+        if now_s < until_s:
+            return f"the last ones of its server failed ({cause}), so none is sent for another {until_s - now_s:.1f} s"
+        if now_s > until_s + MEMORY_S:
+            del self._timeouts[subject]
+        return None
+
+    def on_timeout(self, subject: Hashable, cause: str, took_s: float, now_s: float) -> None:
+        is_repeated = self._timeouts.pop(subject, None) is not None
+        self._timeouts[subject] = (now_s + PAUSE_FACTOR * took_s if is_repeated else now_s, cause)
+        if len(self._timeouts) > SUBJECTS_MAX:
+            del self._timeouts[next(iter(self._timeouts))]
+
+    def on_answer(self, subject: Hashable) -> None:
+        self._timeouts.pop(subject, None)
+
+    def expire(self, now_s: float) -> None:
+        """Forget the oldest timeout if it is old enough, so that the requests of a healthy node skip the breaker."""
+        self.refusal(next(iter(self._timeouts), None), now_s)
+
+
+class Lease(Protocol):
+    """What a node must renew before it sends or acknowledges a commit after ``until_s``: indexes/node_indexes.py."""
+
+    until_s: float
+
+    async def renew(self) -> None: ...
+
+    def expire(self) -> None: ...
+
+
+class ChangeBatch:
+    """``save`` and ``check`` are requests for ``StoreRequests``, which may pass them any part of ``changes``."""
+
+    __slots__ = ("_lease", "_now_s", "_store", "changes", "has_failed", "has_lost_answer", "states")
+
+    def __init__(
+        self, store: Store, lease: Lease, now_s: Callable[[], float], states: list[CommitTracker], changes: list[Change]
+    ) -> None:
+        self._store = store
+        self._lease = lease
+        self._now_s = now_s
+        self.states = states
+        self.changes = changes
+        self.has_failed = False  # a try to save has raised
+        self.has_lost_answer = False  # one has timed out, lost its connection, or was interrupted
+
+    def part(self, position: int, after: ChangeBatch | None) -> ChangeBatch:
+        """Return a batch for further tries to save one change: ``after`` with that change added, or a new one."""
+        part = after or ChangeBatch(self._store, self._lease, self._now_s, [], [])
+        part.states.append(self.states[position])
+        part.changes.append(self.changes[position])
+        part.has_failed |= self.has_failed
+        part.has_lost_answer |= self.has_lost_answer
+        return part
+
+    async def save(self, changes: list[Change]) -> list[bool | RowLocked | None]:
+        """As ``Store.save``. None is the answer to a refused change that an earlier try may have saved.
+
+        RowLocked is the answer to a single change, and is raised for several.
+        """
+        suspects = self._unconfirmed(changes)
+        forgotten = _missing(suspects, await self._store.check(_probes(suspects)) if suspects else ())
+        others = [change for change in changes if change.writer not in forgotten] if forgotten else changes
+        answers = [*await self._save(others)] if others else []
+        if forgotten:
+            left = iter(answers)
+            answers = [change.writer not in forgotten and next(left) for change in changes]
+        return [answer or None for answer in answers] if self.has_failed else answers
+
+    async def check(self, changes: list[Change]) -> list[bool | None]:
+        """As ``Store.check``. A check saves nothing, so no answer is None."""
+        suspects = self._unconfirmed(changes)
+        answers = await self._store.check(changes + _probes(suspects))
+        forgotten = _missing(suspects, answers[len(changes) :])
+        asked = zip(changes, answers, strict=False)
+        return [bool(answer) and change.writer not in forgotten for change, answer in asked]
+
+    async def _save(self, changes: list[Change]) -> Sequence[bool | RowLocked | None]:
+        if self._now_s() > self._lease.until_s:
+            await self._lease.renew()
+        answers = None
+        try:
+            answers = await self._store.save(changes)
+            if self._now_s() > self._lease.until_s:
+                await self._lease.renew()
+            return answers
+        except RevisionsWentBack:
+            raise
+        except BaseException as error:
+            if answers is not None:
+                self.has_lost_answer = True
+            elif isinstance(error, RowLocked) and len(changes) == 1:
+                return [error]
+            self.has_failed = True
+            self.has_lost_answer |= isinstance(error, OSError | TimeoutError) or not isinstance(error, Exception)
+            raise
+
+    def _unconfirmed(self, changes: list[Change]) -> list[Change]:
+        """Return the changes of the instances that may have missed their tombstone."""
+        age_s = getattr(self._store, "unconfirmed_s", UNCONFIRMED_S)
+        writers = {self.changes[position].writer for position in find_unconfirmed(self.states, self._now_s() - age_s)}
+        return [change for change in changes if change.writer in writers] if writers else []
+
+
+def _probes(changes: list[Change]) -> list[Change]:
+    """Return changes that a store would accept only if their row is missing."""
+    return [Change(key, NOBODY, NO_REVISION, version, state) for key, _, _, version, state, _ in changes]
+
+
+def _missing(changes: list[Change], answers_to_probes: Sequence[bool | None]) -> set[str]:
+    return {change.writer for change, is_accepted in zip(changes, answers_to_probes, strict=True) if is_accepted}
+
+
+class LockedChanges:
+    """Of one node; false if it has none. ``wake`` tells the state writer that a retry is due."""
+
+    def __init__(self, wake: Callable[[], None]) -> None:
+        self.is_due = False
+        self._wake = wake
+        self._batches: dict[Hashable, ChangeBatch] = {}  # by key; the next to be retried is the first
+        self._deferred: dict[Hashable, list[Callable[[], object]]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def __bool__(self) -> bool:
+        return bool(self._batches)
+
+    def __contains__(self, key: Hashable) -> bool:
+        return key in self._batches
+
+    def states(self) -> list[CommitTracker]:
+        return [state for batch in self._batches.values() for state in batch.states]
+
+    def keep(self, batch: ChangeBatch, position: int) -> None:
+        """Keep one change of ``batch``. Two servers of a node may have the same key."""
+        key = batch.changes[position].key
+        self._batches[key], self.is_due = batch.part(position, self._batches.get(key)), False
+        self._timer = self._timer or asyncio.get_running_loop().call_later(RETRY_S, self._on_timer)
+
+    def defers(self, key: Hashable, ask_again: Callable[[], object]) -> bool:
+        """Return whether a change of ``key`` is kept. If so, ``ask_again`` is called before its next try."""
+        if key in self._batches:
+            self._deferred.setdefault(key, []).append(ask_again)
+        return key in self._batches
+
+    def take_due(self) -> Iterator[ChangeBatch]:
+        """Remove one after another, until ``keep`` shows that a row is still locked."""
+        while self.is_due and self._batches:
+            yield self._take(next(iter(self._batches)))
+        self.is_due = False
+
+    def take_all(self) -> list[CommitTracker]:
+        """Give up all changes, and return their servers."""
+        return [state for key in list(self._batches) for state in self._take(key).states]
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _take(self, key: Hashable) -> ChangeBatch:
+        for ask_again in self._deferred.pop(key, ()):
+            ask_again()
+        return self._batches.pop(key)
+
+    def _on_timer(self) -> None:
+        self._timer, self.is_due = None, True
+        self._wake()

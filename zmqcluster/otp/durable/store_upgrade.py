@@ -24,8 +24,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.otp.durable.cleanup.stored_state import StoredState, edit_stored
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.due_times import ALARMS, REPEATS, stalled_repeats
-from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.state_format import ALARMS, REPEATS, entry_of, stalled_repeats
 from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN, TOO_OLD
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import fail_program

@@ -11,8 +11,8 @@ from typing import Any
 from zmqcluster.core import decode, encode
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.reachable_code import mentioned_names
+from zmqcluster.otp.durable.rows.declarations import changing_code
 from zmqcluster.otp.durable.rows.stored_format import ROWS
-from zmqcluster.otp.durable.rows.versions import changing_code
 
 __all__ = ["convert", "restore_unknown", "warn_of_unknown"]
 

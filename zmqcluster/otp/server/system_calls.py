@@ -19,7 +19,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallbackFailed, ConfigError, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.otp.durable.rows.versions import changing_code
+from zmqcluster.otp.durable.rows.declarations import changing_code
 from zmqcluster.otp.server.attributes import attributes_of, set_attributes
 from zmqcluster.otp.server.crash_report import formatted_status
 from zmqcluster.otp.server.debug_functions import (

@@ -12,8 +12,7 @@ from typing import Any, NamedTuple, NoReturn
 from zmqcluster.core import encode
 from zmqcluster.errors import EncodeError, UsageError
 from zmqcluster.otp.durable.fields import IMMUTABLE
-from zmqcluster.otp.durable.rows.collection import RowId
-from zmqcluster.otp.durable.rows.server_rows import ServerRows
+from zmqcluster.otp.durable.rows.collection import RowId, ServerRows
 from zmqcluster.otp.durable.rows.stored_format import ROWS
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import decode_entries

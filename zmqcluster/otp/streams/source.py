@@ -20,7 +20,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import Refusal, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.functions import OWN_KEY
+from zmqcluster.otp.durable.saved_state import OWN_KEY
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.streams.server_view import view_of
 from zmqcluster.otp.streams.settled_state import SettledState

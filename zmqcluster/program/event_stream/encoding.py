@@ -11,7 +11,7 @@ from typing import Any
 from uuid import UUID
 
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.rows.position import Position
+from zmqcluster.otp.durable.rows.log import Position
 
 __all__ = ["END", "HEADERS", "HEARTBEAT", "RESET", "failed", "message", "position_of", "resume"]
 

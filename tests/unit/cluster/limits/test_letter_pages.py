@@ -8,7 +8,7 @@ import zmqcluster as zc
 from zmqcluster.cluster.limits.backlog import Backlog
 from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.otp.durable.letters.posting import post
-from zmqcluster.otp.durable.own_state import own_state
+from zmqcluster.otp.durable.saved_state import own_state
 
 pages = zc.Limit("unit-pages", running=1)
 BEGUN = []

@@ -23,7 +23,7 @@ from tests.support.signups.workers import KIND, mailers
 from zmqcluster.cluster.workers.mail import inbox_scan
 from zmqcluster.cluster.workers.mail.transactional import node_lookup, outbox
 from zmqcluster.cluster.workers.waker import Waker
-from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.stores.open_store import open_store
 
 ada = mailers["ada"]

@@ -9,8 +9,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
-from zmqcluster.otp.durable.awake_limit import BUSY_S_MAX, FIRST_MESSAGE_S, AwakeLimit
-from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.state_writer import awake_servers
+from zmqcluster.otp.durable.sweeper import BUSY_S_MAX, FIRST_MESSAGE_S, AwakeLimit
 
 KIND = "test evicted lamps"
 

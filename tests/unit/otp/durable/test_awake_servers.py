@@ -11,11 +11,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
-from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.change_batch import UNCONFIRMED_S
-from zmqcluster.otp.durable.idle_round import IdleRound
-from zmqcluster.otp.durable.state_writer import CHECK_S, current_writer
-from zmqcluster.otp.durable.store_requests import LATE_S
+from zmqcluster.otp.durable.state_writer import CHECK_S, awake_servers, current_writer
+from zmqcluster.otp.durable.store_requests import LATE_S, UNCONFIRMED_S
+from zmqcluster.otp.durable.sweeper import IdleRound
 from zmqcluster.stores.store import Change, Key
 
 KIND = "test idle meters"

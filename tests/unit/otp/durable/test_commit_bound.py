@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.otp.durable import alarm_timers, pending_rows
+from zmqcluster.otp.durable import alarms, pending_rows
 from zmqcluster.stores.store import Change, Key
 
 pytestmark = both_layouts
@@ -114,7 +114,7 @@ def add_until_refused(shop: Shop, *operations: str) -> int:
 @pytest.fixture
 async def bounded(store, monkeypatch):
     monkeypatch.setattr(pending_rows, "COMMIT_BYTES_MAX", BOUND_BYTES)
-    monkeypatch.setattr(alarm_timers, "STATE_BYTES_MAX", BOUND_BYTES)
+    monkeypatch.setattr(alarms, "STATE_BYTES_MAX", BOUND_BYTES)
     await zc.Supervisor.start_link([shops], max_restarts=100)
 
 

@@ -6,7 +6,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from zmqcluster.otp.durable.due_times import (
+from zmqcluster.otp.durable.jobs.record import JOBS, NEVER_MS, Job
+from zmqcluster.otp.durable.state_format import (
     ALARMS,
     DEADLINE,
     REPEATS,
@@ -15,7 +16,6 @@ from zmqcluster.otp.durable.due_times import (
     next_wake_ms,
     stalled_repeats,
 )
-from zmqcluster.otp.durable.jobs.record import JOBS, NEVER_MS, Job
 
 
 def jobs(*wake_times_ms: int) -> dict[str, list[object]]:

@@ -9,10 +9,10 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.row_sweep import FIRST_SWEEP_S, REMOVED_MAX, SWEEP_S, VISITED_MAX
-from zmqcluster.otp.durable.state_entries import IMPORTING
+from zmqcluster.otp.durable.saved_state import own_state
+from zmqcluster.otp.durable.state_format import IMPORTING
 from zmqcluster.otp.durable.sweeper import QUIET_S
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites

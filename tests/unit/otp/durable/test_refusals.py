@@ -9,7 +9,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.otp.durable.rows import garbage, log
-from zmqcluster.otp.durable.rows.server_rows import rows_of
+from zmqcluster.otp.durable.rows.collection import rows_of
 from zmqcluster.otp.state_machine import Called, Keep, Next, Postpone, Received, Told
 from zmqcluster.testing import SimulatedStore, Simulation
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from zmqcluster.cluster.workers.follow.log_pages import Address, Cursor, LogPage
 from zmqcluster.cluster.workers.follow.read_queue import ReadQueue
-from zmqcluster.otp.durable.rows.reader import PAGE_ROWS
+from zmqcluster.otp.durable.rows.collection import PAGE_ROWS
 
 __all__ = ["UNCHECKED", "Feed", "Place", "Waiter"]
 

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from zmqcluster.errors import ConfigError, DecodeError
-from zmqcluster.otp.durable.rows.reader import PAGE_ROWS, RowReader
+from zmqcluster.otp.durable.rows.collection import PAGE_ROWS, RowReader
 from zmqcluster.otp.durable.rows.stored_format import LOG, Head, position_key, saved_heads
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.row_store import Stage

@@ -22,11 +22,11 @@ from zmqcluster.core import Call, Down, NoReply, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import MailboxOverloaded, NotRegistered
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.pending_rows import ROW_BYTES, WriteSet
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.stored_format import heads_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.otp.durable.write_set import ROW_BYTES, WriteSet
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import monitor, send, spawn

@@ -17,10 +17,10 @@ from zmqcluster.cluster.workers.follow.log_pages import CORRUPT, REPLACED, TRIMM
 from zmqcluster.cluster.workers.follow.publisher import names_of_logs
 from zmqcluster.core import is_in_durable
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError, LogReplaced, LogTrimmed, NoMember, UsageError
-from zmqcluster.otp.durable.own_state import own_state
 from zmqcluster.otp.durable.rows.collection import Iteration
-from zmqcluster.otp.durable.rows.position import Mark, Position, parse_position
+from zmqcluster.otp.durable.rows.log import Mark, Position, parse_position
 from zmqcluster.otp.durable.rows.stored_format import decode_value
+from zmqcluster.otp.durable.saved_state import own_state
 
 __all__ = ["ON_FOLLOW", "Reader", "WorkerLog", "log_properties"]
 

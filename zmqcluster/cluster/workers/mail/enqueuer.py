@@ -18,8 +18,8 @@ from zmqcluster.errors import CallTimeout, ConfigError, Overloaded
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.letters.body import Body
 from zmqcluster.otp.durable.letters.posting import new_letter
+from zmqcluster.otp.durable.pending_rows import ROW_BYTES
 from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.otp.durable.write_set import ROW_BYTES
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import register

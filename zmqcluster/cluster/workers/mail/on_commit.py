@@ -14,9 +14,9 @@ from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.workers.waker import waker_of
 from zmqcluster.core import CallMethod, CastMethod, running_state
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.otp.durable.agenda import misfit
 from zmqcluster.otp.durable.letters.posting import post
-from zmqcluster.otp.durable.own_state import is_dry_run
-from zmqcluster.otp.durable.retry_rules import misfit
+from zmqcluster.otp.durable.saved_state import is_dry_run
 from zmqcluster.runtime.introspection import is_awaited
 from zmqcluster.stores.store import Key
 

@@ -35,8 +35,7 @@ from zmqcluster.core import STATE_WRITER, current_scheduler, end_drain, hash64, 
 from zmqcluster.errors import AlreadyRegistered, NoProcessError, Overloaded
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.awake_servers import awake_servers
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.durable.state_writer import awake_servers, current_writer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.overload import report_overload
 

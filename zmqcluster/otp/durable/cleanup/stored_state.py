@@ -22,12 +22,20 @@ from zmqcluster.core import decode, encode
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, JOBS, TIMEOUTS, next_wake_ms
 from zmqcluster.otp.durable.indexes.job_entries import job_entries
 from zmqcluster.otp.durable.jobs.record import FAILED
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.state_format import NOTES, REPLIES, noted_entries, split_entries
-from zmqcluster.otp.durable.write_set import WriteSet
+from zmqcluster.otp.durable.pending_rows import LIFE, WriteSet
+from zmqcluster.otp.durable.state_format import (
+    ALARMS,
+    DEADLINE,
+    JOBS,
+    NOTES,
+    REPLIES,
+    TIMEOUTS,
+    next_wake_ms,
+    noted_entries,
+    split_entries,
+)
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import IndexedChange, RowChange
 from zmqcluster.stores.store import Change, Key, Saved

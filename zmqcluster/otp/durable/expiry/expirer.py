@@ -16,7 +16,6 @@ from typing import NamedTuple
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, NoProcessError, NotRegistered
-from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.cleanup.stored_state import StoredState
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.expiry.host import HOST, ExpiryHost, is_in_touch
@@ -25,11 +24,11 @@ from zmqcluster.otp.durable.expiry.start_gate import HOLD_S_MAX, start_gate
 from zmqcluster.otp.durable.expiry.subject import Subject
 from zmqcluster.otp.durable.expiry.sweep_time import SweepTime
 from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
-from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.pending_rows import LIFE, WriteSet
 from zmqcluster.otp.durable.reply_rows import window_s_of
-from zmqcluster.otp.durable.rows.reader import RowReader
-from zmqcluster.otp.durable.state_entries import IMPORTING
-from zmqcluster.otp.durable.write_set import WriteSet
+from zmqcluster.otp.durable.rows.collection import RowReader
+from zmqcluster.otp.durable.state_format import IMPORTING
+from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.store import Change, Key, Saved
 

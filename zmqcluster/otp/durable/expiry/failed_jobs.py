@@ -16,9 +16,9 @@ from typing import Any
 
 from zmqcluster.otp.durable.expiry.subject import EXPIRY, Edit, Subject
 from zmqcluster.otp.durable.jobs.record import FAILED, FAILURES, JOBS, FailedJob, row_range
+from zmqcluster.otp.durable.pending_rows import WriteSet
+from zmqcluster.otp.durable.rows.collection import unread_range
 from zmqcluster.otp.durable.rows.garbage import DELETED_ROWS_MAX
-from zmqcluster.otp.durable.rows.reader import unread_range
-from zmqcluster.otp.durable.write_set import WriteSet
 
 __all__ = ["expire_failed_jobs"]
 

@@ -13,7 +13,6 @@ from typing import Any
 
 from zmqcluster.core import Call, current_scheduler
 from zmqcluster.errors import ClusterError
-from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.expiry.rules import next_edit
 from zmqcluster.otp.durable.expiry.start_gate import start_gate
@@ -23,8 +22,9 @@ from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
 from zmqcluster.otp.durable.jobs.host import ServerJobs
 from zmqcluster.otp.durable.jobs.record import FAILED
 from zmqcluster.otp.durable.reply_rows import window_s_of
-from zmqcluster.otp.durable.rows.server_rows import reader_of, rows_of
+from zmqcluster.otp.durable.rows.collection import reader_of, rows_of
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive, register, spawn
 from zmqcluster.stores.store import Key

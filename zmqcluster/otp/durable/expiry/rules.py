@@ -14,13 +14,12 @@ from zmqcluster.otp.durable.expiry.subject import EXPIRY, Edit, Subject
 from zmqcluster.otp.durable.jobs.outcomes import KEPT_MS, outcome_key
 from zmqcluster.otp.durable.jobs.record import ENDED
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX, KeptReplies
-from zmqcluster.otp.durable.reply_generations import Generations, prefix_of
-from zmqcluster.otp.durable.reply_rows import position_of
+from zmqcluster.otp.durable.pending_rows import WriteSet
+from zmqcluster.otp.durable.reply_rows import Generations, position_of, prefix_of
+from zmqcluster.otp.durable.rows.collection import unread_range
 from zmqcluster.otp.durable.rows.garbage import DELETED_ROWS_MAX
-from zmqcluster.otp.durable.rows.reader import unread_range
 from zmqcluster.otp.durable.rows.stored_format import GARBAGE
 from zmqcluster.otp.durable.state_format import REPLIES
-from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.wall_clock import wall_clock
 
 __all__ = ["next_edit"]

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.store_queries import Receiver
+from zmqcluster.otp.durable.committer import Committer, Receiver
 from zmqcluster.stores.store import Key, Saved
 
 __all__ = ["HOLD_S_MAX", "StartGate", "start_gate"]

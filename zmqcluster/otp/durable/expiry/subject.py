@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from zmqcluster.otp.durable.expiry.sweep_time import Mark, SweepTime
-from zmqcluster.otp.durable.rows.reader import RowReader
+from zmqcluster.otp.durable.pending_rows import WriteSet
+from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.rows.stored_format import GARBAGE
-from zmqcluster.otp.durable.write_set import WriteSet
 
 __all__ = ["EXPIRY", "Edit", "Subject"]
 

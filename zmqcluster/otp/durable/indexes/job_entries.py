@@ -20,7 +20,7 @@ from zmqcluster.core import CommitTracker
 from zmqcluster.errors import DecodeError
 from zmqcluster.otp.durable.indexes.catalog import Definition
 from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, all_just_run, encode_name, records_of
-from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.state_format import entry_of
 
 __all__ = [
     "HASH_BYTES", "JOBS_DEFINITION", "OUTDATED", "JobEntries",

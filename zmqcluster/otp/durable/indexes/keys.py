@@ -1,9 +1,9 @@
 """Order-preserving encoding of the values of an index. The key of an entry is its values, one after another.
 
     None                  tag; it is the lowest
-    bytes, str, tuple     tag | as in rows/table_keys.py
+    bytes, str, tuple     tag | as in rows/stored_format.py
     int, Decimal, bool    tag | sign | exponent, 4 bytes | digits | 00; complemented if it is negative
-    UUID, date, datetime  as in rows/table_keys.py
+    UUID, date, datetime  as in rows/stored_format.py
     a member of an enum   its value
 
 Equal numbers have equal bytes, whatever their types. A long value is cut, and ends with a hash: equality stays exact.
@@ -20,7 +20,16 @@ from typing import Any
 from uuid import UUID
 
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, AWARE, DATE, END, ID, NAIVE, ZERO, encode_table_key
+from zmqcluster.otp.durable.rows.stored_format import (
+    AFTER_ALL_KEYS,
+    AWARE_TAG,
+    DATE_TAG,
+    ESCAPED_ZERO,
+    ID_TAG,
+    NAIVE_TAG,
+    TERMINATOR,
+    encode_table_key,
+)
 
 __all__ = ["TYPE_NAMES", "VALUE_BYTES_MAX", "EncodedValue", "encode_value", "first_value", "type_name"]
 
@@ -30,7 +39,7 @@ NONE, BYTES, STR, TUPLE, NUMBER = (bytes([tag]) for tag in range(1, 6))
 NEGATIVE, NOUGHT, POSITIVE = (NUMBER + bytes([sign]) for sign in range(3))
 COMPLEMENT = bytes(range(255, -1, -1))
 EXPONENT_BIAS = 2**31
-FIXED_BYTES = {NONE: 1, ID: 17, DATE: 5, NAIVE: 9, AWARE: 9}  # by tag, with it
+FIXED_BYTES = {NONE: 1, ID_TAG: 17, DATE_TAG: 5, NAIVE_TAG: 9, AWARE_TAG: 9}  # by tag, with it
 # The names are stored in catalogs. A subclass stands before its base.
 TYPE_NAMES: dict[type[Any], str] = {
     str: "str", bool: "bool", int: "number", Decimal: "number", datetime: "datetime", date: "date",
@@ -71,18 +80,18 @@ def first_value(key: bytes) -> EncodedValue:
 def _end_of(key: bytes, at: int) -> int:
     tag = key[at : at + 1]
     if tag in (STR, BYTES):
-        end = key.index(END, at)
-        while key.startswith(ZERO, end):
-            end = key.index(END, end + len(ZERO))
+        end = key.index(TERMINATOR, at)
+        while key.startswith(ESCAPED_ZERO, end):
+            end = key.index(TERMINATOR, end + len(ESCAPED_ZERO))
         return end + 1
     if tag == NUMBER:
         if key.startswith(NOUGHT, at):
             return at + len(NOUGHT)
-        last = END if key.startswith(POSITIVE, at) else END.translate(COMPLEMENT)
+        last = TERMINATOR if key.startswith(POSITIVE, at) else TERMINATOR.translate(COMPLEMENT)
         return key.index(last, at + len(POSITIVE) + 4) + 1  # after the exponent
     if tag == TUPLE:
         at += 1
-        while not key.startswith(END, at):
+        while not key.startswith(TERMINATOR, at):
             at = _end_of(key, at)
         return at + 1
     return at + FIXED_BYTES[tag]
@@ -97,13 +106,13 @@ def _encoded(value: Any, types: Collection[str]) -> bytes:
             return _encoded(value.value, types)
         name = _accepted_type(value, types)
     if name == "str":
-        return STR + str.encode(value, "utf-8", "surrogatepass").replace(END, ZERO) + END
+        return STR + str.encode(value, "utf-8", "surrogatepass").replace(TERMINATOR, ESCAPED_ZERO) + TERMINATOR
     if name in ("number", "bool"):
         return _encoded_number(value)
     if name == "bytes":
-        return BYTES + bytes.replace(value, END, ZERO) + END
+        return BYTES + bytes.replace(value, TERMINATOR, ESCAPED_ZERO) + TERMINATOR
     if name == "tuple":
-        return TUPLE + b"".join([_encoded(each, types) for each in value]) + END
+        return TUPLE + b"".join([_encoded(each, types) for each in value]) + TERMINATOR
     try:
         return encode_table_key(value)
     except UsageError:
@@ -128,5 +137,5 @@ def _encoded_number(value: float | Decimal) -> bytes:
         if not exact.is_finite() or abs(exponent := exact.adjusted()) >= EXPONENT_BIAS:
             raise ValueError("it is not a finite number")
         digits = "".join(map(str, exact.as_tuple().digits)).encode()
-    magnitude = (exponent + EXPONENT_BIAS).to_bytes(4) + digits.rstrip(b"0") + END
+    magnitude = (exponent + EXPONENT_BIAS).to_bytes(4) + digits.rstrip(b"0") + TERMINATOR
     return POSITIVE + magnitude if value > 0 else NEGATIVE + magnitude.translate(COMPLEMENT)

@@ -12,13 +12,13 @@ from dataclasses import replace
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.indexes.backfill import LEASE_S, Backfill, lacking
 from zmqcluster.otp.durable.indexes.catalog import Catalog, known_catalogs
 from zmqcluster.otp.durable.indexes.hosts import declared_here, hosted_classes, wanted_here
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog
 from zmqcluster.otp.durable.jobs.record import JOBS
+from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import Stage

@@ -9,12 +9,15 @@ from zlib import crc32
 from zmqcluster.errors import IndexNotReady, UsageError
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition
 from zmqcluster.otp.durable.indexes.keys import VALUE_BYTES_MAX, EncodedValue, encode_value
-from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, AWARE, NAIVE
+from zmqcluster.otp.durable.rows.stored_format import AFTER_ALL_KEYS, AWARE_TAG, NAIVE_TAG
 from zmqcluster.stores.index_store import IndexRange
 
 __all__ = ["Query"]
 
-OTHER_TIMES = {AWARE: (NAIVE, "has a time zone, and saved values have none"), NAIVE: (AWARE, "needs a time zone")}
+OTHER_TIMES = {
+    AWARE_TAG: (NAIVE_TAG, "has a time zone, and saved values have none"),
+    NAIVE_TAG: (AWARE_TAG, "needs a time zone"),
+}
 OTHER_PROGRAM = "the nodes have built it with other attributes, columns, defaults or version than this program has"
 
 

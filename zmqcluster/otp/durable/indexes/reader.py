@@ -17,10 +17,9 @@ from zmqcluster.otp.durable.indexes.query import Query
 from zmqcluster.otp.durable.indexes.saved_attributes import read_attributes
 from zmqcluster.otp.durable.peer_requests import ask_any
 from zmqcluster.otp.durable.pending_rows import LIFE
+from zmqcluster.otp.durable.rows.saved_rows import saved_collections
 from zmqcluster.otp.durable.rows.stored_format import ROWS
-from zmqcluster.otp.durable.saved_rows import saved_collections
-from zmqcluster.otp.durable.state_entries import entry_of
-from zmqcluster.otp.durable.state_format import decode_state, encode_state
+from zmqcluster.otp.durable.state_format import decode_state, encode_state, entry_of
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote

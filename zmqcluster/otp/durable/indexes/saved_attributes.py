@@ -17,8 +17,7 @@ from zmqcluster.core import CommitTracker, decode, dictionary
 from zmqcluster.errors import DecodeError, ProcessExit, ServerExited
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.own_state import DRY_RUN
-from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.saved_state import DRY_RUN, SavedState
 from zmqcluster.otp.durable.state_format import NOTES, decode_entries, split_entries
 from zmqcluster.otp.durable.unknown_attributes import convert
 from zmqcluster.runtime.process import spawn

@@ -22,7 +22,7 @@ from zmqcluster.otp.durable.indexes.hosts import hosted_classes, leave_to_instan
 from zmqcluster.otp.durable.indexes.job_entries import JOBS_DEFINITION, job_entries_in
 from zmqcluster.otp.durable.indexes.saved_attributes import read_attributes
 from zmqcluster.otp.durable.jobs.record import JOBS
-from zmqcluster.otp.durable.state_entries import is_placeholder
+from zmqcluster.otp.durable.state_format import is_placeholder
 from zmqcluster.stores.index_store import IndexedState, IndexStore, Repair
 
 __all__ = ["CatalogChanged", "Scan"]

@@ -9,8 +9,8 @@ from zmqcluster.otp.durable.job_search.job_filter import JobFilter
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed, job_rows, records_in, with_steps
 from zmqcluster.otp.durable.jobs.record import FAILED, FailedJob, JobRecord
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.reader import RowReader
-from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.rows.collection import RowReader
+from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key, Store
 

@@ -9,13 +9,13 @@ import logging
 from dataclasses import replace
 from typing import Any
 
-from zmqcluster.otp.durable.awake_servers import awake_servers
+from zmqcluster.otp.durable.agenda import misfit
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed
 from zmqcluster.otp.durable.jobs.record import JOBS, FailedJob, Job
 from zmqcluster.otp.durable.letters.inbox import MailHint
 from zmqcluster.otp.durable.letters.posting import CLOCK, new_body, new_letter
-from zmqcluster.otp.durable.retry_rules import misfit
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.otp.server.server_classes import alike
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.store import Key

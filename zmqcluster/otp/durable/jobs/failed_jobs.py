@@ -22,8 +22,7 @@ from zmqcluster.otp.durable.jobs.record import (
 )
 from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
 from zmqcluster.otp.durable.reply_rows import window_s_of
-from zmqcluster.otp.durable.rows.reader import key_after
-from zmqcluster.otp.durable.rows.server_rows import reader_of
+from zmqcluster.otp.durable.rows.collection import key_after, reader_of
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.process import is_duration
 

@@ -23,9 +23,7 @@ from zmqcluster.core import CallMethod, CastMethod, current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable import tracing
-from zmqcluster.otp.durable.due_times import JOBS, NEVER_MS, TIMEOUTS
 from zmqcluster.otp.durable.feature import Feature
-from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.indexes.job_entries import JobEntries
 from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, SAVE_ALL, Attempt, Failure, JobFunction, Pause, held
 from zmqcluster.otp.durable.jobs.end_letters import tell_cancelled, tell_failed
@@ -53,7 +51,8 @@ from zmqcluster.otp.durable.jobs.record import (
 )
 from zmqcluster.otp.durable.jobs.signals import signal_of
 from zmqcluster.otp.durable.once import call_once, refuse_misfit
-from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.saved_state import ASLEEP, SavedState
+from zmqcluster.otp.durable.state_format import JOBS, NEVER_MS, TIMEOUTS
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Stage
 

@@ -19,8 +19,8 @@ from zmqcluster.otp.durable.jobs.record import (
     step_name,
 )
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.reader import RowReader
-from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.rows.collection import RowReader
+from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.otp.server.job_info import JobInfo, StepInfo
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key

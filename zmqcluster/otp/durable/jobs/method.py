@@ -16,7 +16,7 @@ from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable import tracing
-from zmqcluster.otp.durable.functions import OWN_KEY
+from zmqcluster.otp.durable.agenda import misfit
 from zmqcluster.otp.durable.jobs.attempt import RELEASE, Attempt, Failure, JobFunction, held
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.handle import JobHandle
@@ -30,8 +30,8 @@ from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, JobRecord, Outcome, en
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
-from zmqcluster.otp.durable.retry_rules import misfit
-from zmqcluster.otp.durable.rows.reader import RowReader
+from zmqcluster.otp.durable.rows.collection import RowReader
+from zmqcluster.otp.durable.saved_state import OWN_KEY
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.sentry import report_job_failure

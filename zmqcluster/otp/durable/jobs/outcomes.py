@@ -15,11 +15,10 @@ from zmqcluster.errors import NotSaved, Refusal
 from zmqcluster.otp.durable.expiry.subject import EXPIRY
 from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
 from zmqcluster.otp.durable.jobs.record import ENDED, JOBS, Outcome, is_job_id
+from zmqcluster.otp.durable.pending_rows import WriteSet
+from zmqcluster.otp.durable.rows.collection import key_after, reader_of
 from zmqcluster.otp.durable.rows.garbage import delete_later
-from zmqcluster.otp.durable.rows.reader import key_after
-from zmqcluster.otp.durable.rows.server_rows import reader_of
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.runtime.process import spawn
 
 __all__ = ["KEPT_MS", "POLL_S", "UNKNOWN", "Outcomes", "outcome_key"]

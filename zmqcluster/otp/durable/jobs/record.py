@@ -51,10 +51,9 @@ from typing import Any, Literal, NamedTuple
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
-from zmqcluster.otp.durable.due_times import JOBS, NEVER_MS
+from zmqcluster.otp.durable.agenda import backoff_ms, spread_backoff_ms
 from zmqcluster.otp.durable.jobs.signals import Signals
-from zmqcluster.otp.durable.retry_rules import backoff_ms, spread_backoff_ms
-from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.state_format import JOBS, NEVER_MS, entry_of
 
 __all__ = [
     "ACCEPTED", "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",

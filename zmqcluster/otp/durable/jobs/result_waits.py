@@ -26,7 +26,7 @@ from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, record_of
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.sequencer import AWAKE_S_MAX, Sequencer
 from zmqcluster.otp.durable.jobs.steps import Steps
-from zmqcluster.otp.durable.rows.server_rows import reader_of
+from zmqcluster.otp.durable.rows.collection import reader_of
 from zmqcluster.runtime.process import spawn
 
 __all__ = ["waiting_for_result"]

@@ -9,9 +9,9 @@ from typing import Any
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, BoundCall
 from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.agenda import spread_backoff_ms
 from zmqcluster.otp.durable.jobs.fingerprint import full_fingerprint
 from zmqcluster.otp.durable.kept_replies import STEP_KEY
-from zmqcluster.otp.durable.retry_rules import spread_backoff_ms
 from zmqcluster.stores.store import Key
 
 __all__ = ["STEP", "RunningStep"]

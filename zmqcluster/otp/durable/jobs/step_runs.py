@@ -10,6 +10,7 @@ from typing import Any
 from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError, find_process_exit
 from zmqcluster.otp.durable import tracing
+from zmqcluster.otp.durable.agenda import backoff_ms
 from zmqcluster.otp.durable.jobs.active_locale import keeping_locale
 from zmqcluster.otp.durable.jobs.open_step import OpenStep
 from zmqcluster.otp.durable.jobs.record import Tries, encode_bounded
@@ -19,7 +20,6 @@ from zmqcluster.otp.durable.jobs.sequencer import Sequencer
 from zmqcluster.otp.durable.jobs.step_ends import on_cancelled, record_cleanups, replay
 from zmqcluster.otp.durable.jobs.step_function import StepFunction
 from zmqcluster.otp.durable.jobs.steps import Steps, raised_by
-from zmqcluster.otp.durable.retry_rules import backoff_ms
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.sentry import WORK_SCOPE, StepScope
 

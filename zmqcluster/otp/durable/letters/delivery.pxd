@@ -2,8 +2,7 @@
 cimport cython
 
 from zmqcluster.otp.durable.letters.body cimport Body
-from zmqcluster.otp.durable.pending_rows cimport PendingRows
-from zmqcluster.otp.durable.write_set cimport WriteSet
+from zmqcluster.otp.durable.pending_rows cimport PendingRows, WriteSet
 
 
 @cython.final

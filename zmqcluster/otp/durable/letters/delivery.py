@@ -20,16 +20,15 @@ from typing import Any
 
 from zmqcluster.core import CallMethod, CastMethod, decode, encode, failure_code, failure_error
 from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal, UsageError
+from zmqcluster.otp.durable.agenda import backoff_ms, misfit, spread_backoff_ms
 from zmqcluster.otp.durable.letters.body import FORMAT, Body, body_of, with_body
 from zmqcluster.otp.durable.letters.descriptions import short_id
 from zmqcluster.otp.durable.letters.posting import post_body
 from zmqcluster.otp.durable.once import call_once
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.retry_rules import backoff_ms, misfit, spread_backoff_ms
+from zmqcluster.otp.durable.pending_rows import LIFE, WriteSet
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.otp.durable.state_entries import FORMER_LIVES
+from zmqcluster.otp.durable.state_format import FORMER_LIVES
 from zmqcluster.otp.durable.tracing import Destination, Tracer
-from zmqcluster.otp.durable.write_set import WriteSet
 from zmqcluster.otp.server.callback_arguments import Undelivered
 from zmqcluster.stores.row_store import Letter
 

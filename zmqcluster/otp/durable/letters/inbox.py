@@ -40,13 +40,12 @@ from zmqcluster.core import (
 from zmqcluster.errors import CallRefused, DecodeError, Refusal
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.durable import tracing
+from zmqcluster.otp.durable.agenda import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.otp.durable.feature import Feature
-from zmqcluster.otp.durable.idle_round import ASLEEP
 from zmqcluster.otp.durable.letters.async_handlers import await_each, finish_later
 from zmqcluster.otp.durable.letters.body import time_of
 from zmqcluster.otp.durable.letters.delivery import MISFITS, Delivery
-from zmqcluster.otp.durable.retry_rules import BACKOFF_MS_MAX, backoff_ms
-from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.saved_state import ASLEEP, SavedState
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, Stage

@@ -15,13 +15,11 @@ from itertools import count
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.otp.durable.cleanup.stored_state import StoredState, edit_stored
-from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, TIMEOUTS
 from zmqcluster.otp.durable.fields import DurableFields
 from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.retention.deadline import Deadline, period_ms_of
 from zmqcluster.otp.durable.retention.retained_kind import retained_kind
-from zmqcluster.otp.durable.state_entries import IMPORTING, entry_of
-from zmqcluster.otp.durable.state_format import split_entries
+from zmqcluster.otp.durable.state_format import ALARMS, DEADLINE, IMPORTING, TIMEOUTS, entry_of, split_entries
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.process import spawn_link
 from zmqcluster.stores.store import Key, Saved

@@ -10,11 +10,9 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Any, NamedTuple
 
-from zmqcluster.otp.durable.due_times import DEADLINE
 from zmqcluster.otp.durable.fields import DurableFields
-from zmqcluster.otp.durable.reply_generations import GENERATIONS
-from zmqcluster.otp.durable.reply_rows import window_s_of
-from zmqcluster.otp.durable.state_format import REPLIES
+from zmqcluster.otp.durable.reply_rows import GENERATIONS, window_s_of
+from zmqcluster.otp.durable.state_format import DEADLINE, REPLIES
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
 from zmqcluster.stores.store import Change, Key
 

@@ -18,13 +18,13 @@ from typing import Any
 from zmqcluster.core import CommitTracker, Stop, runs_task
 from zmqcluster.exits import Shutdown
 from zmqcluster.otp.durable.agenda import Feature, Work
-from zmqcluster.otp.durable.due_times import ALARMS, DEADLINE, REPEATS, ROLLBACK_ALARM, TIMEOUTS
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
 from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.letters.posting import CLOCK
 from zmqcluster.otp.durable.retention.deadline import Deadline, period_ms_of
 from zmqcluster.otp.durable.retention.retained_kind import retained_kind
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_format import ALARMS, DEADLINE, REPEATS, ROLLBACK_ALARM, TIMEOUTS
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change

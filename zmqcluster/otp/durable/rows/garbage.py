@@ -13,8 +13,7 @@ from typing import Any
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError
-from zmqcluster.otp.durable.rows.reader import Row, unread_range
-from zmqcluster.otp.durable.rows.server_rows import reader_of, rows_of
+from zmqcluster.otp.durable.rows.collection import Row, reader_of, rows_of, unread_range
 from zmqcluster.otp.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, Head
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.stores.row_store import Page

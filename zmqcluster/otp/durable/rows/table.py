@@ -1,27 +1,67 @@
-"""Ordered key-value table: an attribute of a durable server whose entries are rows, so its size costs nothing."""
+"""Ordered key-value table: an attribute of a durable server whose entries are rows, so its size costs nothing.
+
+Type check of the prefix and the bounds of a read of a Table, against the keys that it has.
+
+Keys of different types are ordered by their tags, so a bound of another type would select all keys or none. An
+annotation does not say whether times have a zone, and a view has no annotation, so the keys themselves decide: a value
+in a bound is wrong if there are keys to compare it with, and none of them has its type at that place.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from datetime import date
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.rows.collection import Collection, Iteration
+from zmqcluster.otp.durable.rows.collection import PAGE_ROWS, Collection, Iteration, Row, key_after, unread_range
 from zmqcluster.otp.durable.rows.garbage import drop
-from zmqcluster.otp.durable.rows.reader import PAGE_ROWS, Row, key_after, unread_range
-from zmqcluster.otp.durable.rows.stored_format import COLLECTION, TABLE
-from zmqcluster.otp.durable.rows.table_bounds import find_mismatch
-from zmqcluster.otp.durable.rows.table_keys import AFTER_ALL_KEYS, decode_table_key, encode_table_key, prefix_range
+from zmqcluster.otp.durable.rows.stored_format import (
+    AFTER_ALL_KEYS,
+    AWARE_TAG,
+    BYTES_TAG,
+    COLLECTION,
+    DATE_TAG,
+    ID_TAG,
+    INT_TAG,
+    NAIVE_TAG,
+    NEGATIVE_TAG,
+    STR_TAG,
+    TABLE,
+    TUPLE_TAG,
+    decode_table_key,
+    encode_table_key,
+    prefix_range,
+)
 
-__all__ = ["Table"]
+__all__ = ["Table", "find_mismatch"]
 
 K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
 T = TypeVar("T")
+
 Prefix = str | bytes | tuple[Any, ...]
+
+TYPE_NAMES = {
+    BYTES_TAG: "bytes",
+    STR_TAG: "a str",
+    TUPLE_TAG: "a tuple",
+    NEGATIVE_TAG: "an int",
+    INT_TAG: "an int",
+    ID_TAG: "a UUID",
+    DATE_TAG: "a date",
+    NAIVE_TAG: "a datetime without a time zone",
+    AWARE_TAG: "a datetime with a time zone",
+}
+# The first and the last tag of a group of types.
+INTS = NEGATIVE_TAG, INT_TAG
+TIMES = DATE_TAG, AWARE_TAG
+ALL = BYTES_TAG, AWARE_TAG
+
+FirstKey = Callable[[bytes, bytes], Awaitable[bytes | None]]
 
 
 class _Bounds(NamedTuple):
@@ -256,3 +296,45 @@ class _Entries(Iteration[T]):
         if self._unchecked is not None:
             await self._table._check_types(self._unchecked, seen)
             self._unchecked = None
+
+
+async def find_mismatch(
+    bounds: Mapping[str, object], seen: Sequence[bytes], first_key: FirstKey, *, is_mixed: bool
+) -> str | None:
+    """Return what is wrong with one of ``bounds``, if anything.
+
+    Args:
+        bounds: the arguments of the read, by name.
+        seen: keys that the read has found. Most often they prove the types, and the store is not asked.
+        first_key: returns the first key of the table in a range.
+        is_mixed: the annotation allows keys of several types, so only dates and times are compared.
+    """
+    known = list(seen)
+    for name, bound in bounds.items():
+        for stem, value in () if bound is None else _values_in(bound, b""):
+            tag = encode_table_key(value)[:1]
+            start, end = _range_of(stem, INTS if tag in INTS else (tag, tag))
+            if (is_mixed and not isinstance(value, date)) or any(start <= key < end for key in known):
+                continue
+            if (other := await first_key(*_range_of(stem, TIMES if is_mixed else ALL))) is None:
+                break
+            if (fitting := other if start <= other < end else await first_key(start, end)) is None:
+                found = TYPE_NAMES[other[len(stem) : len(stem) + 1]]
+                return f"{name} has {TYPE_NAMES[tag]}, {value!r:.80}, where the keys have {found}"
+            known.append(fitting)
+    return None
+
+
+def _values_in(bound: object, stem: bytes) -> Iterator[tuple[bytes, object]]:
+    """Yield a bound and all values inside it, each with the bytes that precede it in a key."""
+    yield stem, bound
+    if isinstance(bound, tuple):
+        stem += TUPLE_TAG
+        for value in bound:
+            yield from _values_in(value, stem)
+            stem += encode_table_key(value)
+
+
+def _range_of(stem: bytes, first_and_last: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+    first, last = first_and_last
+    return stem + first, stem + bytes([last[0] + 1])

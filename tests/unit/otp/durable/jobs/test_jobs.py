@@ -17,7 +17,7 @@ from zmqcluster.otp.durable.jobs import host, node_jobs, steps
 from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.listing import saved_jobs
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
-from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Key

@@ -13,7 +13,7 @@ from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
 from zmqcluster.otp.durable.jobs.listing import job_rows
 from zmqcluster.otp.durable.jobs.own_methods import REPAIR
 from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
-from zmqcluster.otp.durable.rows.server_rows import reader_of
+from zmqcluster.otp.durable.rows.collection import reader_of
 from zmqcluster.otp.durable.state_writer import current_writer
 
 pay = base.pay

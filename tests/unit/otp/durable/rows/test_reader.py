@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from tests.unit.otp.durable.rows.scripted import run, running
-from zmqcluster.otp.durable.rows import reader
-from zmqcluster.otp.durable.rows.reader import RowReader
+from zmqcluster.otp.durable.rows import collection
+from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.rows.stored_format import position_key
 from zmqcluster.stores.store import Key
 
@@ -17,7 +17,7 @@ from zmqcluster.stores.store import Key
 async def test_scan_returns_each_row_of_its_ranges_once(
     node: Any, monkeypatch: pytest.MonkeyPatch, page_rows: int
 ) -> None:
-    monkeypatch.setattr(reader, "SCAN_ROWS", page_rows)
+    monkeypatch.setattr(collection, "SCAN_ROWS", page_rows)
     async with running() as chat:
         await run(chat, lambda self: self.turns.extend(range(10)))
     key = Key("test scripted rows", "ada")

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.awake_servers import AWAKE
-from zmqcluster.otp.durable.due_times import ALARMS
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, key_of_limit
 from zmqcluster.otp.durable.peer_requests import answers_of_all
-from zmqcluster.otp.durable.state_entries import entry_of
+from zmqcluster.otp.durable.state_format import ALARMS, entry_of
+from zmqcluster.otp.durable.state_writer import AWAKE
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.store import Key, Store
 

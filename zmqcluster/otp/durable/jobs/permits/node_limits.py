@@ -7,8 +7,8 @@ from itertools import count
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.awake_servers import awake_servers
 from zmqcluster.otp.durable.jobs.permits.terms import Pace, key_of_limit
+from zmqcluster.otp.durable.state_writer import awake_servers
 
 __all__ = ["NodeLimits", "node_limits", "time_of_ticket", "why_unusable"]
 

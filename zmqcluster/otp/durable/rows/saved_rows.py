@@ -1,22 +1,46 @@
-"""Read-only views of the Logs and Tables in a saved state, for ``zc.states``. They read nothing until they are asked.
+"""Functions for durable servers, and for their saved states.
+
+Read-only views of the Logs and Tables in a saved state, for ``zc.states``. They read nothing until they are asked.
 
 A view has the positions of its state, and reads the rows as they are at the time of the read.
 """
 
 from __future__ import annotations
 
-from typing import Any, NoReturn
+from collections.abc import AsyncIterator
+from typing import Any, NoReturn, cast
 
-from zmqcluster.errors import UsageError
+from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import RowSource
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.stored_format import LOG, Head, heads_of, saved_heads
 from zmqcluster.otp.durable.rows.table import Table
+from zmqcluster.otp.durable.state_format import decode_state, is_placeholder
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 
-__all__ = ["SavedLog", "SavedTable", "saved_collections"]
+__all__ = ["SavedLog", "SavedTable", "saved_collections", "states"]
+
+
+async def states(kind: str, after: str = "") -> AsyncIterator[tuple[str, dict[str, Any]]]:
+    """Iterate over the saved states of a kind, by name: ``async for name, state in zc.states("donors")``.
+
+    A Log or a Table in a state is a read-only view, which loads its rows only when you read them.
+
+    Raises:
+        ConfigError: this node has no store. OSError: the store is unreachable.
+    """
+    if not isinstance(kind, str):
+        raise ConfigError(f"states() takes the name that a class has as durable=, not {kind!r}")
+    store = current_writer().store
+    async for name, found in store.states(kind, after):
+        assert found.state is not None
+        if not is_placeholder(found.state):
+            entries = decode_state(found.state)
+            fields = {field: value for field, value in entries.items() if "." not in field}
+            yield name, fields | saved_collections(cast("RowStore", store), Key(kind, name), entries)
 
 
 def saved_collections(store: RowStore, key: Key, entries: dict[str, Any]) -> dict[str, SavedLog | SavedTable]:
