@@ -28,15 +28,10 @@ from zmqcluster.core import Addressed, Behaviour, Call, call, caller, cast, chec
 from zmqcluster.errors import ConfigError, NotRegistered, Refusal, ServerExited, UsageError
 from zmqcluster.exits import Normal
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.otp.durable.annotations_in_init import warn_of_annotations_in_init
-from zmqcluster.otp.durable.field_defaults import OF_HANDLES
-from zmqcluster.otp.durable.fields import DurableFields, durable_fields
-from zmqcluster.otp.durable.jobs.end_letters import warn_of_unusable_handler
-from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
-from zmqcluster.otp.durable.jobs.own_methods import add_durable_methods
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callback_arguments import Undelivered
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
+from zmqcluster.otp.server.durability import OF_HANDLES, Durability, durability_of
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.near_misses import warn_of_near_misses
 from zmqcluster.otp.server.overridable import callback, untyped
@@ -57,7 +52,6 @@ __all__ = ["GenServer", "call", "caller", "cast", "reply", "stop"]
 _log = logging.getLogger("zmqcluster.gen_server")
 
 if TYPE_CHECKING:
-    from zmqcluster.otp.durable.server_state import ServerState
     from zmqcluster.otp.server.job_info import JobInfo
     from zmqcluster.otp.server.start_types import Starter  # pyright: ignore[reportMissingModuleSource]
 else:
@@ -128,11 +122,11 @@ class GenServer(Starter):
     _dest: Destination
     _behaviour: ClassVar[Behaviour | None] = None
     _handle_class: ClassVar[Any] = None
-    _durable: ClassVar[DurableFields | None] = None
+    _durable: ClassVar[Durability | None] = None
     _has_jobs: ClassVar[bool] = False  # set by ``@job``
     _on_action = staticmethod(apply_action)  # (server, message, action), after a handler returned one
     _on_exception = staticmethod(end_with_error)  # (server, message, error), after a handler raised
-    _saved: ServerState  # only in a durable server
+    _saved: Any  # only in a durable server, where it belongs to ``_durable``
 
     if not TYPE_CHECKING:  # mypy checks the arguments itself
 
@@ -146,10 +140,7 @@ class GenServer(Starter):
         cls._behaviour = cls._handle_class = None
         if not issubclass(cls, Handle):
             local = local_names(cls)
-            cls._durable = durable_fields(cls, durable, GenServer, local)
-            if cls._durable is not None:
-                add_durable_methods(cls)
-                keep_s_of(cls._durable)  # raises ConfigError
+            cls._durable = durability_of(cls, durable, GenServer, local)
             declare_methods(cls, local)
             check_methods(cls, GenServer)
             register_server_class(cls)
@@ -160,20 +151,11 @@ class GenServer(Starter):
         if cls._behaviour is None:
             check_settings(cls, GenServer)
             warn_of_near_misses(cls)
-            if cls._durable is None and cls.forget_after_s is not None:
-                _log.warning("%s is not durable, so its forget_after_s forgets nothing", cls.__qualname__)
-            if cls._durable is None and getattr(cls, "roll_back_refusals", None):
-                raise ConfigError(f"{cls.__qualname__} is not durable, so roll_back_refusals has no state to return to")
-            if cls._durable is not None and (type(count := cls.max_delivery_attempts) is not int or count < 1):
-                raise ConfigError(f"{cls.__qualname__}.max_delivery_attempts is an int of at least 1, not {count!r}")
-            if cls._has_jobs and cls._durable is None:
-                advice = f'class {cls.__name__}(zc.GenServer, durable="...")'
-                raise ConfigError(f"{cls.__qualname__} has a job, which is saved with its state: {advice}")
+            if cls._durable is None:
+                _check_plain_class(cls)
+            else:
+                cls._durable.check_class(GenServer)
             cls._behaviour = behaviour_of(cls)
-            if cls._has_jobs:
-                warn_of_unusable_handler(cls, GenServer)
-            if cls._durable is not None:
-                warn_of_annotations_in_init(cls, cls._durable.names_set)
         return cls._behaviour
 
     # --- callbacks
@@ -245,7 +227,7 @@ class GenServer(Starter):
 
     def _may_sleep(self) -> bool:
         """Whether an idle durable server may stop until its next call; false while it has letters, jobs or events."""
-        return not self._saved.is_busy
+        return self._durable is not None and self._durable.may_sleep(self)
 
     def _handles_undelivered(self) -> bool:
         """Whether a letter that returns would reach a handler."""
@@ -353,6 +335,17 @@ class GenServer(Starter):
     def __repr__(self) -> str:
         dest = getattr(self, "_dest", None)
         return f"<{type(self).__name__} {'server' if dest is None else f'at {dest!r}'}>"
+
+
+def _check_plain_class(cls: type[GenServer]) -> None:
+    """Report what only works in a durable class."""
+    if cls.forget_after_s is not None:
+        _log.warning("%s is not durable, so its forget_after_s forgets nothing", cls.__qualname__)
+    if getattr(cls, "roll_back_refusals", None):
+        raise ConfigError(f"{cls.__qualname__} is not durable, so roll_back_refusals has no state to return to")
+    if cls._has_jobs:
+        advice = f'class {cls.__name__}(zc.GenServer, durable="...")'
+        raise ConfigError(f"{cls.__qualname__} has a job, which is saved with its state: {advice}")
 
 
 def _reserved_attribute(server: GenServer, name: str) -> str:

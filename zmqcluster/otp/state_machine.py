@@ -33,8 +33,6 @@ from typing import Any, ClassVar
 
 from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop
 from zmqcluster.errors import ConfigError, Refusal, UsageError
-from zmqcluster.otp.durable.alarms import Alarms
-from zmqcluster.otp.durable.saved_timers import SavedTimers
 from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.otp.postponed_events import PostponedEvents
 from zmqcluster.otp.server.attributes import attributes_of
@@ -105,7 +103,7 @@ class StateMachine(GenServer):
     _state: Any  # the current state: the name of its method, or a value. A durable machine saves it as a field
 
     def __init_subclass__(cls, **keywords: Any) -> None:
-        if cls._has_jobs:  # it would fire the timeout that wakes them: see durable/jobs/record.py
+        if cls._has_jobs:  # jobs are saved with a timeout that wakes their server, and a machine would handle it
             raise ConfigError(f"{cls.__qualname__} is a StateMachine, which cannot have a job: give it to a GenServer")
         super().__init_subclass__(**keywords)
         for name, value in vars(cls).items():
@@ -134,7 +132,7 @@ class StateMachine(GenServer):
         self.__queue: deque[Event | TimeoutFired] = deque()
         self.__postponed = PostponedEvents(type(self).__name__)
         self.__event: Event | None = None  # the event being handled
-        self.__timers = StateTimers() if self._durable is None else self._saved.feature(SavedTimers)
+        self.__timers = StateTimers() if self._durable is None else self._durable.timers_of(self)
         if not callable(self.initial):
             name = type(self).__name__
             raise ConfigError(f"{name}.initial is {self.initial!r}: write def initial(self): return self.<first state>")
@@ -202,7 +200,7 @@ class StateMachine(GenServer):
 
     async def handle_info(self, message: Any) -> Stop | None:
         if self._durable is not None and isinstance(message, Alarm):
-            self._saved.feature(Alarms).postpone(message)
+            self._durable.postpone_alarm(self, message)
         return await self.__enqueue(message if isinstance(message, TimeoutFired) else Received(message))
 
     async def __enqueue(self, event: Event | TimeoutFired) -> Stop | None:
@@ -212,7 +210,7 @@ class StateMachine(GenServer):
 
     async def __run(self) -> Stop | None:
         """Handle events until the queue is empty. An alarm stays saved until then, and while it is postponed."""
-        count, stop, timers = 0, None, self.__timers
+        count, stop, durable = 0, None, self._durable
         handled_alarms: list[Alarm] = []
         while self.__queue and stop is None:
             count += 1
@@ -223,7 +221,7 @@ class StateMachine(GenServer):
             found = self.__timers.find(event) if isinstance(event, TimeoutFired) else event
             if found is None:
                 continue
-            if timer is not None and isinstance(timers, SavedTimers) and not await timers.admit(self, timer):
+            if timer is not None and durable is not None and not await durable.admit_timeout(self, timer):
                 continue
             if timer != "event":
                 self.__timers.cancel("event")
@@ -236,7 +234,7 @@ class StateMachine(GenServer):
             stop = await self.__apply(found, result)
         if self._durable is not None:
             for alarm in handled_alarms:
-                self._saved.feature(Alarms).release(alarm)
+                self._durable.release_alarm(self, alarm)
         if stop is None:
             self.__event = None
         return stop
@@ -254,7 +252,7 @@ class StateMachine(GenServer):
 
     async def __call_state(self, event: Event) -> Keep | Stop:
         if self._durable is not None and self._durable.roll_back_refusals and isinstance(event, Called):
-            self._saved.settle(self, None, None)  # its refusal must not undo the events before a postponed call
+            self._durable.settle(self)  # its refusal must not undo the events before a postponed call
         try:
             result = await maybe_await(self.handle_event(event, self._state))
         except Refusal as refusal:

@@ -31,7 +31,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from zmqcluster.cluster.workers.mail.transactional.node_lookup import LAZY_NODES
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.daemon_threads import in_own_thread, is_late_thread
 from zmqcluster.errors import ConfigError, UsageError
@@ -48,6 +47,7 @@ from zmqcluster.runtime.django_private import is_django_test
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.introspection import call_before_pools_close
+from zmqcluster.runtime.lazy_nodes import LAZY_NODES
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S, ShutdownTime, end_tasks_and_threads

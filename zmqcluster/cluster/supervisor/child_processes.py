@@ -42,8 +42,8 @@ from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.exits import Kill, NameConflict
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_local import ScopedKeys
-from zmqcluster.otp.durable.server_state import LoadedState
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.otp.server.durability import LoadedState
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.otp.supervision.start_child import start_child_nowait
 from zmqcluster.runtime.process import cancel_timer, exit, send, send_after

@@ -20,6 +20,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from zmqcluster.core import (
     before_each_message,
@@ -30,7 +31,7 @@ from zmqcluster.core import (
     work_at,
 )
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.jobs.host import ServerJobs
+from zmqcluster.otp.server.durability import Durability
 from zmqcluster.otp.streams.open_streams import has_open_streams
 
 __all__ = ["FINISH_S", "HANDLER_S", "Departures", "is_busy", "stop_before_next_message"]
@@ -145,33 +146,37 @@ class Departures:
             log.warning(INTERRUPTED, self._owner, departure.name, waited_s, unfinished, len(interrupted))
 
 
-def _jobs_at(pid: Pid) -> ServerJobs | None:
-    saved = getattr(current_scheduler().server_of(pid), "_saved", None)
-    return None if saved is None else saved.find(ServerJobs)
+def _server_at(pid: Pid) -> tuple[Any, Durability | None]:
+    """Return the server of a process, and the durability of its class if it has one."""
+    server = current_scheduler().server_of(pid)
+    return server, getattr(server, "_durable", None)
 
 
 def _work_at(pid: Pid) -> tuple[bool, bool, int]:
     """Return whether it runs a handler, whether it owes a reply other than a job's result, and its mailbox's length."""
     is_handling, deferred_count, messages_count = work_at(pid)
-    if deferred_count and (jobs := _jobs_at(pid)) is not None:
-        deferred_count -= jobs.outcomes.count_waiting()
+    if deferred_count:
+        server, durable = _server_at(pid)
+        if durable is not None:
+            deferred_count -= durable.count_result_waiters(server)
     return is_handling, deferred_count > 0, messages_count
 
 
 def _runs_jobs(pid: Pid) -> bool:
-    jobs = _jobs_at(pid)
-    return jobs is not None and any(each.is_launched and not each.has_exited for each in jobs.attempts.values())
+    server, durable = _server_at(pid)
+    return durable is not None and durable.runs_jobs(server)
 
 
 def _set_moving(pid: Pid, is_moving: bool) -> None:
-    if (jobs := _jobs_at(pid)) is not None:
-        jobs.set_moving(is_moving)
+    server, durable = _server_at(pid)
+    if durable is not None:
+        durable.set_moving(server, is_moving)
 
 
 def _waits_for_store(pid: Pid) -> bool:
     """Whether its commit may outlast a shutdown. Other commits are no reason to stay: a busy server always has one."""
-    saved = getattr(current_scheduler().server_of(pid), "_saved", None)
-    return saved is not None and saved.has_unsaved() and bool(saved.writer.problem())
+    server, durable = _server_at(pid)
+    return durable is not None and durable.waits_for_store(server)
 
 
 def _unfinished(pid: Pid) -> str:

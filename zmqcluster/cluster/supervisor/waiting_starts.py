@@ -4,14 +4,27 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-
-from zmqcluster.otp.durable.state_writer import StateWriter
+from typing import Protocol
 
 __all__ = ["WaitingStarts"]
 
 LATE_MAX = 5_000  # limit while the store is slow; a request takes about 2 KB, and its worker 4 KB once it starts
 WAITING_MAX = 25_000  # limit while the store answers in time
 RECOUNT_MS = 100  # minimum time between two recounts, which remove the children that have started
+
+
+class StateLoads(Protocol):
+    """The loads of durable states on this node."""
+
+    @property
+    def has_loads(self) -> bool:
+        """Whether any state is being loaded."""
+        ...
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the store is slow to answer."""
+        ...
 
 
 class WaitingStarts:
@@ -27,13 +40,13 @@ class WaitingStarts:
         self._counts: Counter[str] = Counter()
         self._recount_ms = 0
 
-    def admit(self, child_id: str, writer: StateWriter, now_ms: int) -> bool:
+    def admit(self, child_id: str, loads: StateLoads, now_ms: int) -> bool:
         """Count a request; False if there is no room for it."""
-        if not writer.has_loads:
+        if not loads.has_loads:
             self._counts.clear()
             self.count = 0
             return True
-        count_max = LATE_MAX if writer.is_late else WAITING_MAX
+        count_max = LATE_MAX if loads.is_late else WAITING_MAX
         if self.count >= count_max and now_ms >= self._recount_ms:
             self._counts = Counter({each: count for each, count in self._counts.items() if self._is_starting(each)})
             self.count, self._recount_ms = self._counts.total(), now_ms + RECOUNT_MS

@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from zmqcluster.core import (
@@ -35,11 +34,8 @@ from zmqcluster.core import (
 from zmqcluster.errors import AlreadyReplied, ProcessExit
 from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
-from zmqcluster.otp.durable.jobs.own_methods import is_repair
-from zmqcluster.otp.durable.once import call_once
-from zmqcluster.otp.durable.refusals import with_savepoint
-from zmqcluster.otp.durable.server_state import begin_to_end, handle_info, wait_until_saved
 from zmqcluster.otp.server.crash_report import report_crash
+from zmqcluster.otp.server.durability import Durability, Handlers
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
 from zmqcluster.runtime.scheduler_hooks import reason_of
@@ -52,21 +48,20 @@ CALLBACKS = ("init", "handle_call", "handle_cast", "handle_info", "handle_contin
 def behaviour_of(cls: type[Any]) -> Behaviour:
     """The table of handlers of a server class."""
     calls, casts = _typed_methods(cls)
-    once = {} if cls._durable is None else {"@once": partial(call_once, calls)}
-    declared = [function for name, function in calls.items() if not is_repair(name)]
     read_only = [name for name in calls if getattr(cls, name).read_only]
-    handlers: dict[str, Any] = {**calls, **SYSTEM_CALLS, **once}
-    handle_call = cls.handle_call
-    if cls._durable is not None and cls._durable.roll_back_refusals:
-        handlers |= {name: with_savepoint(handlers[name]) for name in (*calls, *once) if name not in read_only}
-        handle_call = with_savepoint(handle_call)
+    handlers = Handlers(calls, cls.handle_call, cls.handle_info)
+    declared = list(calls.values())  # the calls that run code of the program
+    durable: Durability | None = cls._durable
+    if durable is not None:
+        handlers = durable.wrap_handlers(handlers, read_only)
+        declared = [function for name, function in calls.items() if not durable.is_own_call(name)]
     return Behaviour(
         cls.__qualname__,
-        handlers,
+        {**handlers.calls, **SYSTEM_CALLS},
         casts,
-        handle_call=handle_call,
+        handle_call=handlers.handle_call,
         handle_cast=cls.handle_cast,
-        handle_info=cls.handle_info if cls._durable is None else handle_info,
+        handle_info=handlers.handle_info,
         on_action=cls._on_action,
         on_parent_exit=end_with_parent,
         on_exception=cls._on_exception,
@@ -77,7 +72,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
         ),
         bound=cls.mailbox_bound,
         policy=cls.mailbox_policy,
-        on_exit=None if cls._durable is None else wait_until_saved,
+        on_exit=handlers.on_exit,
         read_only=read_only,
     )
 
@@ -169,7 +164,7 @@ async def end_with_error(server: Any, message: Any, error: BaseException) -> Non
 async def _end(server: Any, message: Any, reason: Any, stop: Stop | None) -> None:
     """Call terminate, report a crash, reply, and exit, in this order."""
     if server._durable is not None:
-        reason = begin_to_end(server, message, reason)
+        reason = server._durable.begin_to_end(server, message, reason)
     try:
         terminating = server.terminate(reason)
         if terminating is not None:

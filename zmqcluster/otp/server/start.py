@@ -52,9 +52,9 @@ from zmqcluster.exits import Kill, Normal, TimedOut
 from zmqcluster.ids import Pid, is_name
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp import erpc
-from zmqcluster.otp.durable.server_state import load_state
 from zmqcluster.otp.server.callbacks import apply_action, bad_return
 from zmqcluster.otp.server.crash_report import report_crash
+from zmqcluster.otp.server.durability import Durability
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.protocol.restart_policy import IGNORED
@@ -158,12 +158,13 @@ class ServerStart:
             await self.finish(result)
 
     def _load_state(self) -> Awaitable[None]:
-        return load_state(self.server, self.name if self.child_id is None else self.child_id)
+        durable: Durability = self.server._durable
+        return durable.load_state(self.server, self.name if self.child_id is None else self.child_id)
 
     def _has_started(self) -> None:
         if self.server._durable is not None:
             try:
-                self.server._saved.begin(self.server)
+                self.server._durable.begin(self.server)
             except Exception as error:
                 self._end_with_error(error)
         if self.promise is not None:

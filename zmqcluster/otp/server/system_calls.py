@@ -19,7 +19,6 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallbackFailed, ConfigError, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.otp.durable.rows.declarations import changing_code
 from zmqcluster.otp.server.attributes import attributes_of, set_attributes
 from zmqcluster.otp.server.crash_report import formatted_status
 from zmqcluster.otp.server.debug_functions import (
@@ -104,10 +103,7 @@ async def _change_code(server: Any, new_class: type[Any] | str, old_version: Any
         behaviour = new_class._behaviour_table()
         _check_durable(old_class, new_class)
         server.__class__ = new_class
-        if new_class._durable is not None:
-            server._saved.restore_unknown(server)
-            new_class._durable.set_defaults(server)
-        with nullcontext() if new_class._durable is None else changing_code(server):
+        with nullcontext() if new_class._durable is None else new_class._durable.changing_class(server):
             await server._change_code(old_version, extra)
     except Exception as error:
         server.__class__ = old_class

@@ -10,14 +10,14 @@ from typing import Any, NoReturn
 
 from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import GenServer, Handle
-from zmqcluster.otp.streams.settled_state import SettledState
+from zmqcluster.otp.server.durability import StreamState
 
 __all__ = ["is_view", "view_of"]
 
 VIEW_CLASS = "_view_class"  # attribute of a server class, from its first stream on
 
 
-def view_of(server: GenServer, pid: Pid, settled: SettledState | None) -> Any:
+def view_of(server: GenServer, pid: Pid, settled: StreamState | None) -> Any:
     cls = type(server)
     if VIEW_CLASS not in vars(cls):
         setattr(cls, VIEW_CLASS, _view_class(cls))
@@ -39,7 +39,7 @@ def _view_class(cls: type[GenServer]) -> type[Any]:
         if ismemberdescriptor(member) and name != "_dest"
     }
     if cls._durable is not None:
-        members |= {name: _durable_attribute(name) for name in (*cls._durable.names, *cls._durable.collections)}
+        members |= {name: _durable_attribute(name) for name in cls._durable.attribute_names}
     members |= {"__slots__": ("_settled_state", "_viewed_server"), "__getattr__": _missing}
     return type(
         cls.__name__, (cls, Handle), {"__module__": cls.__module__, "__qualname__": cls.__qualname__, **members}

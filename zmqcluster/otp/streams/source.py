@@ -20,12 +20,10 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import Refusal, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.saved_state import OWN_KEY
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.streams.server_view import view_of
-from zmqcluster.otp.streams.settled_state import SettledState
 from zmqcluster.runtime.fairness import end_long_turn
-from zmqcluster.runtime.process import dictionary, exit, monitor, receive, set_label, spawn_link, trap_exits, unlink
+from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn_link, trap_exits, unlink
 
 __all__ = ["BUFFERED_BYTES_MAX", "BUFFERED_ITEMS_MAX", "CLOSE", "NEXT", "Source"]
 
@@ -43,9 +41,8 @@ class Source:
         self._server = current_pid()
         self._name = f"the stream {type(server).__qualname__}.{name}"
         self._raises = raises
-        self._state: Any = None if server._durable is None else server._saved
-        self._settled = None if self._state is None else SettledState(self._state, self._name)
-        self.view = view_of(server, self._server, self._settled)
+        self._state = None if server._durable is None else server._durable.stream_state(server, self._name)
+        self.view = view_of(server, self._server, self._state)
         # The reply to the opening call is held until this state is committed.
         self._confirmed = None if self._state is None else self._state.encoded
         self._is_confirming = False
@@ -96,7 +93,7 @@ class Source:
     async def _generate(self, items: AsyncGenerator[Any, None]) -> None:
         set_label(self._name)
         if self._state is not None:
-            dictionary()[OWN_KEY] = self._state.store_key
+            self._state.enter_process()
         error = None
         try:
             async with aclosing(items):
@@ -109,8 +106,8 @@ class Source:
             error = Refusal(declared)
             error.is_declared = True
         finally:
-            if self._settled is not None:
-                self._settled.check_unchanged(is_last=True)
+            if self._state is not None:
+                self._state.check_unchanged(is_last=True)
         if not is_exiting():  # else the generator has caught its exit, and is not complete
             self._end(error)
 
@@ -118,9 +115,8 @@ class Source:
         """Buffer a copy of ``item``, and wait for room. Return whether the stream continues."""
         if self._has_ended or is_exiting():  # the generator has caught its exit
             return False
-        if self._settled is not None:
-            self._settled.check_unchanged()
         if self._state is not None:
+            self._state.check_unchanged()
             self._state.check_if_old()  # in a shard nothing else may notice that it is stale
         item = copy_value(item)
         self._items.append((item, size_bytes := message_bytes(item)))

@@ -31,8 +31,8 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Kill, Normal, Shutdown, TimedOut
 from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.durable.server_state import LoadedState, restore_state
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.otp.server.durability import LoadedState
 from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.otp.supervision.stop_child import stop_child
 from zmqcluster.protocol.restart_policy import IGNORED
@@ -130,9 +130,11 @@ def start_child_nowait(
         if name is None or register is not None:
             keywords = dict(kwargs) if kwargs else None
             finish = partial(_finish_start, server, args, keywords, name, timeout_s, child_id)
-            if loaded is not None:
-                register = partial(restore_state, server, loaded, register)
-            is_loaded = cls._durable is None or loaded is not None
+            durable = cls._durable
+            is_loaded = durable is None
+            if durable is not None and loaded is not None:
+                register = partial(durable.restore_state, server, loaded, register)
+                is_loaded = True
             behaviour = cls._behaviour or cls._behaviour_table()
             return core.current_scheduler().start_child(
                 behaviour, server, register, args if is_loaded else None, keywords, finish

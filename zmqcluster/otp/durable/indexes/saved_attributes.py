@@ -17,9 +17,10 @@ from zmqcluster.core import CommitTracker, decode, dictionary
 from zmqcluster.errors import DecodeError, ProcessExit, ServerExited
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.committer import Committer
+from zmqcluster.otp.durable.fields import convert
+from zmqcluster.otp.durable.rows.declarations import changing_code
 from zmqcluster.otp.durable.saved_state import DRY_RUN, SavedState
 from zmqcluster.otp.durable.state_format import NOTES, decode_entries, split_entries
-from zmqcluster.otp.durable.unknown_attributes import convert
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Key, Saved
 
@@ -131,7 +132,7 @@ async def _converted(fields: Any, writer: Committer, name: str, saved: Saved) ->
 async def _convert(server: Any, state: DryState, old_version: int) -> None:
     try:
         async with asyncio.timeout(CODE_CHANGE_S):
-            await convert(server, state.extra_fields, old_version)
+            await convert(server, state.extra_fields, old_version, changing_code(server))
     except ProcessExit as end:  # as when a linked task crashes
         raise ServerExited("code_change", end.reason) from None
 

@@ -7,7 +7,7 @@ Base classes of Log and Table, which are views: they hold no rows, cache none, a
 
     used in          source                              has own writes    after each read it checks
     its server       server_rows.py                      the handler's     the revision
-    a stream         otp/streams/settled_state.py        no                the revision
+    a stream         otp/durable/settled_state.py        no                the revision
     ``zc.states``    otp/durable/saved_rows.py           no                that the stored state still has the rows
 
 A read asks the store, which has all settled writes by then, and lays the source's own writes over the answer.

@@ -11,15 +11,14 @@ from __future__ import annotations
 
 import os
 from asyncio import AbstractEventLoop
-from collections.abc import Collection
 from contextvars import copy_context
 from functools import partial
-from typing import Protocol
 from weakref import WeakValueDictionary
 
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.current_test import CurrentTest, current_test
+from zmqcluster.runtime.lazy_nodes import LAZY_NODES, LazyNode
 
 __all__ = ["LAZY_NODES", "SCHEDULERS", "LazyNode", "is_on_node", "lazy_node", "running_loop"]
 
@@ -29,18 +28,6 @@ NO_NODE = (
 )
 
 
-class LazyNode(Protocol):
-    """A ``Background``, which is in a higher layer."""
-
-    def _client_kinds(self) -> Collection[str] | None: ...
-    def _running_loop(self) -> AbstractEventLoop | None: ...
-    def _stop_for_django_test(self) -> None: ...
-    def _loop_of_test(self) -> AbstractEventLoop | None: ...
-    def _loop(self) -> AbstractEventLoop: ...
-    async def _loop_soon(self) -> AbstractEventLoop: ...
-
-
-LAZY_NODES: list[LazyNode] = []
 SCHEDULERS: WeakValueDictionary[str, Scheduler] = WeakValueDictionary()  # by kind
 os.register_at_fork(after_in_child=SCHEDULERS.clear)
 

@@ -1,7 +1,8 @@
 """A durable server's state as its last finished handler has left it, for a stream that runs beside the mailbox.
 
 Attributes are decoded from the bytes that go to the store, so they never show half of a handler's change. A change to
-such a copy would not be saved, and is an error at the next ``yield``. Logs and Tables have the heads of those bytes.
+such a copy would not be saved, and is an error at the next ``yield``. A Log or a Table shows only the
+rows that belong to those bytes.
 """
 
 from __future__ import annotations
@@ -9,13 +10,14 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, NamedTuple, NoReturn
 
-from zmqcluster.core import encode
+from zmqcluster.core import Call, encode
 from zmqcluster.errors import EncodeError, UsageError
 from zmqcluster.otp.durable.fields import IMMUTABLE
 from zmqcluster.otp.durable.rows.collection import RowId, ServerRows
 from zmqcluster.otp.durable.rows.stored_format import ROWS
-from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.saved_state import OWN_KEY, SavedState
 from zmqcluster.otp.durable.state_format import decode_entries
+from zmqcluster.runtime.process import dictionary
 
 __all__ = ["SettledState"]
 
@@ -37,7 +39,7 @@ class Copy(NamedTuple):
 
 
 class SettledState:
-    """``stream`` names the reader of this state in errors."""
+    """The ``StreamState`` of one stream: see otp/server/durability.py. ``stream`` names the stream in errors."""
 
     def __init__(self, state: SavedState, stream: str) -> None:
         self._state = state
@@ -47,8 +49,22 @@ class SettledState:
         self._copies: dict[str, Copy] = {}
         self._older_copies: deque[Copy] = deque(maxlen=OLDER_COPIES_MAX)
 
+    @property
+    def encoded(self) -> bytes:
+        return self._state.encoded
+
+    def enter_process(self) -> None:
+        dictionary()[OWN_KEY] = self._state.store_key  # for ``zc.own_key()``
+
+    def check_if_old(self) -> None:
+        self._state.check_if_old()
+
+    def confirm(self, confirmed: Call) -> None:
+        self._state.confirm(confirmed)
+
     def read(self, name: str) -> Any:
-        if (declared := self._state.fields.collections.get(name)) is not None:
+        declared = self._state.fields.collections.get(name)
+        if declared is not None:
             return declared.cls._of(SettledRows(self._state, self), name)
         return self._watched(name)
 
@@ -59,7 +75,9 @@ class SettledState:
         return self._entries
 
     def _watched(self, name: str) -> Any:
-        value, before = self.entries().get(name), self._copies.get(name)
+        """Return the value of a field. If it is mutable, remember its bytes, to notice a change by the generator."""
+        value = self.entries().get(name)
+        before = self._copies.get(name)
         if type(value) not in IMMUTABLE and (before is None or before.value is not value):
             if before is not None:
                 self._check(before)

@@ -1,0 +1,223 @@
+"""The interface between servers and durability: all that servers, supervisors and streams know of a saved state.
+
+A class that is defined with ``durable=`` gets one ``Durability`` object, as its attribute ``_durable``. Other classes
+have None there. The object loads a server's state, wraps its handlers, and tells a supervisor when the server's work
+is finished.
+
+``durability_of`` has the only import of the durable code in this layer and those around it. So a program without a
+durable class never imports that code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
+
+if TYPE_CHECKING:
+    from zmqcluster.core import Call
+    from zmqcluster.errors import UsageError
+    from zmqcluster.ids import Pid
+    from zmqcluster.otp.server.callback_arguments import Alarm
+    from zmqcluster.otp.state_machine_events import StateTimers
+
+__all__ = ["OF_HANDLES", "Durability", "Handlers", "LoadedState", "StateReceiver", "StreamState", "durability_of"]
+
+# Only handles use these attributes of GenServer, so a durable state may have attributes of the same names.
+OF_HANDLES = ("dest", "pid", "whereis")
+COLLECTIONS = ("Log", "Table")  # the public classes that only a durable server can have as attributes
+
+LoadedState = Any  # a state that was loaded before its server has a process; only ``Durability`` looks into it
+
+
+class Handlers(NamedTuple):
+    """The handlers of a class that durability replaces. ``calls`` are its typed calls, by name."""
+
+    calls: dict[str, Callable[..., Any]]
+    handle_call: Callable[..., Any]
+    handle_info: Callable[..., Any]
+    on_exit: Callable[..., Any] | None = None
+
+
+class StateReceiver(Protocol):
+    """A supervisor that has states loaded before it starts their children. A *run* is the number of one start."""
+
+    def is_waiting_for(self, run: int) -> bool:
+        """Return whether the start is still wanted."""
+        ...
+
+    def on_loaded(self, run: int, loaded: LoadedState | None) -> None:
+        """Take the state of a child. None means that the child's own process must load it."""
+
+    def retry_later(self, load: Callable[[], None]) -> None:
+        """Call ``load`` after a pause, because the replicas of a state are unreachable."""
+
+
+class StreamState(Protocol):
+    """The state of a durable server as one of its streams sees it: as the last finished handler has left it."""
+
+    @property
+    def encoded(self) -> bytes:
+        """The present state. It is another object after each change."""
+        ...
+
+    def enter_process(self) -> None:
+        """Prepare the running process, which is the one of the stream's generator."""
+
+    def read(self, name: str) -> Any:
+        """Return the value of a saved attribute."""
+
+    def refusal(self, name: str) -> UsageError:
+        """Return the error for a stream that changes a saved attribute."""
+        ...
+
+    def check_unchanged(self, *, is_last: bool = False) -> None:
+        """Raise UsageError if the generator has changed a value that it has read."""
+
+    def check_if_old(self) -> None:
+        """Have the store check that no other instance has a later state, unless it has done so lately."""
+
+    def confirm(self, confirmed: Call) -> None:
+        """Reply to ``confirmed`` when the store has confirmed the present state."""
+
+
+class Durability(Protocol):
+    """What a durable class adds to its servers.
+
+    Attributes:
+        kind: the name of the class in the store.
+        names: its saved attributes, except its Logs and Tables.
+        roll_back_refusals: whether a call that is refused leaves the state unchanged.
+    """
+
+    kind: str
+    names: tuple[str, ...]
+    roll_back_refusals: bool | None
+
+    # --- the class
+
+    @property
+    def attribute_names(self) -> tuple[str, ...]:
+        """All saved attributes, including Logs and Tables."""
+        ...
+
+    def check_class(self, base: type[Any]) -> None:
+        """Before the first start, raise ConfigError for an invalid setting, and log likely mistakes."""
+
+    def wrap_handlers(self, handlers: Handlers, read_only: Collection[str]) -> Handlers:
+        """Return the handlers that the core runs in place of those of the class."""
+        ...
+
+    def is_own_call(self, name: str) -> bool:
+        """Return whether durability has added this typed call, and the call runs no code of the program."""
+        ...
+
+    # --- the life of a server
+
+    def load_state(self, server: Any, name: Any) -> Awaitable[None]:
+        """Give a server the state that is saved under its name. Called in its process, before ``init``."""
+        ...
+
+    def preload(self, name: str, receiver: StateReceiver, run: int) -> None:
+        """Begin to load the state of a child that has no process yet. Raises ConfigError if the node has no store."""
+
+    def restore_state(self, server: Any, loaded: LoadedState, register: Callable[[Pid], None] | None, pid: Pid) -> None:
+        """Register a child, and give it the state from ``preload``. Called in its process, before ``init``."""
+
+    def begin(self, server: Any) -> None:
+        """Save what ``init`` has changed, and all changes from now on."""
+
+    def changing_class(self, server: Any) -> AbstractContextManager[None]:
+        """Adapt the state of a server that has just got this class. The result surrounds its ``code_change``."""
+        ...
+
+    def may_sleep(self, server: Any) -> bool:
+        """Return whether an idle server may stop until its next call: it has no letters or jobs to work on."""
+        ...
+
+    def begin_to_end(self, server: Any, message: Any, reason: Any) -> Any:
+        """Return the exit reason of a server that ``message`` has ended. Called before ``terminate``."""
+
+    # --- draining a server that moves to another node
+
+    def set_moving(self, server: Any, is_moving: bool) -> None:
+        """Let the running steps of its jobs finish, and begin no others; with False, let the jobs continue."""
+
+    def runs_jobs(self, server: Any) -> bool:
+        """Return whether an attempt of one of its jobs is running."""
+        ...
+
+    def count_result_waiters(self, server: Any) -> int:
+        """Return how many of its deferred replies are results of jobs. Their callers ask the next node."""
+        ...
+
+    def waits_for_store(self, server: Any) -> bool:
+        """Return whether it has a commit that waits out an outage of the store."""
+        ...
+
+    # --- streams
+
+    def stream_state(self, server: Any, stream: str) -> StreamState:
+        """Return the server's state for a new stream. ``stream`` names it in errors."""
+        ...
+
+    # --- state machines
+
+    def timers_of(self, machine: Any) -> StateTimers:
+        """Return timers that are saved with the machine's state."""
+        ...
+
+    def admit_timeout(self, machine: Any, name: str) -> Awaitable[bool]:
+        """Return whether the machine may handle a timeout now. If not, the timeout fires again later."""
+        ...
+
+    def postpone_alarm(self, machine: Any, alarm: Alarm) -> None:
+        """Keep a ringing alarm saved until ``release_alarm``, because the machine may handle it later."""
+
+    def release_alarm(self, machine: Any, alarm: Alarm) -> None:
+        """Remove an alarm that the machine has handled, or advance it if it repeats."""
+
+    def settle(self, machine: Any) -> None:
+        """Save the changes so far, so that a later refusal does not roll them back."""
+
+
+def durability_of(cls: type[Any], kind: str | None, base: type[Any], local: Scope) -> Durability | None:
+    """Return the durability of a server class that is being defined; None if its state is not saved.
+
+    Args:
+        kind: the argument ``durable=`` of the class.
+        base: GenServer.
+        local: the names around the definition of the class.
+    Raises:
+        ConfigError: the class is invalid as a durable one, or it has a durable parent and no ``durable=``.
+    """
+    if kind is None and not _may_lack_durable(cls, base, local):
+        return None
+    from zmqcluster.otp.durable.durable_class import define_class
+
+    return define_class(cls, kind, base, local)
+
+
+def _may_lack_durable(cls: type[Any], base: type[Any], local: Scope) -> bool:
+    """Return whether a class without ``durable=`` has a durable parent, or an annotation that names a Log or a Table.
+
+    The durable code explains such mistakes. Names are compared, because the two classes cannot be imported here; it
+    ignores another class of the same name.
+    """
+    for each in cls.__mro__:
+        if getattr(each, "_durable", None) is not None:
+            return True
+        if each in base.__mro__:
+            continue
+        for hint in annotations_of(each).values():
+            if any(_is_collection(named) for named in named_by(hint, scope_of(each, local))):
+                return True
+    return False
+
+
+def _is_collection(named: type[Any] | str) -> bool:
+    if isinstance(named, str):  # a name that is imported in a function, or only for type checkers
+        return named in COLLECTIONS
+    return named.__name__ in COLLECTIONS and named.__module__.startswith("zmqcluster.")
