@@ -191,7 +191,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "failed jobs": [
             of("constants.KEEP_FAILED_JOBS_S") / 86_400,
-            of("otp.durable.jobs.failed_jobs.ERRORS_MAX"),
+            of("otp.durable.jobs.record.ERRORS_MAX"),
         ],
         "suspended jobs that wait": [of("otp.durable.jobs.record.WAITERS_MAX")],
         "wake-ups of such jobs": [of("cluster.workers.job_calls.IN_FLIGHT_MAX")],

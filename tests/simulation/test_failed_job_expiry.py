@@ -13,7 +13,7 @@ from tests.simulation.test_expiry import TIMING, YEAR_S, Site
 from tests.support.layouts import both_layouts
 from tests.support.quick_expiry import quick_expiry
 from zmqcluster.otp.durable.expiry import failed_jobs
-from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
+from zmqcluster.otp.durable.indexes.server_entries import job_entries_in
 from zmqcluster.otp.durable.jobs.record import FAILED, JOBS
 from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.stores.store import Key

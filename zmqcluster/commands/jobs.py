@@ -30,9 +30,14 @@ from zmqcluster.commands.readable_jobs import job_lines
 from zmqcluster.commands.repair_letters import WAIT_S
 from zmqcluster.commands.selection import check_selection
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.otp.durable.job_search.job_filter import STATUSES, JobFilter, shown_status
-from zmqcluster.otp.durable.job_search.saved_job import SavedJob, jobs_of_worker
-from zmqcluster.otp.durable.job_search.search import JobSearch
+from zmqcluster.otp.durable.indexes.job_search import (
+    STATUSES,
+    JobFilter,
+    JobSearch,
+    SavedJob,
+    jobs_of_worker,
+    shown_status,
+)
 from zmqcluster.otp.durable.jobs.signals import checked_signal
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.stores.row_store import RowStore

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from zmqcluster.otp.durable.job_search.job_filter import JobFilter, shown_status
-from zmqcluster.otp.durable.job_search.saved_job import jobs_of_worker
-from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed, inline_rows, records_in, with_steps
-from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, FailedJob, row_range
+from zmqcluster.otp.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
+from zmqcluster.otp.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps
+from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, FailedJob, records_in, row_range
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key, Store
 
 __all__ = ["job_lines", "jobs_with_rows", "jobs_with_steps", "readable_jobs"]

@@ -7,7 +7,7 @@ from typing import Any
 
 from zmqcluster.cluster.workers.mail.enqueuer import EXPIRY_MS, KIND
 from zmqcluster.core import encode
-from zmqcluster.otp.durable.jobs.own_methods import REPAIR
+from zmqcluster.otp.durable.jobs.commands import REPAIR
 from zmqcluster.otp.durable.letters.posting import new_body, new_letter
 from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites
 from zmqcluster.stores.sql_rows import now_ms

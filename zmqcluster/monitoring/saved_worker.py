@@ -19,9 +19,9 @@ from zmqcluster.monitoring.open_work.repair_commands import job_commands, letter
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.native.codec import split_parts
-from zmqcluster.otp.durable.job_search.saved_job import ALL_IDS
-from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of_failed, job_rows, jobs_in, records_in
-from zmqcluster.otp.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, step_name
+from zmqcluster.otp.durable.indexes.job_search import ALL_IDS
+from zmqcluster.otp.durable.jobs.listing import info_of_failed, job_rows, jobs_in
+from zmqcluster.otp.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, records_in, step_name
 from zmqcluster.otp.durable.letters.body import body_of
 from zmqcluster.otp.durable.letters.descriptions import describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE
@@ -38,6 +38,7 @@ from zmqcluster.otp.durable.state_format import (
     noted_entries,
 )
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter, RowStore, Stage
 from zmqcluster.stores.store import Key, Saved

@@ -13,8 +13,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from zmqcluster.core import decode
-from zmqcluster.otp.durable.jobs.listing import records_in
-from zmqcluster.otp.durable.jobs.record import ENDED, JOBS, Outcome, StepRecord, Tries, step_name
+from zmqcluster.otp.durable.jobs.record import ENDED, JOBS, Outcome, StepRecord, Tries, records_in, step_name
 from zmqcluster.otp.durable.jobs.running_step import RunningStep
 from zmqcluster.otp.durable.jobs.signals import signal_of
 from zmqcluster.stores.row_store import RowChange

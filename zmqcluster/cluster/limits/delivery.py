@@ -24,11 +24,10 @@ from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RestartsExceeded, StartFailed
 from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.permits.limit_use import STALLED_MS
 from zmqcluster.otp.durable.jobs.permits.revocation import revoke_permits
 from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
-from zmqcluster.otp.durable.jobs.record import JobRecord, Permit
+from zmqcluster.otp.durable.jobs.record import JobRecord, Permit, records_in
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send

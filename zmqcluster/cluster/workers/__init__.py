@@ -32,11 +32,10 @@ from zmqcluster.cluster.workers.waker_server import WakerServer
 from zmqcluster.core import HandleSource
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.durable.job_search.job_filter import JobFilter
-from zmqcluster.otp.durable.job_search.pages import find_jobs
+from zmqcluster.otp.durable.indexes.job_search import JobFilter, find_jobs
 from zmqcluster.otp.durable.jobs.attempt import JobFunction
-from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.otp.server.job_info import JobInfo
 
 __all__ = ["SHARDS_MAX", "Workers"]
 

@@ -19,8 +19,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.jobs.host import WAKE
-from zmqcluster.otp.durable.jobs.listing import records_in
-from zmqcluster.otp.durable.jobs.record import JobRecord
+from zmqcluster.otp.durable.jobs.record import JobRecord, records_in
 from zmqcluster.otp.durable.peer_requests import ask_any
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node

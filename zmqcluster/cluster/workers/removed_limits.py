@@ -14,8 +14,7 @@ from zmqcluster.cluster.workers.job_calls import wake_job, wakeups_in_flight
 from zmqcluster.cluster.workers.mail.relay import is_connected
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.errors import ClusterError
-from zmqcluster.otp.durable.job_search.job_filter import JobFilter
-from zmqcluster.otp.durable.job_search.pages import find_jobs
+from zmqcluster.otp.durable.indexes.job_search import JobFilter, find_jobs
 from zmqcluster.otp.durable.jobs.permits.limit_use import runs_anywhere, runs_limit
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, key_of_limit
 from zmqcluster.otp.durable.jobs.record import NEVER_MS

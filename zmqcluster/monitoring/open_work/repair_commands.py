@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shlex
 
-from zmqcluster.otp.durable.job_search.job_filter import shown_status
-from zmqcluster.otp.durable.jobs.listing import JobInfo
+from zmqcluster.otp.durable.indexes.job_search import shown_status
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key
 
 __all__ = ["commands_for_all", "job_commands", "letter_commands", "limit_commands"]

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, records_in
+from zmqcluster.otp.durable.jobs.listing import info_of
 from zmqcluster.otp.durable.jobs.permits.terms import Request, key_of_limit
+from zmqcluster.otp.durable.jobs.record import records_in
 from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.rows.stored_format import decode_value, saved_heads
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 

@@ -9,14 +9,12 @@ from zmqcluster.errors import IndexNotReady
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.otp.durable.indexes.hosts import wanted_here
-from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
+from zmqcluster.otp.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, shown_status
+from zmqcluster.otp.durable.indexes.server_entries import job_entries_in
 from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
-from zmqcluster.otp.durable.job_search.job_filter import JobFilter, shown_status
-from zmqcluster.otp.durable.job_search.job_index import JobIndex
-from zmqcluster.otp.durable.job_search.search import JobSearch
-from zmqcluster.otp.durable.jobs.listing import JobInfo
 from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.row_sweep import row_store_of
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.store import Store

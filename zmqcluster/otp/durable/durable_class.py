@@ -21,10 +21,9 @@ from zmqcluster.otp.durable.alarms import Alarms
 from zmqcluster.otp.durable.fields import DurableFields, claim_kind, warn_of_annotations_in_init
 from zmqcluster.otp.durable.indexes.definition import Hints
 from zmqcluster.otp.durable.indexes.index import Index, indexes_in, install_indexes
-from zmqcluster.otp.durable.jobs.end_letters import warn_of_unusable_handler
-from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
+from zmqcluster.otp.durable.jobs.commands import add_durable_methods, is_repair
 from zmqcluster.otp.durable.jobs.host import ServerJobs
-from zmqcluster.otp.durable.jobs.own_methods import add_durable_methods, is_repair
+from zmqcluster.otp.durable.jobs.outcomes import keep_s_of, warn_of_unusable_handler
 from zmqcluster.otp.durable.once import call_once
 from zmqcluster.otp.durable.rows.declarations import CollectionAttribute, changing_code, install_collections
 from zmqcluster.otp.durable.saved_timers import SavedTimers

@@ -52,8 +52,8 @@ from zmqcluster.otp.durable.indexes.server_entries import (
     update_entries,
 )
 from zmqcluster.otp.durable.jobs.attempt import AttemptEnded
-from zmqcluster.otp.durable.jobs.end_letters import hint_own_inbox
 from zmqcluster.otp.durable.jobs.host import ServerJobs, check_store
+from zmqcluster.otp.durable.jobs.outcomes import hint_own_inbox
 from zmqcluster.otp.durable.jobs.record import ENDED, FAILED, JOBS
 from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.otp.durable.lost_casts import report_lost_casts

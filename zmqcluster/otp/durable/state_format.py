@@ -74,6 +74,7 @@ ALARMS, TIMEOUTS, REPEATS = "zc.alarms", "zc.timeouts", "zc.alarms.repeats"
 DEADLINE, ROLLBACK_ALARM = "zc.forget", "zc.forget_after_s"
 RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
 MARKS = {ALARMS: "zc.alarms.marks", TIMEOUTS: "zc.timeouts.marks"}
+EXPIRY = "zc.expiry"  # the marks from which the sweep measures the age of what expires
 JOBS = "zc.jobs"
 NEVER_MS = 1 << 49  # the time of a job that waits without a timeout
 _JOB_DUE_MS = 4  # the only position in the record of a job that is known outside jobs/record.py

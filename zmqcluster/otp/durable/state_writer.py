@@ -69,6 +69,13 @@ def current_writer() -> StateWriter:
     return start_writer()
 
 
+class JobIndexEntries(Protocol):
+    """The entries of one running server in the built-in index of jobs."""
+
+    def on_change(self, state: SavedState) -> None:
+        """Have the entries computed again when the running handler has returned."""
+
+
 class HostedIndexes(Lease, Protocol):
     """The indexes of the classes whose states this node may save: see ``NodeIndexes``.
 
@@ -85,6 +92,10 @@ class HostedIndexes(Lease, Protocol):
 
     def store_for(self, place: str, *, is_open: bool = False) -> IndexStore:
         """Return the store, or raise a ConfigError that names the index ``place``."""
+        ...
+
+    def job_entries(self, state: SavedState) -> JobIndexEntries:
+        """Return the entries of a server whose jobs have not changed since it was loaded."""
         ...
 
     def refresh(self) -> None:

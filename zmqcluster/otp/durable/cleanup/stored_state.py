@@ -22,7 +22,7 @@ from zmqcluster.core import decode, encode
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.indexes.job_entries import job_entries
+from zmqcluster.otp.durable.indexes.server_entries import job_entries
 from zmqcluster.otp.durable.jobs.record import FAILED
 from zmqcluster.otp.durable.pending_rows import LIFE, WriteSet
 from zmqcluster.otp.durable.state_format import (

@@ -23,7 +23,7 @@ from zmqcluster.otp.durable.expiry.rules import next_edit
 from zmqcluster.otp.durable.expiry.start_gate import HOLD_S_MAX, start_gate
 from zmqcluster.otp.durable.expiry.subject import Subject
 from zmqcluster.otp.durable.expiry.sweep_time import SweepTime
-from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
+from zmqcluster.otp.durable.jobs.outcomes import keep_s_of
 from zmqcluster.otp.durable.pending_rows import LIFE, WriteSet
 from zmqcluster.otp.durable.reply_rows import window_s_of
 from zmqcluster.otp.durable.rows.collection import RowReader

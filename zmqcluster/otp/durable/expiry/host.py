@@ -18,8 +18,8 @@ from zmqcluster.otp.durable.expiry.rules import next_edit
 from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.expiry.subject import Edit, Subject
 from zmqcluster.otp.durable.expiry.sweep_time import SweepTime
-from zmqcluster.otp.durable.jobs.failed_jobs import keep_s_of
 from zmqcluster.otp.durable.jobs.host import ServerJobs
+from zmqcluster.otp.durable.jobs.outcomes import keep_s_of
 from zmqcluster.otp.durable.jobs.record import FAILED
 from zmqcluster.otp.durable.reply_rows import window_s_of
 from zmqcluster.otp.durable.rows.collection import reader_of, rows_of

@@ -16,10 +16,10 @@ from zmqcluster.otp.durable.expiry.sweep_time import Mark, SweepTime
 from zmqcluster.otp.durable.pending_rows import WriteSet
 from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.rows.stored_format import GARBAGE
+from zmqcluster.otp.durable.state_format import EXPIRY
 
 __all__ = ["EXPIRY", "Edit", "Subject"]
 
-EXPIRY = "zc.expiry"
 
 # One commit: it changes the subject's entries, and deletes a bounded number of rows. Handlers may have run since its
 # rule has made it, so it first checks what it relies on.

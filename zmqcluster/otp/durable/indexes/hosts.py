@@ -9,8 +9,7 @@ from zmqcluster.errors import NotExported
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition
-from zmqcluster.otp.durable.indexes.job_entries import JOBS_DEFINITION, job_entries_in
-from zmqcluster.otp.durable.indexes.server_entries import rewrite_entries
+from zmqcluster.otp.durable.indexes.server_entries import JOBS_DEFINITION, job_entries_in, rewrite_entries
 from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.peer_requests import ask_all
 from zmqcluster.otp.durable.state_writer import awake_servers

@@ -16,8 +16,10 @@ from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.indexes.backfill import LEASE_S, Backfill, lacking
 from zmqcluster.otp.durable.indexes.catalog import Catalog, known_catalogs
 from zmqcluster.otp.durable.indexes.hosts import declared_here, hosted_classes, wanted_here
+from zmqcluster.otp.durable.indexes.server_entries import JobEntries
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog
 from zmqcluster.otp.durable.jobs.record import JOBS
+from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.index_store import IndexStore
@@ -71,6 +73,9 @@ class NodeIndexes:
         """Read the catalogs before the next commit."""
         if self.store is not None and self._hosted:
             self.until_s = -math.inf
+
+    def job_entries(self, state: SavedState) -> JobEntries:
+        return JobEntries(state)
 
     def refresh(self) -> None:
         """Read the catalogs with the node's next requests."""

@@ -19,8 +19,8 @@ from zmqcluster.errors import StateNotEncodable
 from zmqcluster.otp.durable.committer import Committer
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Listed, known_catalogs
 from zmqcluster.otp.durable.indexes.hosts import hosted_classes, leave_to_instances
-from zmqcluster.otp.durable.indexes.job_entries import JOBS_DEFINITION, job_entries_in
 from zmqcluster.otp.durable.indexes.saved_attributes import read_attributes
+from zmqcluster.otp.durable.indexes.server_entries import JOBS_DEFINITION, job_entries_in
 from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.durable.state_format import is_placeholder
 from zmqcluster.stores.index_store import IndexedState, IndexStore, Repair

@@ -27,19 +27,19 @@ from zmqcluster.errors import (
     UsageError,
 )
 from zmqcluster.otp.durable.jobs import commands
-from zmqcluster.otp.durable.jobs.commands import check_id
+from zmqcluster.otp.durable.jobs.commands import CANCEL, LIST, check_id
 from zmqcluster.otp.durable.jobs.functions import step
 from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awaited, is_result_dropped
 from zmqcluster.otp.durable.jobs.host import RESULT, ServerJobs
-from zmqcluster.otp.durable.jobs.listing import JobInfo, infos_of
+from zmqcluster.otp.durable.jobs.listing import infos_of
 from zmqcluster.otp.durable.jobs.lost_signals import warn_of_dropped
 from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
-from zmqcluster.otp.durable.jobs.own_methods import CANCEL, LIST
 from zmqcluster.otp.durable.jobs.result_waits import waiting_for_result
 from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import is_duration
 

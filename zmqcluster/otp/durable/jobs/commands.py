@@ -1,16 +1,32 @@
-"""Commands of a handler to the existing jobs of its server. ``method`` is a job's name, or None for any."""
+"""Commands to the existing jobs of a server: cancel, signal, accept, retry and discard.
+
+Each command runs in a handler of that server, and is a part of the handler's change. Its argument ``method`` is the
+name of a job's method, or None for any. A command arrives in one of three ways:
+
+    self.pay.cancel()                  a handler calls the function
+    await order.pay.cancel()           a caller uses a typed method that ``@job`` adds to the class
+    the command line, for any job      an operator's repair uses REPAIR, which every durable class has
+
+A held job is one that the running release cannot run, because its saved steps or arguments do not fit the code.
+"""
 
 from __future__ import annotations
 
+import inspect
 import logging
-from functools import partial
+from collections.abc import Callable
+from functools import partial, wraps
 from typing import Any
 
-from zmqcluster.core import encode
-from zmqcluster.errors import ConfigError
+from zmqcluster.core import CallMethod, CastMethod, encode
+from zmqcluster.errors import ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError
 from zmqcluster.otp.durable import tracing
-from zmqcluster.otp.durable.jobs.failed_jobs import discard_failed, find_failed, reopen_failed
-from zmqcluster.otp.durable.jobs.host import ServerJobs
+from zmqcluster.otp.durable.jobs.attempt import ASK, RELEASE
+from zmqcluster.otp.durable.jobs.host import HOST_METHODS, ServerJobs, named
+from zmqcluster.otp.durable.jobs.listing import infos_of
+from zmqcluster.otp.durable.jobs.outcomes import TELL_END, discard_failed, find_failed
+from zmqcluster.otp.durable.jobs.permits.grants import take_grant
+from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request, Terms
 from zmqcluster.otp.durable.jobs.record import (
     WAIT,
     FailedJob,
@@ -19,25 +35,40 @@ from zmqcluster.otp.durable.jobs.record import (
     StepRecord,
     encode_bounded,
     encode_name,
+    record_of,
     row_name,
 )
+from zmqcluster.otp.durable.jobs.retry import reopen_failed
 from zmqcluster.otp.durable.jobs.signals import EARLY_MAX, checked_signal
+from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.server.job_info import JobInfo
 
-__all__ = ["accept", "cancel", "check_id", "discard", "is_named", "retry", "signal"]
+__all__ = [
+    "CANCEL", "LIST", "OWN_METHODS", "REPAIR",
+    "accept", "add_durable_methods", "cancel", "check_id", "discard", "is_repair", "methods_of", "retry", "signal",
+]
 
 log = logging.getLogger("zmqcluster.durable")
 
+# Typed methods, under names that no attribute can have.
+CANCEL = "@job cancel"
+LIST = "@job list"
+REPAIR = "@job repair"
+
+REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
 TOO_EARLY = "%s %r: the job %s (%s) keeps %d signals for which it has not waited yet, and does not take %r"
+NOT_TAKEN = "no job {0} has taken the signal {1!r}: it has ended, or that wait has had its signal or its timeout"
 
 
 def check_id(job_id: object) -> None:
+    """Raise ConfigError unless this can be the id of a job."""
     if not isinstance(job_id, str):
         raise ConfigError(f"a job is named by the id that start() has returned, a str, not {job_id!r:.80}")
 
 
-def is_named(cls: type[Any], saved_name: str, method: str | None) -> bool:
-    """Whether a saved job is one of ``method``. A renamed job has its former name as an alias."""
+def _is_of_method(cls: type[Any], saved_name: str, method: str | None) -> bool:
+    """Return whether a saved job is one of ``method``. A renamed job has its former name as an alias."""
     return method in (None, saved_name) or getattr(cls, saved_name, 0) is getattr(cls, method or "", None)
 
 
@@ -49,7 +80,7 @@ def _unfinished(state: SavedState, method: str | None, job_id: str | None) -> li
         check_id(job_id)
         job = Job.find(state.extra_fields, job_id)
         jobs = [] if job is None else [job]
-    return [job for job in jobs if is_named(state.fields.cls, job.name, method)]
+    return [job for job in jobs if _is_of_method(state.fields.cls, job.name, method)]
 
 
 def cancel(state: SavedState, method: str | None, job_id: str | None = None) -> bool:
@@ -112,26 +143,167 @@ async def retry(
     """Continue a failed job; return whether there was one. Raises ConfigError, UsageError and TooManyJobs."""
     if not isinstance(from_step, str | None) or not isinstance(force, bool):
         raise ConfigError(f"from_step is the name of a step, and force a bool, not {from_step!r:.80} and {force!r:.80}")
-    if (job := await _failed(state, method, job_id)) is None:
+    failed = await _failed(state, method, job_id)
+    if failed is None:
         return False
-    jobs = state.feature(ServerJobs)
-    jobs.check_room()
-    if (reopened := await reopen_failed(state, job_id, job, from_step, force)) is None:
+    host = state.feature(ServerJobs)
+    host.check_room()
+    job = await reopen_failed(state, job_id, failed, from_step, force)
+    if job is None:
         return False
-    jobs.resume_soon(reopened)
-    jobs.on_change()
+    host.resume_soon(job)
+    host.on_change()
     return True
 
 
 async def discard(state: SavedState, method: str | None, job_id: str) -> bool:
     """Delete a failed job; return whether there was one."""
-    if (job := await _failed(state, method, job_id)) is not None:
-        discard_failed(state, job_id, job)
-        state.feature(ServerJobs).on_change()
-    return job is not None
+    failed = await _failed(state, method, job_id)
+    if failed is None:
+        return False
+    discard_failed(state, job_id, failed)
+    state.feature(ServerJobs).on_change()
+    return True
 
 
 async def _failed(state: SavedState, method: str | None, job_id: str) -> FailedJob | None:
+    """Return the failed job that a command is meant for."""
     check_id(job_id)
-    job = await find_failed(state, job_id)
-    return job if job is not None and is_named(state.fields.cls, job.record.name, method) else None
+    failed = await find_failed(state, job_id)
+    if failed is None or not _is_of_method(state.fields.cls, failed.record.name, method):
+        return None
+    return failed
+
+
+# --- the typed methods
+
+REPAIRS: dict[str, Callable[..., Any]] = {
+    "accept": accept, "cancel": cancel, "discard": discard, "retry": retry, "signal": signal,
+}
+
+
+async def _repair(
+    server: Any, command: str, job_id: str, /, *, attempt: int | None = None, wait: int | None = None, **keywords: Any
+) -> Any:
+    """Run a command for an operator, on a job of any method.
+
+    The job may have moved on since it was listed. So ``attempt`` names the failure that is meant, and ``wait`` the
+    number of the wait. If the job has another, nothing is done, and the reply is False.
+    """
+    if not isinstance(command, str) or command not in REPAIRS:
+        raise UsageError(f"this release has no repair {command!r:.80} of a job")
+    state = server._saved
+    function = REPAIRS[command]
+    check_id(job_id)
+    try:
+        inspect.signature(function).bind(state, None, job_id=job_id, **keywords)
+    except TypeError as error:
+        raise UsageError(f"the repair {command!r} of a job did not run: {error}") from None
+    if attempt is not None:
+        failed = await find_failed(state, job_id)
+        if failed is None or failed.record.attempt != attempt:
+            return False
+    if wait is not None:
+        name = checked_signal(keywords.get("name"))
+        record = record_of(state.extra_fields, job_id)
+        if record is None or record.last_wait(name) != wait:
+            return False
+    reply = function(state, None, job_id=job_id, **keywords)
+    return await reply if inspect.iscoroutine(reply) else reply
+
+
+def _cancel(server: Any, name: str, job_id: str | None) -> None:
+    cancel(server._saved, name, job_id)
+
+
+def _list(server: Any, name: str) -> list[JobInfo]:
+    return [job for job in infos_of(server._saved.extra_fields) if _is_of_method(type(server), job.name, name)]
+
+
+def _ended(server: Any, job: JobInfo) -> Any:
+    return server.handle_job_ended(job)
+
+
+def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...]) -> int:
+    jobs: ServerJobs = server._saved.feature(ServerJobs)
+    job = jobs.running(job_id, number)
+    recheck_ms = jobs.permits(job).ask(step, Terms(*terms))
+    jobs.on_change()
+    return recheck_ms
+
+
+def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
+    jobs: ServerJobs = server._saved.feature(ServerJobs)
+    job = jobs.running(job_id, number)
+    for step in steps:
+        jobs.permits(job).release(step)
+    jobs.on_change()
+
+
+def _grant(server: Any, request: tuple[Any, ...], pace: tuple[float, float], revision_max: int) -> str | int:
+    return take_grant(server._saved, Request(*request), Pace(*pace), revision_max)
+
+
+OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
+    *HOST_METHODS,
+    CallMethod(named(ASK, _ask)),
+    CallMethod(named(RELEASE, _release)),
+    CallMethod(named(CANCEL, _cancel)),
+    CallMethod(named(LIST, _list), read_only=True),
+)
+REPAIR_METHOD: CallMethod[..., Any] = CallMethod(named(REPAIR, _repair), raises=REFUSED)
+GRANT_METHOD: CallMethod[..., Any] = CallMethod(named(GRANT, _grant))
+END_METHOD: CallMethod[..., Any] = CallMethod(named(TELL_END, _ended))
+
+
+def is_repair(name: str) -> bool:
+    """Return whether a call is an async command. It runs no code of the program, so it needs no context of its own."""
+    return name == REPAIR or name.endswith((".retry", ".discard"))
+
+
+def add_durable_methods(cls: type[Any]) -> None:
+    """Add the typed methods that any durable class needs, because a release may have removed its last job.
+
+    A release without ``handle_job_ended`` lacks the method of its letters, and so holds them.
+    """
+    setattr(cls, REPAIR, REPAIR_METHOD)
+    setattr(cls, GRANT, GRANT_METHOD)
+    if cls._handles_job_ends():
+        setattr(cls, TELL_END, END_METHOD)
+
+
+def methods_of(job: Any, name: str) -> list[CallMethod[..., Any]]:
+    """Return the calls that a handle has as ``name.start`` and so on. ``job`` is a JobMethod."""
+
+    @wraps(job.function)  # for its signature, and so that the classes in its annotations are declared
+    def start_call(server: Any, /, *arguments: Any, **keywords: Any) -> str:
+        return str(server._saved.feature(ServerJobs).start(job, job.encode_arguments(arguments, keywords)))
+
+    def signal_call(server: Any, name: str, value: Any = None, *, job_id: str | None = None) -> bool:
+        is_taken = signal(server._saved, job.name, name, value, job_id)
+        inbox = server._saved.find(Inbox)
+        if not is_taken and inbox is not None and inbox.running is not None:  # nobody reads the reply to a letter
+            raise UsageError(NOT_TAKEN.format(job.name, name))
+        return is_taken
+
+    def cancel_call(server: Any, job_id: str | None = None) -> None:
+        cancel(server._saved, job.name, job_id)
+
+    def accept_call(server: Any, job_id: str | None = None) -> bool:
+        return accept(server._saved, job.name, job_id)
+
+    async def retry_call(server: Any, job_id: str, *, from_step: str | None = None, force: bool = False) -> bool:
+        return await retry(server._saved, job.name, job_id, from_step, force)
+
+    async def discard_call(server: Any, job_id: str) -> bool:
+        return await discard(server._saved, job.name, job_id)
+
+    calls: dict[str, Callable[..., Any]] = {
+        "start": start_call,
+        "signal": signal_call,
+        "cancel": cancel_call,
+        "accept": accept_call,
+        "retry": retry_call,
+        "discard": discard_call,
+    }
+    return [CallMethod(named(f"{name}.{command}", call), raises=REFUSED) for command, call in calls.items()]

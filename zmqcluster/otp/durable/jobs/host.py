@@ -24,12 +24,9 @@ from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.feature import Feature
-from zmqcluster.otp.durable.indexes.job_entries import JobEntries
 from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, SAVE_ALL, Attempt, Failure, JobFunction, Pause, held
-from zmqcluster.otp.durable.jobs.end_letters import tell_cancelled, tell_failed
-from zmqcluster.otp.durable.jobs.failed_jobs import keep_failed
 from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
-from zmqcluster.otp.durable.jobs.outcomes import Outcomes
+from zmqcluster.otp.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled
 from zmqcluster.otp.durable.jobs.permits.node_limits import why_unusable
 from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
 from zmqcluster.otp.durable.jobs.record import (
@@ -99,7 +96,7 @@ class ServerJobs(Feature):
         self._attempts: dict[str, Attempt] = {}  # by the id of their job
         self._is_new = False  # it has loaded jobs, and has not looked at them yet
         self._is_moving = False
-        self._index_entries = JobEntries(state)
+        self._index_entries = state.writer.indexes.job_entries(state)
         self.outcomes = Outcomes(state)
 
     @property
@@ -404,9 +401,7 @@ class ServerJobs(Feature):
             self._wake_waiters(job)
             self._warn_of_unreceived(job, outcome.status, attempt)
         if isinstance(ending, Failure):
-            failed = FailedJob(job, self._now_ms(), **ending._asdict())
-            keep_failed(state, job.id, failed)
-            tell_failed(state, job.id, failed)
+            keep_failed(state, job.id, FailedJob(job, self._now_ms(), **ending._asdict()))
         else:
             if job.has_stored_rows:
                 writes.delete_range(JOBS, *row_range(job.id))

@@ -1,4 +1,8 @@
-"""Descriptions of unfinished jobs, also from a stored state and its rows, without the classes of the program."""
+"""Descriptions of jobs for programs and people: a JobInfo from the record of a job, and its steps from its rows.
+
+These functions need no class of the program, so tools can use them on any stored state. The first rows of a job are
+inline, which means in its record, and later ones are in the store's table.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +30,6 @@ from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 
 __all__ = [
-    "JobInfo",
-    "StepInfo",
     "info_of",
     "info_of_failed",
     "infos_of",
@@ -62,9 +64,18 @@ def info_of(job_id: str, record: JobRecord) -> JobInfo:
 
 
 def info_of_failed(job_id: str, failed: FailedJob) -> JobInfo:
-    job = replace(info_of(job_id, failed.record), status="failed", wake_ms=None, signals=(), failed_ms=failed.failed_ms)
-    step = failed.steps[0].decode(errors="replace") if failed.steps else ""
-    return replace(job, step=step, tries=failed.tries_count, error_type=failed.error_type, error=failed.text)
+    """Describe a failed job."""
+    return replace(
+        info_of(job_id, failed.record),
+        status="failed",
+        wake_ms=None,
+        signals=(),
+        failed_ms=failed.failed_ms,
+        step=failed.steps[0].decode(errors="replace") if failed.steps else "",
+        tries=failed.tries_count,
+        error_type=failed.error_type,
+        error=failed.text,
+    )
 
 
 def infos_of(entries: Mapping[str, Any]) -> list[JobInfo]:
@@ -79,17 +90,22 @@ def jobs_in(state: bytes | None) -> list[JobInfo]:
 
 async def saved_jobs(store: RowStore, key: Key, state: bytes | None) -> list[JobInfo]:
     """Return the unfinished jobs of a stored state, with the steps that they have now. Raises DecodeError, OSError."""
-    reader, records = RowReader(store, key, entry_of(state, LIFE) or 0), records_in(state)
-    return [
-        with_steps(job, [each async for each in job_rows(reader, job.id, records[job.id])]) for job in jobs_in(state)
-    ]
+    reader = RowReader(store, key, entry_of(state, LIFE) or 0)
+    jobs = []
+    for job_id, record in records_in(state).items():
+        rows = [row async for row in job_rows(reader, job_id, record)]
+        jobs.append(with_steps(info_of(job_id, record), rows))
+    return jobs
 
 
 def with_steps(job: JobInfo, rows: Iterable[tuple[str, bytes]]) -> JobInfo:
-    """Return a job with the steps in its rows, which are those of ``job_rows``."""
+    """Return a job with the steps in its rows, which are those of ``job_rows``, in the order of their ends."""
     steps: dict[tuple[int, str], StepInfo] = {}
     for name, row in rows:
-        if name and (step := StepRecord.of(row)).status not in ("signal", "tries"):
+        if not name:  # the arguments
+            continue
+        step = StepRecord.of(row)
+        if step.status not in ("signal", "tries"):
             steps[step.number, name] = StepInfo(step_name(name, step), step.status, step.at_ms, len(step.value))
     return replace(job, steps=tuple(steps[each] for each in sorted(steps)))
 

@@ -19,11 +19,11 @@ from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.agenda import misfit
 from zmqcluster.otp.durable.jobs.attempt import RELEASE, Attempt, Failure, JobFunction, held
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
+from zmqcluster.otp.durable.jobs.commands import OWN_METHODS, methods_of
 from zmqcluster.otp.durable.jobs.handle import JobHandle
 from zmqcluster.otp.durable.jobs.handle_command import check_all_awaited
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
-from zmqcluster.otp.durable.jobs.own_methods import OWN_METHODS, methods_of
 from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits, begin_whole_job
 from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
 from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, JobRecord, Outcome, encode_bounded, encode_name

@@ -9,7 +9,7 @@ from zmqcluster.core import encode
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.otp.durable.cleanup.stored_state import StoredState
-from zmqcluster.otp.durable.indexes.job_entries import job_entries
+from zmqcluster.otp.durable.indexes.server_entries import job_entries
 from zmqcluster.otp.durable.jobs.record import FAILED
 from zmqcluster.otp.durable.state_format import ALARMS, DEADLINE, JOBS, NOTES, split_entries
 from zmqcluster.stores.store import Change, Key, Saved

@@ -8,8 +8,8 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.otp.durable.jobs import node_jobs
-from zmqcluster.otp.durable.jobs.end_letters import TELL_END
-from zmqcluster.otp.durable.jobs.own_methods import REPAIR
+from zmqcluster.otp.durable.jobs.commands import REPAIR
+from zmqcluster.otp.durable.jobs.outcomes import TELL_END
 from zmqcluster.otp.durable.jobs.signals import EARLY_MAX
 
 CODE = SimpleNamespace()  # what the worker runs

@@ -9,10 +9,10 @@ import zmqcluster as zc
 from tests.unit.otp.durable.jobs import test_waits_and_repairs as base
 from tests.unit.otp.durable.jobs.test_waits_and_repairs import BODIES, DOWN, ENDED, RAN, begin, effect, ran, refunds
 from zmqcluster.otp.durable.jobs import record
-from zmqcluster.otp.durable.jobs.failed_jobs import find_failed
+from zmqcluster.otp.durable.jobs.commands import REPAIR
 from zmqcluster.otp.durable.jobs.listing import job_rows
-from zmqcluster.otp.durable.jobs.own_methods import REPAIR
-from zmqcluster.otp.durable.jobs.retry_plan import plan_retry
+from zmqcluster.otp.durable.jobs.outcomes import find_failed
+from zmqcluster.otp.durable.jobs.retry import plan_retry
 from zmqcluster.otp.durable.rows.collection import reader_of
 from zmqcluster.otp.durable.state_writer import current_writer
 

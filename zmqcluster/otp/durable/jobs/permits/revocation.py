@@ -13,10 +13,9 @@ from uuid import uuid4
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.otp.durable.cleanup.stored_state import StoredState, edit_stored
-from zmqcluster.otp.durable.jobs.listing import records_in
 from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.durable.jobs.permits.limit_use import ANSWER_S
-from zmqcluster.otp.durable.jobs.record import JOBS, Job
+from zmqcluster.otp.durable.jobs.record import JOBS, Job, records_in
 from zmqcluster.otp.durable.peer_requests import answers_of_all
 from zmqcluster.otp.durable.state_format import TIMEOUTS
 from zmqcluster.otp.durable.state_writer import AWAKE, current_writer

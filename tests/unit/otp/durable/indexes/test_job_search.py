@@ -8,11 +8,10 @@ import pytest
 import zmqcluster as zc
 from tests.support.checkouts import ERROR, KIND, PLANS, checkouts, listed, run_checkouts, start, world
 from tests.support.running import run
-from zmqcluster.otp.durable.indexes import scan
-from zmqcluster.otp.durable.indexes.job_entries import job_entries_in
+from zmqcluster.otp.durable.indexes import job_search, scan
+from zmqcluster.otp.durable.indexes.job_search import JobIndex
+from zmqcluster.otp.durable.indexes.server_entries import job_entries_in
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog, read_catalog
-from zmqcluster.otp.durable.job_search import job_index, pages
-from zmqcluster.otp.durable.job_search.job_index import JobIndex
 from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.memory import MemoryStore
@@ -25,8 +24,8 @@ EACH = [(plan, plan) for plan in PLANS]
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
     world.reset()
-    monkeypatch.setattr(pages, "PAGE_ITEMS", 3)
-    monkeypatch.setattr(job_index, "PAGE_HITS", 1)
+    monkeypatch.setattr(job_search, "PAGE_ITEMS", 3)
+    monkeypatch.setattr(job_search, "PAGE_HITS", 1)
 
 
 @pytest.fixture
