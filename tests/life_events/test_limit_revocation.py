@@ -10,7 +10,7 @@ import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
 from tests.simulation.limit_faults import restored_revision
 from zmqcluster.cluster.limits import delivery
-from zmqcluster.otp.durable.jobs.permits.revocation import revoke_permits
+from zmqcluster.cluster.limits.delivery import revoke_permits
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
 

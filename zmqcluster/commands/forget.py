@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import argparse
 
+from zmqcluster.cluster.limits.recovery import check_not_active, is_limit
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, utf_8_text
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.forgetting import delete_state, remove_rows
-from zmqcluster.otp.durable.jobs.permits.limit_use import check_not_active, is_limit
 from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
 from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.otp.durable.state_writer import CHECK_S

@@ -9,6 +9,11 @@ instance that answers may be stale.
 
 The restore of a backup takes back the holder, and gives each state a revision above that of the current time. A worker
 with such a revision takes the grant only after the store has confirmed this instance of the limit again.
+
+A worker that cannot start cannot release its permits, so the courier *revokes* them: it rewrites the worker's stored
+state with a compare-and-swap. An instance that has loaded the state before is then stale, and a later one has no such
+tickets, so a grant that is still in flight begins nothing. The jobs that were waiting become due, and ask again when
+the scan for due workers succeeds in starting their worker.
 """
 
 from __future__ import annotations
@@ -17,30 +22,38 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
+from enum import IntEnum
+from functools import partial
+from uuid import uuid4
 
-from zmqcluster.cluster.limits.protocol import Answer, JobSide, Phase
+from zmqcluster.cluster.limits.protocol import STALLED_MS, Answer, JobSide, Phase
 from zmqcluster.cluster.workers.job_calls import NotHosted, call_job, stored_jobs
 from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RestartsExceeded, StartFailed
 from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.jobs.permits.limit_use import STALLED_MS
-from zmqcluster.otp.durable.jobs.permits.revocation import revoke_permits
+from zmqcluster.otp.durable.cleanup.stored_state import StoredState, edit_stored
+from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
-from zmqcluster.otp.durable.jobs.record import JobRecord, Permit, records_in
+from zmqcluster.otp.durable.jobs.record import JOBS, Job, JobRecord, Permit, records_in
+from zmqcluster.otp.durable.peer_requests import answers_of_all
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_format import TIMEOUTS
+from zmqcluster.otp.durable.state_writer import AWAKE, current_writer
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send
+from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.sql_rows import REVISION_BITS
-from zmqcluster.stores.store import Key
+from zmqcluster.stores.store import Key, Saved
 
-__all__ = ["Courier", "Report", "permit_of", "worker_of"]
+__all__ = ["ANSWER_S", "Courier", "Presence", "Report", "permit_of", "presence_of", "revoke_permits", "worker_of"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
 PAUSE_S_MIN = 0.01  # between two calls of a courier. The pause doubles each time
 PAUSE_S_MAX = 5.0
 SPENT_CHECK_S = 1.0  # from a delivery to the question whether its try has begun; less for a rate with a short period
+ANSWER_S = 10.0  # the timeout of a question to all members
 UNDELIVERED = "the job %s of %s %r holds a permit of the limit %r, and cannot be told: %r"
 FAILING: NodeKey[dict[str, float]] = NodeKey("limits.failing")  # by kind: since when no call has found its worker
 
@@ -175,3 +188,64 @@ class Courier:
     def _warn(self, error: Exception) -> None:
         if self._limit.writer.may_log((self._limit.key, UNDELIVERED)):
             log.warning(UNDELIVERED, self._request.job_id, *self._worker, self._limit.key, str(error))
+
+
+# --- revocation
+
+
+async def revoke_permits(worker: Key, saved: Saved) -> bool:
+    """Remove all permits from the stored state of a worker.
+
+    Returns:
+        False if a try may still run, or if the state has changed since ``saved``.
+    Raises:
+        ClusterError: a member does not answer.
+    """
+    assert saved.state is not None
+    may_run = any(job.status == "running" for job in records_in(saved.state).values())
+    if may_run and await presence_of([worker]) == [Presence.ACTIVE]:
+        return False
+    writer = current_writer()
+    edit = partial(_remove_permits, now_ms=writer.clock.unix_ms())
+    return await edit_stored(writer, worker, saved, edit, editor=f"revoke {uuid4()}")
+
+
+def _remove_permits(state: StoredState, now_ms: int) -> None:
+    """Remove the permits of all jobs, and make the jobs that wait for one due."""
+    entries = state.decode(JOBS, TIMEOUTS)
+    for job in Job.all(entries):
+        if job.revoke_permits(now_ms):
+            entries.setdefault(TIMEOUTS, {})[JOBS] = now_ms, None
+
+
+class Presence(IntEnum):
+    """What a node has of a worker. The numbers are sent, and the highest among the members counts."""
+
+    NOT_HOSTED = 0  # it does not run the ``Workers`` of the kind
+    ASLEEP = 1
+    ACTIVE = 2  # it has an instance, or an attempt that has outlived one
+
+
+async def presence_of(workers: list[Key]) -> list[Presence]:
+    """Return the presence of each worker in the cluster. Raises ClusterError if a member does not answer."""
+    keys = [(each.kind, each.name) for each in workers]
+    answers = await answers_of_all(local_presence, keys, timeout_s=ANSWER_S)
+    return [Presence(max(each)) for each in zip(local_presence(keys), *answers.values(), strict=True)]
+
+
+@remote(name="zmqcluster.workers:presence")
+def local_presence(keys: list[tuple[str, str]]) -> list[int]:
+    """Return the presence of each worker on this node."""
+    node_local = current_scheduler().node_local
+    jobs = node_local.get(NODE_JOBS)
+    with_attempts = set() if jobs is None else jobs.servers()
+
+    def presence(key: Key) -> Presence:
+        servers = node_local.get(AWAKE, {}).get(key.kind)
+        is_awake = servers is not None and servers.find(key.name) is not None
+        if is_awake or key in with_attempts:
+            return Presence.ACTIVE
+        is_hosted = servers is not None and servers.has_workers
+        return Presence.ASLEEP if is_hosted else Presence.NOT_HOSTED
+
+    return [int(presence(Key(*each))) for each in keys]

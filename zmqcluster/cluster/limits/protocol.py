@@ -35,7 +35,11 @@ from enum import Enum, auto
 from math import ceil
 from typing import Final, NamedTuple
 
-__all__ = ["TRANSITIONS", "Answer", "JobSide", "LimitSide", "Phase", "RateWindow", "Transition"]
+__all__ = ["STALLED_MS", "TRANSITIONS", "Answer", "JobSide", "LimitSide", "Phase", "RateWindow", "Transition"]
+
+# A limit or a worker that has not run for so long is taken to be down. This outlasts a failover and the next scan for
+# alarms and mail.
+STALLED_MS = 30_000
 
 
 # --- the phases of a permit

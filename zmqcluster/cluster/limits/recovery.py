@@ -7,6 +7,10 @@ the limit only waits for the letter that releases the permit.
   and a revocation remove a permit without a letter, and a worker that cannot start sends none either.
 - The audit also warns of a likely *deadlock*: a limit or a group is full, and all its holders wait for other jobs or
   limits.
+- A *removed* limit has work in the store, and no node runs it, because a deploy has removed or renamed it. The jobs
+  that wait for it are woken. Each then does what its new code says: it runs, asks another limit, or is held. The
+  limit's state and its letters stay, so that a rollback finds them.
+- ``forget`` deletes a removed limit, and refuses one in use, which would lose its holders, backlog and overrides.
 """
 
 from __future__ import annotations
@@ -14,27 +18,33 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
-from zmqcluster.cluster.limits.delivery import Courier, Report, permit_of, worker_of
-from zmqcluster.cluster.limits.protocol import JobSide, Phase
+from zmqcluster.cluster.limits.delivery import ANSWER_S, Courier, Presence, Report, permit_of, presence_of, worker_of
+from zmqcluster.cluster.limits.protocol import STALLED_MS, JobSide, Phase
 from zmqcluster.cluster.limits.settings import LimitStatus
-from zmqcluster.cluster.workers.job_calls import stored_jobs
+from zmqcluster.cluster.workers.job_calls import stored_jobs, wake_job, wakeups_in_flight
+from zmqcluster.cluster.workers.mail.relay import is_connected
 from zmqcluster.core import current_scheduler
-from zmqcluster.errors import ClusterError, DecodeError
+from zmqcluster.errors import ClusterError, DecodeError, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.indexes.job_search import JobFilter, find_jobs
 from zmqcluster.otp.durable.jobs.permits.node_limits import time_of_ticket
-from zmqcluster.otp.durable.jobs.permits.revocation import Presence, presence_of
-from zmqcluster.otp.durable.jobs.permits.terms import Pace, Request
+from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, Pace, Request, key_of_limit
 from zmqcluster.otp.durable.jobs.record import JobRecord
+from zmqcluster.otp.durable.peer_requests import answers_of_all
 from zmqcluster.otp.durable.saved_state import SavedState
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.durable.state_format import ALARMS, NEVER_MS, entry_of
+from zmqcluster.otp.durable.state_writer import AWAKE, current_writer
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import send
+from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange
-from zmqcluster.stores.store import Key
+from zmqcluster.stores.store import Key, Store
 
-__all__ = ["audit"]
+__all__ = ["audit", "check_not_active", "check_unused", "is_limit", "wake_stranded_jobs"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -137,3 +147,112 @@ async def _warn_of_deadlock(limit: Pid, blocked: list[Request]) -> None:
 def _fills(count: int, slots_count: int | None) -> bool:
     """Return whether so many holders take all slots. A limit with no slots is paused, not full."""
     return slots_count is not None and 0 < slots_count <= count
+
+
+# --- removed limits
+
+RETRY_S = 10.0  # of a search that could not reach a member or the store
+WAKEUPS_AT_ONCE = 100
+REMOVED = (
+    "no node runs the limit %r, which has holders or requests. %d jobs of %r that waited for it were resumed. If it is "
+    "gone for good, delete what it has stored: python -m zmqcluster forget %s %s --mail --removed"
+)
+
+
+async def wake_stranded_jobs(kind: str, hosts: Callable[[], Iterable[str]]) -> None:
+    """Wake the jobs of a kind that wait for a removed limit. ``hosts`` returns the nodes that run the kind.
+
+    Only the first of the hosts searches. If that node is lost, the next one searches again.
+    """
+    while True:
+        try:
+            if _is_first(hosts()):
+                for name in await _stored_limits():
+                    if await _is_removed(name):
+                        await _wake_all(kind, name)
+            return
+        except (ClusterError, OSError) as error:
+            log.info("Workers of %r: the search for removed limits is retried: %s", kind, error)
+            await asyncio.sleep(RETRY_S)
+        except Exception as error:  # any other error of a store must not end the waker, which is linked to this process
+            log.warning("Workers of %r: jobs that wait for a removed limit may resume late: %s", kind, error)
+            return
+
+
+def _is_first(hosts: Iterable[str]) -> bool:
+    return all(node().name <= host for host in hosts if is_connected(host))
+
+
+async def _stored_limits() -> list[str]:
+    """Return the names of the limits in the store. If it cannot list kinds, the jobs resume at their own recheck."""
+    read_kinds = getattr(current_writer().store, "kinds", None)
+    kinds: list[str] = [] if read_kinds is None else await read_kinds()
+    return [kind.removeprefix(KIND_PREFIX) for kind in kinds if kind.startswith(KIND_PREFIX)]
+
+
+async def _is_removed(name: str) -> bool:
+    """Return whether a limit has work and runs nowhere. The cheapest question comes first."""
+    return not runs_limit(name) and await _has_work(key_of_limit(name).kind) and not await _runs_anywhere(name)
+
+
+async def _has_work(kind: str) -> bool:
+    """Return whether a limit has letters, or an alarm, which it has while it has holders or a backlog."""
+    store = current_writer().row_store
+    alarms = [each async for each in store.due(kind, NEVER_MS)]
+    return bool(alarms or [each async for each in store.inboxes(kind, NEVER_MS)])
+
+
+async def _wake_all(kind: str, name: str) -> None:
+    """Wake the jobs of a kind that wait for the limit ``name``."""
+    count = 0
+    for status in ("retrying", "suspended"):
+        async for key, job in find_jobs(kind, JobFilter.of(status, None, None)):
+            if name in job.limits:
+                await wait_until(lambda: len(wakeups_in_flight()) < WAKEUPS_AT_ONCE, None)
+                wake_job(kind, key, job.id)
+                count += 1
+    if count or current_writer().may_log((name, REMOVED)):
+        log.warning(REMOVED, name, count, kind, *key_of_limit(name))
+
+
+async def _runs_anywhere(name: str) -> bool:
+    """Return whether any member runs the limit. Raises ClusterError if one does not answer."""
+    if runs_limit(name):
+        return True
+    answers = await answers_of_all(runs_limit, name, timeout_s=ANSWER_S)
+    return any(answers.values())
+
+
+@remote(name="zmqcluster.workers:runs_limit")
+def runs_limit(name: str) -> bool:
+    """Return whether this node runs the limit."""
+    servers = current_scheduler().node_local.get(AWAKE, {}).get(key_of_limit(name).kind)
+    return servers is not None and servers.has_workers
+
+
+# --- forgetting a limit
+
+IN_USE = (
+    "the limit {!r} is in use, and would lose its holders, backlog and overrides. Nothing was deleted: remove the "
+    "Limit from all nodes, and try again a minute later"
+)
+
+
+def is_limit(key: Key) -> bool:
+    """Return whether the key is that of a limit's state."""
+    return key.kind == f"{KIND_PREFIX}{key.name}"
+
+
+async def check_unused(store: Store, key: Key, now_ms: int) -> None:
+    """Raise UsageError if a member runs the limit, or the store shows that some node does."""
+    if await _runs_anywhere(key.name):
+        raise UsageError(IN_USE.format(key.name))
+    await check_not_active(store, key, now_ms)  # its node may be cut off, or restarting
+
+
+async def check_not_active(store: Store, key: Key, now_ms: int) -> None:
+    """Raise UsageError if the limit's alarm is recent: a running limit with work keeps moving it. It needs no node."""
+    (saved,) = await store.load([key])
+    alarms = entry_of(saved.state, ALARMS) or {}
+    if any(now_ms - due_ms <= STALLED_MS for due_ms in alarms.values()):
+        raise UsageError(IN_USE.format(key.name))

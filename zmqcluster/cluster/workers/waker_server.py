@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from zmqcluster.cluster.workers.due_scan import DueScan
-from zmqcluster.cluster.workers.removed_limits import SETTLE_S, wake_stranded_jobs
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.waker import on_mail, waker_of
 from zmqcluster.core import LocalMessage, at_end, current_scheduler
@@ -21,6 +20,7 @@ from zmqcluster.runtime.process import send_after, spawn_link
 __all__ = ["WakerServer"]
 
 JOIN_S = 0.5  # from the first peer of a node until it knows where the workers of the cluster run
+SETTLE_S = 10.0  # from the start of a node, or the loss of one, to the search for removed limits
 
 
 class Joined(LocalMessage):
@@ -69,7 +69,8 @@ class WakerServer(GenServer):
         if self._search is not None and current_scheduler().is_alive(self._search):
             self._plan_search()
         elif not is_stopping():
-            self._search = spawn_link(wake_stranded_jobs, self._starter)
+            search = current_writer().limits.wake_stranded_jobs
+            self._search = spawn_link(search, self._starter.kind, self._starter.supervisor.members)
 
     def _scan_if_joined(self) -> None:
         if self._is_joining and node().nodes():

@@ -19,7 +19,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.after_commit import start_after_deletion
 from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
-from zmqcluster.otp.durable.jobs.permits.limit_use import check_unused, is_limit
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.letters.inbox import Inbox, pause_inbox
 from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
@@ -63,8 +62,7 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
         UsageError: a server forgets itself in the handler of a letter, or the state is that of a Limit in use.
     """
     writer, key = current_writer(), Key(kind, name)
-    if is_limit(key):
-        await check_unused(writer.store, key, writer.clock.unix_ms())
+    await writer.limits.check_forgettable(key)
     own, is_beside = _identify_caller(key)
     if own is not None and (inbox := own.find(Inbox)) is not None and inbox.running is not None:
         raise UsageError(IN_LETTER)

@@ -13,7 +13,7 @@ An idle server costs no processor time here, and the garbage collector sees none
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable
 from typing import Any, Protocol
 
 from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, current_scheduler, hide_from_collector
@@ -102,6 +102,19 @@ class HostedIndexes(Lease, Protocol):
         """Read again which indexes the store has."""
 
 
+class Limits(Protocol):
+    """What the features below limits know of them: see ``NodeLimits``.
+
+    Every node has this object, because the store may hold permits of a limit that the program no longer declares.
+    """
+
+    async def check_forgettable(self, key: Key) -> None:
+        """Raise UsageError if the key is that of a limit in use."""
+
+    async def wake_stranded_jobs(self, kind: str, hosts: Callable[[], Iterable[str]]) -> None:
+        """Wake the jobs of a kind that wait for a limit which no node runs any more."""
+
+
 class StateWriter(Committer):
     """The committer of one node, together with the node's durable servers.
 
@@ -112,9 +125,10 @@ class StateWriter(Committer):
         orphaned_casts: the casts that crashed servers have left for their restarts.
     """
 
-    def __init__(self, store: Store, indexes: HostedIndexes) -> None:
+    def __init__(self, store: Store, indexes: HostedIndexes, limits: Limits) -> None:
         super().__init__(store, indexes, self.awake, self._tell_problem)
         self.indexes = indexes
+        self.limits = limits
         self.gate = start_gate(self)
         self.forgotten_s = -math.inf
         self.refused: dict[Key, SavedState] = {}

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from zmqcluster.cluster.limits.permits import NodeLimits
 from zmqcluster.core import STATE_WRITER, Call, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError
@@ -58,7 +59,7 @@ class WriterProcess(StateWriter):
 
     def __init__(self, store: Store) -> None:
         self._node_indexes = NodeIndexes(self, store)
-        super().__init__(store, self._node_indexes)
+        super().__init__(store, self._node_indexes, NodeLimits())
         rows = RowSweep(store, self.clock.unix_ms, self.instance_of)
         rows.kinds = self.kinds_with_rows
         self._sweeper = Sweeper(self, rows, self._serve)
