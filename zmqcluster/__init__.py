@@ -54,12 +54,12 @@ from zmqcluster.core import (  # first of all, because it explains how to build 
     time_left_s,
 )
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
-from zmqcluster.lazy_imports import IMPORTERS, import_name
+from zmqcluster.lazy_imports import IMPORTERS, import_name, is_durable
 
 __version__ = constants.VERSION
 
-# A module is imported when a program first uses one of its names, and the rest by ``run``, before its loop begins. Type
-# checkers read the names in ``__init__.pyi``.
+# A module is imported when a program first uses one of its names, and the rest by ``run``, before its loop begins.
+# ``run`` leaves out durable workers if the program does not use them. Type checkers read the names in ``__init__.pyi``.
 NAMES_OF_MODULES = {
     "cluster": "keyring",
     "cluster.groups.handle": "Groups",
@@ -192,4 +192,13 @@ def load_all() -> None:
     globals().pop("__getattr__", None)
 
 
-IMPORTERS.append(load_all)
+def _load(with_durable: bool) -> None:
+    if with_durable:
+        load_all()
+        return
+    for name in MODULE_OF.keys() - globals().keys():
+        if not is_durable(MODULE_OF[name]):
+            import_name(__name__, MODULE_OF, name)
+
+
+IMPORTERS.append(_load)

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import os
 import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.layers import findings, module_of, sources
+from tests.support.layers import DURABLE_DOOR, findings, is_sql_store, module_of, sources
+from zmqcluster.lazy_imports import DURABLE_PACKAGES, is_durable
+from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 
 ROOT = Path(__file__).parents[2]
+DOOR_FILE, DOOR_TARGET = DURABLE_DOOR
 
 
 def test_package_keeps_every_rule() -> None:
@@ -26,7 +34,52 @@ def test_sources_cover_python_and_cython_files() -> None:
     assert {"zmqcluster/errors.py", "zmqcluster/native/ids.pyx", "zmqcluster/native/ids.pxd"} <= set(sources(ROOT))
 
 
+def modules_after(way: str, folder: Path) -> list[str]:
+    """Run tests/support/bus_program.py in one of its ways, and return the modules that it has imported."""
+    program = "tests.support.bus_program"
+    command = [sys.executable, "-m", program, way]
+    if way == "command":
+        command = [sys.executable, "-m", "zmqcluster", "node", "bus@127.0.0.1", "--local", "--app", f"{program}:main"]
+    environment = {**os.environ, "ZMQCLUSTER_RUN_DIR": str(folder), "ZMQCLUSTER_COOKIE": "of the bus program only"}
+    ended = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=60, check=False)
+    assert ended.returncode == 0, ended.stderr
+    return ended.stdout.split()
+
+
+@pytest.mark.parametrize("way", ["run", "Node", "running", "client", "Background", "command"])
+def test_bus_program_imports_no_durable_workers_or_sql_stores(way: str, run_folder: Path) -> None:
+    modules = modules_after(way, run_folder)
+    assert "zmqcluster.cluster.groups.pubsub" in modules
+    assert [each for each in modules if is_durable(each) or is_sql_store(each)] == []
+
+
+def test_run_imports_all_durable_workers_for_a_durable_class(run_folder: Path) -> None:
+    """Else their first use would block the loop. It also shows that each prefix names a package."""
+    assert set(DURABLE_PACKAGES) <= set(modules_after("durable", run_folder))
+
+
+@pytest.fixture
+def run_folder() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(dir=TEMPORARY_DIRECTORY) as folder:  # the path of a socket must be short
+        yield Path(folder)
+
+
 PLANTED = {
+    **{
+        f"the bus imports {package}": (
+            {"zmqcluster/cluster/replica.py": f"def run():\n    from {package}.some import name\n"},
+            f"zmqcluster/cluster/replica.py:2: the bus imports {package}.some, of durable workers",
+        )
+        for package in DURABLE_PACKAGES
+    },
+    "the bus imports a SQL store": (
+        {"zmqcluster/runtime/node.py": "from zmqcluster.stores.sqlite import SqliteStore\n"},
+        "zmqcluster/runtime/node.py:1: the bus imports zmqcluster.stores.sqlite, a SQL store",
+    ),
+    "the door to durable workers outside of a function": (
+        {DOOR_FILE: f"from {DOOR_TARGET} import define_class\n"},
+        f"{DOOR_FILE}:1: the bus imports {DOOR_TARGET}, of durable workers",
+    ),
     "a row imports a higher one": (
         {"zmqcluster/wire/frames.py": "import struct\nfrom zmqcluster.runtime.node import Node\n"},
         "zmqcluster/wire/frames.py:2: wire imports runtime, a higher row",
@@ -145,6 +198,7 @@ def test_rule_bites_on_cycle_between_cython_modules() -> None:
 
 
 ALLOWED = {
+    "the door to durable workers": {DOOR_FILE: f"def durability_of():\n    from {DOOR_TARGET} import define_class\n"},
     "a lower row": {"zmqcluster/wire/frames.py": "from zmqcluster.protocol.effects import Send\n"},
     "a module of its folder": {"zmqcluster/otp/task.py": "from zmqcluster.otp.agent import Agent\n"},
     "zmq at home": {"zmqcluster/transport/zeromq/sockets.py": "import zmq\n"},

@@ -3,6 +3,9 @@
 A row of ``ROWS`` imports lower rows only, siblings of a row never import each other, and there is no cycle. Imports in
 functions and under ``if TYPE_CHECKING`` count. No module of the package is imported by a string. A folder named
 ``protocol`` holds protocol cores: it imports no I/O, clock or randomness, and nothing of its feature but such folders.
+
+The bus does not know about durability: up to the row of ``cluster``, only durable workers import their own modules or
+a SQL store. ``DURABLE_DOOR`` is the single exception.
 """
 
 from __future__ import annotations
@@ -12,6 +15,8 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
+
+from zmqcluster.lazy_imports import DURABLE_PACKAGES, is_durable
 
 PACKAGE = "zmqcluster"
 ROWS = [
@@ -39,6 +44,9 @@ CORE = {"_core", "native"}
 USERS_OF_FACADE = {"demo", "lab"}  # a program that uses the package, and the host of such programs
 DOORS = {f"{PACKAGE}._core": "core", f"{PACKAGE}.native.ids": "ids"}
 ROW_OF = {group: row for row, groups in enumerate(ROWS) for group in groups}
+SQL_STORES = (f"{PACKAGE}.stores.sqlite", f"{PACKAGE}.stores.postgres", "sqlite3", "psycopg")
+# The one import of durable workers from below: in a function of this file, which runs where a class says ``durable=``.
+DURABLE_DOOR = (f"{PACKAGE}/otp/server/durability.py", f"{DURABLE_PACKAGES[0]}.durable_class")
 IMPURE = {"asyncio", "socket", "time", "random"}
 HOME_OF = {
     "zmq": f"{PACKAGE}/transport/zeromq/sockets.py",
@@ -58,6 +66,11 @@ class Import:
     target: str  # a dotted name; a module of the package where it is one
     by_string: bool = False
     for_types: bool = False
+    in_function: bool = False
+
+    @property
+    def is_durable_door(self) -> bool:
+        return self.in_function and (self.path, self.target) == DURABLE_DOOR
 
 
 def sources(root: Path) -> dict[str, str]:
@@ -71,6 +84,7 @@ def findings(files: Mapping[str, str]) -> list[str]:
     """Return ``path:line: rule`` for each import that breaks a rule, sorted."""
     modules = {module_of(path) for path in files}
     imports = [found for path, text in files.items() for found in imports_of(path, text, modules)]
+    imports = [each for each in imports if not each.is_durable_door]
     found = {f"{each.path}:{each.line}: {rule}" for each in imports for rule in broken_rules(each)}
     return sorted(found | set(cycles(imports)))
 
@@ -112,6 +126,16 @@ def broken_rules(each: Import) -> Iterator[str]:
         yield f"{each.target} is imported, not {PACKAGE}.{DOORS[each.target]}"
     if top == PACKAGE:
         yield from _broken_row_rules(importer, each.target)
+    is_bus = ROW_OF.get(importer, len(ROWS)) <= ROW_OF["cluster"] and importer != "pydantic_ai"
+    if is_bus and not is_durable(module_of(each.path)):
+        if is_durable(each.target):
+            yield f"the bus imports {each.target}, of durable workers"
+        if is_sql_store(each.target) and importer != "stores":
+            yield f"the bus imports {each.target}, a SQL store"
+
+
+def is_sql_store(module: str) -> bool:
+    return any(module == each or module.startswith(f"{each}.") for each in SQL_STORES)
 
 
 def is_protocol(module: str) -> bool:
@@ -169,10 +193,19 @@ class _Visitor(ast.NodeVisitor):
         self.package = package if path.endswith("__init__.py") else package[:-1]
         self.found: list[Import] = []
         self._type_blocks = 0
+        self._functions = 0
 
     def _add(self, node: ast.stmt, targets: list[str]) -> None:
         for target in targets:
-            self.found.append(Import(self.path, node.lineno, target, for_types=self._type_blocks > 0))
+            how = {"for_types": self._type_blocks > 0, "in_function": self._functions > 0}
+            self.found.append(Import(self.path, node.lineno, target, **how))
+
+    def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> None:
+        self._functions += 1
+        self.generic_visit(node)
+        self._functions -= 1
+
+    visit_AsyncFunctionDef = visit_FunctionDef
 
     def visit_Import(self, node: ast.Import) -> None:
         self._add(node, [alias.name for alias in node.names])

@@ -14,7 +14,6 @@ from typing import Any
 
 from zmqcluster.commands.command import Options
 from zmqcluster.errors import ConfigError
-from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.stores.store import Key, Store
 
 __all__ = ["check_selection", "options_after", "parse_words"]
@@ -77,5 +76,7 @@ async def _exists(store: Store, key: Key) -> bool:
     (saved,) = await store.load([key])
     if saved.state is not None:
         return True
+    from zmqcluster.otp.durable.row_sweep import row_store_of  # ``node`` does not need it
+
     rows = await row_store_of(store)
     return rows is not None and await anext(rows.letters(*key), None) is not None

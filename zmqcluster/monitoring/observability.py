@@ -8,7 +8,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from zmqcluster.core import set_tracer
-from zmqcluster.otp.durable import tracing
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.extras import needs_extra
 from zmqcluster.runtime.node import Node
@@ -44,6 +43,8 @@ def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True)
     Raises:
         ConfigError: opentelemetry-api is not installed.
     """
+    from zmqcluster.otp.durable import tracing  # slow to import, unless the program has workers
+
     if enabled:
         with needs_extra("opentelemetry"):
             from zmqcluster.monitoring.opentelemetry import CallTracer

@@ -13,7 +13,6 @@ from zmqcluster.native import extension_types as types
 from zmqcluster.native.codec import split_parts
 from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.shapes.library_shape import SECRET
-from zmqcluster.otp.durable.state_format import noted_entries
 
 __all__ = ["CLASS", "KeyText", "has_member", "is_internal", "readable_state", "readable_value", "shown"]
 
@@ -29,6 +28,8 @@ class KeyText(str):
 
 def readable_state(encoded: bytes) -> dict[str, Any]:
     """Return the entries of a state. Secrets of pydantic are hidden. Raises DecodeError."""
+    from zmqcluster.otp.durable.state_format import noted_entries  # ``node`` does not need it
+
     return {name: _readable(content, 0) for name, content in noted_entries(encoded).items()}
 
 

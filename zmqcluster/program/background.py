@@ -31,9 +31,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.daemon_threads import in_own_thread, is_late_thread
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.lazy_imports import uses_durable
 from zmqcluster.program.child_exit import call_at_child_exit
 from zmqcluster.program.event_stream.bodies import AsyncEvents, Events
 from zmqcluster.program.event_stream.response import Response
@@ -98,6 +98,10 @@ class _NodeThread:
 
     def wait_for_casts(self) -> None:
         """Wait a while for the casts to workers. Those that take longer are left to ``stop``."""
+        if not uses_durable():
+            return
+        from zmqcluster.cluster.workers.send_queue import current_send_queue
+
         limit_s, confirmed = min(self.shutdown_s, FINISH_S_MAX), threading.Event()
 
         async def wait() -> None:

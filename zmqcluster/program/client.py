@@ -13,15 +13,13 @@ import asyncio
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
-from typing import Any, Self, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeAlias, TypeGuard, Unpack
 
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.pubsub import PubSub
-from zmqcluster.cluster.limits.limit import Limit
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-from zmqcluster.cluster.workers import Workers
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
@@ -34,10 +32,14 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import NodeOptions
 
+if TYPE_CHECKING:
+    from zmqcluster.cluster.limits.limit import Limit
+    from zmqcluster.cluster.workers import Workers
+
 __all__ = ["Client", "client"]
 
-Part = Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry
-PARTS = (Workers, Limit, PubSub, Presence, Groups, ClusterRegistry, StrongRegistry)
+Part: TypeAlias = "Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry"
+BUS_PARTS = (PubSub, Presence, Groups, ClusterRegistry, StrongRegistry)
 Application = Callable[[Any, Any, Any], Awaitable[None]]  # of ASGI
 JOIN_S_MAX = 1.0  # the start waits this long for a first peer
 
@@ -47,7 +49,7 @@ class Client(Background):
 
     def __init__(self, *parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> None:
         for part in parts:
-            if not isinstance(part, PARTS):
+            if not isinstance(part, BUS_PARTS) and not _is_durable(part):
                 raise ConfigError(
                     f"a client takes Workers, Limit, PubSub, Presence, Groups and registries, not {part!r}: write "
                     "zc.client(chats, pubsub). To run workers or a supervisor in this process, use zc.running"
@@ -132,7 +134,7 @@ class Client(Background):
         return block[0] if (block := self._block) else super()._running_loop()
 
     def _client_kinds(self) -> list[str]:
-        return [part.names.scope for part in self._parts if isinstance(part, Workers)]
+        return [part.names.scope for part in self._parts if _is_workers(part)]
 
     def _hosting_test(self) -> CurrentTest | None:
         return self._given.hosting_test(is_client=True)
@@ -148,7 +150,7 @@ class Client(Background):
 
     @asynccontextmanager
     async def _joined(self, node: Node, shutdown_s: float) -> AsyncIterator[Node]:
-        specs = [part.client_spec() if isinstance(part, Workers | Limit) else part.child_spec() for part in self._parts]
+        specs = [part.client_spec() if _is_durable(part) else part.child_spec() for part in self._parts]
         self._unreached = []
         async with running_node(node, Supervisor, (specs,), shutdown_s):
             outbound = node.scheduler.node_local[OUTBOUND]
@@ -158,6 +160,24 @@ class Client(Background):
                     await asyncio.gather(*(_catch_up(node, each.name) for each in specs if isinstance(each.name, str)))
             yield node
         self._unreached = outbound.unreached
+
+
+def _is_durable(part: object) -> TypeGuard[Workers[Any] | Limit]:
+    """Return whether a part is a ``Workers`` or a ``Limit``. A client with neither does not import them."""
+    if isinstance(part, BUS_PARTS):
+        return False
+    from zmqcluster.cluster.limits.limit import Limit
+    from zmqcluster.cluster.workers import Workers
+
+    return isinstance(part, Workers | Limit)
+
+
+def _is_workers(part: object) -> TypeGuard[Workers[Any]]:
+    if isinstance(part, BUS_PARTS):
+        return False
+    from zmqcluster.cluster.workers import Workers
+
+    return isinstance(part, Workers)
 
 
 async def _catch_up(node: Node, replica: str) -> None:

@@ -22,7 +22,7 @@ from zmqcluster.core import current_scheduler, set_label
 from zmqcluster.discovery.local import AnnounceOnly, Local
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Shutdown
-from zmqcluster.lazy_imports import import_all
+from zmqcluster.lazy_imports import import_all, import_bus, uses_durable
 from zmqcluster.monitoring import inspect
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import ProgramSettings, complete
@@ -99,7 +99,11 @@ def run(
     """
     given = NodeArguments(node, health)
     options, program = _completed(given.options, given.health, shutdown_s)
-    import_all()  # now, because later it would block the loop
+    # Import now, because later it would block the loop. With a store, ``main`` may still define durable classes.
+    if uses_durable() or options.get("store") is not None:
+        import_all()
+    else:
+        import_bus()
     return run_in_new_loop(
         main,
         *arguments,

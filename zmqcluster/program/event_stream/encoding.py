@@ -11,7 +11,7 @@ from typing import Any
 from uuid import UUID
 
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.rows.log import Position
+from zmqcluster.otp.streams.resumable import ResumePosition
 
 __all__ = ["END", "HEADERS", "HEARTBEAT", "RESET", "failed", "message", "position_of", "resume"]
 
@@ -30,7 +30,7 @@ RESET = b"event: reset\ndata: null\nid:\n\n"  # the empty id clears the browser'
 def message(item: object) -> bytes:
     """Return the event of an item; that of a Log has its position as the id. Raises UsageError."""
     match item:
-        case (Position() as position, value):
+        case (ResumePosition() as position, value):
             return f"data: {_json(value)}\nid: {position!s}\n\n".encode()
         case _:
             return f"data: {_json(item)}\n\n".encode()
@@ -39,7 +39,7 @@ def message(item: object) -> bytes:
 def position_of(item: object) -> str | None:
     """Return the id that ``message`` gives an item, if any."""
     match item:
-        case (Position() as position, _):
+        case (ResumePosition() as position, _):
             return str(position)
         case _:
             return None

@@ -19,8 +19,8 @@ import time
 from collections.abc import AsyncIterable, Callable
 from functools import partial
 
-from zmqcluster.cluster.workers.follow.reader import ON_FOLLOW, Reader
 from zmqcluster.errors import NoMember, PositionError, UsageError
+from zmqcluster.otp.streams.resumable import ON_FOLLOW, ResumableReader
 from zmqcluster.program.event_stream.encoding import END, HEARTBEAT, RESET, failed, message, position_of, resume
 from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.web_server import GRACE_S, ServerShutdown, is_hypercorn_wsgi
@@ -41,7 +41,7 @@ class Response:
     def __init__(self, loop: asyncio.AbstractEventLoop, function: Callable[[], AsyncIterable[object]]) -> None:
         self.test_loop = loop if (test := current_test()) is not None and test.loop is loop else None
         self._now_s: Callable[[], float] = time.monotonic if self.test_loop is None else loop.time
-        self._reader: Reader | None = None  # the source, or the first one that it reads
+        self._reader: ResumableReader | None = None  # the source, or the first one that it reads
         self._is_resumable = True  # as far as seen: there is only one reader, and each item had a position
         self._last_id: str | None = None
         self._iteration = Iteration(loop, partial(self._open, function))
@@ -71,7 +71,7 @@ class Response:
     def next_chunk(self) -> bytes:
         """Return an event or a heartbeat. The text of an error may hold secrets, so the browser gets only its class."""
         if self._shutdown.is_visible():
-            is_log = isinstance(self._iteration.source, Reader)
+            is_log = isinstance(self._iteration.source, ResumableReader)
             if self._shutdown.has_lasted(0 if is_log else GRACE_S):
                 return self._last(HEARTBEAT if is_log else failed("Shutdown"))
         elif self._is_too_old() and (after := self._resume_position()) is not None:
@@ -92,7 +92,7 @@ class Response:
         ON_FOLLOW.set(self._on_follow)
         return function()
 
-    def _on_follow(self, reader: Reader) -> None:
+    def _on_follow(self, reader: ResumableReader) -> None:
         if self._reader is None:
             self._idle_since_s, self._reader = self._now_s(), reader
         elif reader is not self._reader:  # one id cannot say where two readers stand

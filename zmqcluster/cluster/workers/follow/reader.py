@@ -6,8 +6,6 @@ It is no generator, which ``break`` would leave to a finalizer task, and which a
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextvars import ContextVar
 from typing import Any, NoReturn
 from zlib import crc32
 
@@ -21,11 +19,9 @@ from zmqcluster.otp.durable.rows.collection import Iteration
 from zmqcluster.otp.durable.rows.log import Mark, Position, parse_position
 from zmqcluster.otp.durable.rows.stored_format import decode_value
 from zmqcluster.otp.durable.saved_state import own_state
+from zmqcluster.otp.streams.resumable import ON_FOLLOW
 
-__all__ = ["ON_FOLLOW", "Reader", "WorkerLog", "log_properties"]
-
-# Is told each reader that this task begins to read, so that a web response sees the one inside a user's generator.
-ON_FOLLOW: ContextVar[Callable[[Reader], None]] = ContextVar("on_follow")
+__all__ = ["Reader", "WorkerLog", "log_properties"]
 
 
 def log_properties(server: type[Any]) -> dict[str, property]:

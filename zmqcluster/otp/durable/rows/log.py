@@ -22,6 +22,7 @@ from zmqcluster.errors import BadPosition, DecodeError, UsageError
 from zmqcluster.otp.durable.rows.collection import PAGE_ROWS, WATCHED_MAX, Collection, Iteration, Row
 from zmqcluster.otp.durable.rows.garbage import DELETED_ROWS_MAX, delete_later
 from zmqcluster.otp.durable.rows.stored_format import COLLECTION, END, LOG, START, position_key
+from zmqcluster.otp.streams.resumable import ResumePosition
 
 __all__ = ["Log", "Mark", "Position", "parse_position"]
 
@@ -40,7 +41,7 @@ class Mark(NamedTuple):
     checksum: int
 
 
-class Position(int):
+class Position(ResumePosition):
     """The position of an item that ``follow`` has returned. It is an ``int``, but ``str()`` adds a mark of the log.
 
     ``follow(after=...)`` takes it or its text, and detects by the mark that the log was forgotten or restored since.
