@@ -97,7 +97,7 @@ NAMES_OF_MODULES = {
     "otp.dynamic_supervisor": "DynamicSupervisor",
     "otp.durable.after_commit": "after_commit",
     "otp.durable.alarms": "cancel_alarm get_alarm set_alarm",
-    "otp.durable.forgetting": "forget",
+    "otp.durable.cleanup.forgetting": "forget",
     "otp.durable.jobs.method": "job",
     "otp.durable.jobs.functions": "current_job sleep step step_key wait",
     "otp.durable.rows.log": "Log Position",

@@ -78,7 +78,7 @@ from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec
 from zmqcluster.otp.durable.after_commit import after_commit
 from zmqcluster.otp.durable.alarms import cancel_alarm, get_alarm, set_alarm
-from zmqcluster.otp.durable.forgetting import forget
+from zmqcluster.otp.durable.cleanup.forgetting import forget
 from zmqcluster.otp.durable.indexes.index import Index
 from zmqcluster.otp.durable.jobs.functions import current_job, sleep, step, step_key, wait
 from zmqcluster.otp.durable.jobs.method import job

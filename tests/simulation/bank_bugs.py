@@ -11,8 +11,7 @@ import pytest
 from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
 from zmqcluster.cluster.workers.waker import Waker
 from zmqcluster.core import current_scheduler
-from zmqcluster.otp.durable.fenced_deletion import FencedDeletion
-from zmqcluster.otp.durable.forgetting import delete_state
+from zmqcluster.otp.durable.cleanup.forgetting import FencedDeletion, delete_state
 from zmqcluster.otp.durable.letters.body import Body, with_body
 from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.server_state import ServerState

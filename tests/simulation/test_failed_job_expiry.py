@@ -12,7 +12,7 @@ import zmqcluster as zc
 from tests.simulation.test_expiry import TIMING, YEAR_S, Site
 from tests.support.layouts import both_layouts
 from tests.support.quick_expiry import quick_expiry
-from zmqcluster.otp.durable.expiry import failed_jobs
+from zmqcluster.otp.durable.cleanup import expiry_rules
 from zmqcluster.otp.durable.indexes.server_entries import job_entries_in
 from zmqcluster.otp.durable.jobs.record import FAILED, JOBS
 from zmqcluster.otp.durable.state_format import entry_of
@@ -101,8 +101,8 @@ def test_each_failure_is_kept_for_its_own_period(site: Site, is_awake: bool, mon
         site.run_on("a", lambda: work(seconds), within_ms=100_000)
         return kept(site)
 
-    monkeypatch.setattr(failed_jobs, "READ_JOBS_MAX", 4)
-    monkeypatch.setattr(failed_jobs, "DELETED_ROWS_MAX", 3)
+    monkeypatch.setattr(expiry_rules, "READ_JOBS_MAX", 4)
+    monkeypatch.setattr(expiry_rules, "DELETED_ROWS_MAX", 3)
     first, *_ = [fail(site, note) for note in ("inline", *[LONG] * 8)]
     assert kept_after(KEEP_S - 2) == (9, 16)
     fail(site)

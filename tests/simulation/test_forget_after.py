@@ -13,7 +13,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.otp.durable.agenda import Feature
-from zmqcluster.otp.durable.retention.retained_kind import retained_kind
+from zmqcluster.otp.durable.cleanup.retention import retained_kind
 from zmqcluster.otp.state_machine import Next, Timeout
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store import Change, Key

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from unittest.mock import patch
 
 import zmqcluster as zc
-from tests.support.quick_expiry import GENERATIONS_MODULE, LAST, quick_expiry
+from tests.support.quick_expiry import GENERATIONS_MODULE, LAST, SWEEP_MODULE, quick_expiry
 from zmqcluster.stores.store import Key
 
 KIND, DAY_S = "test expiring tills", 0.5
@@ -72,9 +72,9 @@ def main() -> None:
     store, name, *others = sys.argv[1:]
     with ExitStack() as patches:
         constants = {f"{GENERATIONS_MODULE}.REPLIES_MAX": LAST}
-        if find_spec("zmqcluster.otp.durable.expiry"):
+        if find_spec("zmqcluster.otp.durable.expiry") or find_spec("zmqcluster.otp.durable.cleanup"):
             patches.enter_context(quick_expiry(DAY_S))
-            constants = {"sweeper.CHECK_S": 0.05, "row_sweep.VISIT_PAUSE_S": 0, "staleness.SETTLE_S": 0.5}
+            constants = {"sweeper.CHECK_S": 0.05, f"{SWEEP_MODULE}.VISIT_PAUSE_S": 0, "staleness.SETTLE_S": 0.5}
         for constant, value in constants.items():
             patches.enter_context(patch(f"zmqcluster.otp.durable.{constant}", value))
         zc.run(serve, store=store, name=name, topologies=[zc.Static(others)] if others else [])

@@ -10,18 +10,22 @@ from unittest.mock import patch
 LAST = 4  # replies that always stay
 # Nodes of earlier releases run this file too, and they have the generations of replies in a module of their own.
 GENERATIONS_MODULE = "reply_generations" if find_spec("zmqcluster.otp.durable.reply_generations") else "reply_rows"
+if find_spec("zmqcluster.otp.durable.expiry"):  # release 0.3
+    SWEEP_MODULE, CLOCK_MODULE, RULES_MODULE = "row_sweep", "expiry.sweep_record", "expiry.rules"
+else:
+    SWEEP_MODULE, CLOCK_MODULE, RULES_MODULE = "cleanup.row_sweep", "cleanup.sweep_clock", "cleanup.expiry_rules"
 
 
 @contextmanager
 def quick_expiry(day_s: float = 10.0) -> Iterator[None]:
     """Sweep at each periodic check. Replies and outcomes are kept for ``day_s``."""
     constants = {
-        "row_sweep.FIRST_SWEEP_S": day_s / 10,
-        "row_sweep.TICK_S": day_s / 20,
-        "expiry.sweep_record.TAKEOVER_S": min(12.0, 1.2 * day_s),
-        "expiry.rules.KEPT_MS": day_s * 1000,
-        "expiry.rules.REPLIES_MAX": LAST,
-        "expiry.rules.DELETED_ROWS_MAX": 5,
+        f"{SWEEP_MODULE}.FIRST_SWEEP_S": day_s / 10,
+        f"{SWEEP_MODULE}.TICK_S": day_s / 20,
+        f"{CLOCK_MODULE}.TAKEOVER_S": min(12.0, 1.2 * day_s),
+        f"{RULES_MODULE}.KEPT_MS": day_s * 1000,
+        f"{RULES_MODULE}.REPLIES_MAX": LAST,
+        f"{RULES_MODULE}.DELETED_ROWS_MAX": 5,
         f"{GENERATIONS_MODULE}.REPLIES_MAX": LAST,
         "reply_rows.WINDOW_S": day_s,
         "staleness.MISSING_S_MAX": 4 * day_s,

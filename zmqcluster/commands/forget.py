@@ -11,10 +11,10 @@ from zmqcluster.cluster.limits.recovery import check_not_active, is_limit
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, utf_8_text
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.forgetting import delete_state, remove_rows
+from zmqcluster.otp.durable.cleanup.forgetting import delete_state, remove_rows
 from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
-from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.otp.durable.state_writer import CHECK_S
+from zmqcluster.stores.row_store import row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store
 

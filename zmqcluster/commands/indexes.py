@@ -27,8 +27,8 @@ from zmqcluster.errors import ConfigError, IndexNotReady
 from zmqcluster.otp.durable.indexes.catalog import Catalog, Listed
 from zmqcluster.otp.durable.indexes.withdrawal import change_catalog
 from zmqcluster.otp.durable.jobs.record import JOBS
-from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.stores.index_store import IndexStore
+from zmqcluster.stores.row_store import row_store_of
 from zmqcluster.stores.store import Store
 
 __all__ = ["INDEXES", "listed_in", "require_indexes"]

@@ -39,8 +39,7 @@ from zmqcluster.otp.durable.indexes.job_search import (
     shown_status,
 )
 from zmqcluster.otp.durable.jobs.signals import checked_signal
-from zmqcluster.otp.durable.row_sweep import row_store_of
-from zmqcluster.stores.row_store import RowStore
+from zmqcluster.stores.row_store import RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store
 

@@ -36,8 +36,7 @@ from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, 
 from zmqcluster.monitoring.text_table import columns, count, duration
 from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.otp.durable.letters.descriptions import describe
-from zmqcluster.otp.durable.row_sweep import row_store_of
-from zmqcluster.stores.row_store import RowStore
+from zmqcluster.stores.row_store import RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store
 

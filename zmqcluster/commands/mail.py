@@ -24,8 +24,7 @@ from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.otp.durable.letters.body import body_of
 from zmqcluster.otp.durable.letters.descriptions import describe, retried, short_id
 from zmqcluster.otp.durable.letters.returns import is_returnable, returned
-from zmqcluster.otp.durable.row_sweep import row_store_of
-from zmqcluster.stores.row_store import Letter, RowStore
+from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store
 

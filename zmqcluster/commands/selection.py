@@ -76,7 +76,7 @@ async def _exists(store: Store, key: Key) -> bool:
     (saved,) = await store.load([key])
     if saved.state is not None:
         return True
-    from zmqcluster.otp.durable.row_sweep import row_store_of  # ``node`` does not need it
+    from zmqcluster.stores.row_store import row_store_of  # ``node`` does not need it
 
     rows = await row_store_of(store)
     return rows is not None and await anext(rows.letters(*key), None) is not None

@@ -25,10 +25,9 @@ from zmqcluster.otp.durable.jobs.record import COUNT as JOBS_COUNT
 from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.reply_rows import GENERATIONS, Generations
-from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.otp.durable.rows.stored_format import ROWS
 from zmqcluster.otp.durable.state_format import REPLIES, is_placeholder
-from zmqcluster.stores.row_store import Letter, RowStore
+from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Saved, Store
 

@@ -43,6 +43,7 @@ __all__ = [
     "RowWrites",
     "Stage",
     "StoredRow",
+    "row_store_of",
 ]
 
 PAGE_BYTES_MAX = 1024 * 1024  # a page ends with the item that takes its values beyond this size
@@ -198,3 +199,8 @@ class RowStore(Store, Protocol):
     async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
         """Delete ``old`` and insert ``new`` in one commit, if ``old`` is stored unchanged; return whether it was."""
         ...
+
+
+async def row_store_of(store: Store) -> RowStore | None:
+    """Return ``store`` if it has rows and mail."""
+    return store if isinstance(store, RowStore) and await store.stage() is not Stage.NO_ROWS else None

@@ -17,7 +17,7 @@ terminates the servers that wait for the request, and so does a TimeoutError tha
 
 Our stores declare what else they can do by optional attributes, so that nobody asks for their class:
 
-    forget_step                  makes a deletion a compare-and-swap: otp/durable/fenced_deletion.py
+    forget_step                  makes a deletion a compare-and-swap: otp/durable/cleanup/forgetting.py
     batch_count                  the best size of a transaction
     count_parked                 counts parked letters without reading the others: monitoring/open_work/survey.py
     kinds                        lists the kinds that have or had a state: commands/limits.py

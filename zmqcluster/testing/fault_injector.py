@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
-from zmqcluster.otp.durable.expiry.sweep_record import SWEEPS
+from zmqcluster.otp.durable.cleanup.sweep_clock import SWEEPS
 from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change

@@ -20,7 +20,7 @@ from zmqcluster.cluster.workers.waker import Waker
 from zmqcluster.core import LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.retention.backfill import DeadlineBackfill
+from zmqcluster.otp.durable.cleanup.retention import DeadlineBackfill
 from zmqcluster.otp.durable.state_writer import awake_servers, current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import monitor, receive, register

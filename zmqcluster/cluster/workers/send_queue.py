@@ -24,7 +24,7 @@ from zmqcluster.core import (
 from zmqcluster.errors import UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.forgetting import BEFORE_FORGET
+from zmqcluster.otp.durable.cleanup.forgetting import BEFORE_FORGET
 from zmqcluster.otp.durable.state_writer import END_S_MAX
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop

@@ -13,10 +13,9 @@ from zmqcluster.otp.durable.indexes.job_search import JobFilter, JobIndex, JobSe
 from zmqcluster.otp.durable.indexes.server_entries import job_entries_in
 from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
 from zmqcluster.otp.durable.jobs.record import JOBS
-from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.index_store import IndexStore
-from zmqcluster.stores.row_store import Letter, RowStore
+from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.store import Store
 
 __all__ = ["COUNTED", "Survey", "first_parked"]

@@ -19,7 +19,7 @@ previous one is then both outside the window and not among the last REPLIES_MAX,
 
 Age is measured with the monotonic clock of a node, never with the wall clock, which may jump. The time between two
 replies on different nodes is not counted, so an age is never too high. The sweep ends the generations of a server that
-moves often or is not called any more: see expiry/rules.py.
+moves often or is not called any more: see cleanup/expiry_rules.py.
 
 A row's key begins with the number of its generation and a hash. A range of hashes thus holds a known share of the
 rows, and expiry needs no query.

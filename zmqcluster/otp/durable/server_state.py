@@ -44,6 +44,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.durable.agenda import AgendaDue, Feature
 from zmqcluster.otp.durable.alarms import TRACES, Alarms
+from zmqcluster.otp.durable.cleanup.retention import Retention
 from zmqcluster.otp.durable.fields import DurableFields, convert
 from zmqcluster.otp.durable.indexes.server_entries import (
     assume_entries,
@@ -57,7 +58,6 @@ from zmqcluster.otp.durable.jobs.outcomes import hint_own_inbox
 from zmqcluster.otp.durable.jobs.record import ENDED, FAILED, JOBS
 from zmqcluster.otp.durable.letters.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
-from zmqcluster.otp.durable.retention.retention import Retention
 from zmqcluster.otp.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.otp.durable.rows.stored_format import ROWS
 from zmqcluster.otp.durable.saved_state import Forgotten, SavedState

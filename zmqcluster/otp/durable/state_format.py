@@ -16,7 +16,7 @@ Stored format of the times at which a state is due. Its ``wake_ms`` is the first
     REPEATS                    {name: [the time of the schedule that rings next, *Schedule]}
     RETRIES[ALARMS], ...       {name: [when it is retried, the time for which it was set, attempts that have failed]}
     MARKS[ALARMS], ...         {name: [when it is due, attempts that were lost, whether one has begun]}
-    DEADLINE                   [when ``forget_after_s`` is checked, ...]: see retention/deadline.py
+    DEADLINE                   [when ``forget_after_s`` is checked, ...]: see cleanup/deadline.py
 
 Times are Unix times in ms. An older release writes the tables that it does not know back unchanged. An entry of RETRIES
 or MARKS is therefore valid only if the alarm still has its time, and an entry of REPEATS may have lost its alarm.
@@ -39,6 +39,7 @@ from zmqcluster.native.notes import Undecoded
 __all__ = [
     "ALARMS",
     "DEADLINE",
+    "EXPIRY",
     "FORMER_LIVES",
     "IMPORTING",
     "JOBS",

@@ -20,10 +20,10 @@ from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, current_scheduler,
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.committer import Committer
-from zmqcluster.otp.durable.expiry.start_gate import start_gate
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.durable.orphans import Orphans
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.start_gate import StartGate
 from zmqcluster.otp.durable.store_requests import Lease
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
@@ -129,7 +129,7 @@ class StateWriter(Committer):
         super().__init__(store, indexes, self.awake, self._tell_problem)
         self.indexes = indexes
         self.limits = limits
-        self.gate = start_gate(self)
+        self.gate = StartGate(self)
         self.forgotten_s = -math.inf
         self.refused: dict[Key, SavedState] = {}
         self.orphaned_casts = Orphans[object](_report_orphaned_casts)

@@ -36,10 +36,10 @@ from zmqcluster.core import (
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_log import RateLimit
+from zmqcluster.otp.durable.cleanup.deadline import AGE_CLOCKS
+from zmqcluster.otp.durable.cleanup.row_sweep import RowSweep
 from zmqcluster.otp.durable.committer import ROWS_MAX, Committer
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.retention.age_clock import AGE_CLOCKS
-from zmqcluster.otp.durable.row_sweep import RowSweep
 from zmqcluster.otp.durable.rows.garbage import collect_garbage
 from zmqcluster.otp.durable.rows.stored_format import GARBAGE, ROWS, heads_of
 from zmqcluster.otp.durable.saved_state import ASLEEP, SavedState
@@ -97,7 +97,6 @@ class Sweeper:
         self._may_rest = current_scheduler().virtual and node().links is None
         self._epoch_s = writer.clock.epoch_s()
         self._timer: Ref | None = None
-        rows.attach(writer)
 
     def check_all(self) -> None:
         """Make the next round check the revisions of the workers in shards too."""

@@ -17,10 +17,10 @@ from zmqcluster.cluster.limits.permits import NodeLimits
 from zmqcluster.core import STATE_WRITER, Call, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.cleanup.row_sweep import RowSweep
 from zmqcluster.otp.durable.committer import Wake
 from zmqcluster.otp.durable.indexes.node_indexes import NodeIndexes
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
-from zmqcluster.otp.durable.row_sweep import RowSweep
 from zmqcluster.otp.durable.state_writer import LISTENER, StateWriter
 from zmqcluster.otp.durable.store_upgrade import StoreUpgrade
 from zmqcluster.otp.durable.sweeper import CheckDue, Sweeper
@@ -60,9 +60,7 @@ class WriterProcess(StateWriter):
     def __init__(self, store: Store) -> None:
         self._node_indexes = NodeIndexes(self, store)
         super().__init__(store, self._node_indexes, NodeLimits())
-        rows = RowSweep(store, self.clock.unix_ms, self.instance_of)
-        rows.kinds = self.kinds_with_rows
-        self._sweeper = Sweeper(self, rows, self._serve)
+        self._sweeper = Sweeper(self, RowSweep(self), self._serve)
         self._upgrade = StoreUpgrade(self)
         self._other_stores = OtherStores(store)
         self._is_telling_of_duplicates = False

@@ -9,8 +9,8 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.unit.otp.durable.slow_store import SlowStore
+from zmqcluster.otp.durable.cleanup.row_sweep import FIRST_SWEEP_S, REMOVED_MAX, SWEEP_S, VISITED_MAX
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.row_sweep import FIRST_SWEEP_S, REMOVED_MAX, SWEEP_S, VISITED_MAX
 from zmqcluster.otp.durable.saved_state import own_state
 from zmqcluster.otp.durable.state_format import IMPORTING
 from zmqcluster.otp.durable.sweeper import QUIET_S

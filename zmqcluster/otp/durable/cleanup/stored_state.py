@@ -70,14 +70,13 @@ class StoredState:
 
     Attributes:
         entries: the internal entries that have been decoded. An edit changes, adds and removes them in place.
-        writes: the rows to commit with the state. An edit that has any sets it.
         wake_ms: an edit may set it to replace the wake time that follows from the entries.
     """
 
     def __init__(self, key: Key, saved: Saved) -> None:
         self.entries: dict[str, Any] = {}
-        self.writes: WriteSet | None = None
         self.wake_ms: int | None = None
+        self._writes: WriteSet | None = None
         self._key = key
         self._saved = saved
         self._encoded = saved.state or encode({})
@@ -106,6 +105,12 @@ class StoredState:
         """As ``decode``, for all internal entries but the replies of ``once``, which are values of the program."""
         return self.decode(*(name for name in self._noted_contents if name.startswith("zc.") and name != REPLIES))
 
+    def write_rows(self) -> WriteSet:
+        """Return the writes to rows that are committed with the state. The state must have rows already."""
+        if self._writes is None:
+            self._writes = WriteSet()
+        return self._writes
+
     def change(self, writer: Committer, editor: str) -> Change:
         """Return the change that commits the edit. ``editor`` is as in ``edit_stored``."""
         changed = {name: value for name, value in self.entries.items() if encode(value) != self._unedited.get(name)}
@@ -121,8 +126,8 @@ class StoredState:
         if have_jobs_changed and isinstance(writer.store, IndexStore):
             change = IndexedChange(*change)
             change.entries = {JOBS: job_entries(self.decode(JOBS, FAILED))}
-        if self.writes is not None:
-            change = RowChange.of(change, self.writes.for_store(1, self.decode(LIFE)[LIFE]))
+        if self._writes is not None:
+            change = RowChange.of(change, self._writes.for_store(1, self.decode(LIFE)[LIFE]))
         return change
 
     def _encode(self, changed: dict[str, Any], removed: set[str]) -> bytes:

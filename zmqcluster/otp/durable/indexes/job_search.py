@@ -33,14 +33,13 @@ from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed, job_rows, records_in, with_steps
 from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, FailedJob, JobRecord
 from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.row_sweep import row_store_of
 from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
-from zmqcluster.stores.row_store import Page, RowStore
+from zmqcluster.stores.row_store import Page, RowStore, row_store_of
 from zmqcluster.stores.store import Key, Saved, Store
 
 __all__ = [

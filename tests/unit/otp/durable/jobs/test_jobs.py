@@ -452,7 +452,7 @@ async def test_a_job_that_is_lost_again_and_again_gets_growing_pauses(desk):
 
 @pytest.mark.zmqcluster(within_s=5 * DAY_S)
 async def test_without_a_sweep_later_jobs_delete_old_outcomes(desk, node, monkeypatch):
-    monkeypatch.setattr("zmqcluster.otp.durable.row_sweep.FIRST_SWEEP_S", 5 * DAY_S)
+    monkeypatch.setattr("zmqcluster.otp.durable.cleanup.row_sweep.FIRST_SWEEP_S", 5 * DAY_S)
     ids = []
     for number in range(4):
         ids.append(await begin(lambda _, number=number: mark(number)))
