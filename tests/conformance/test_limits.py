@@ -171,7 +171,7 @@ def figures() -> dict[str, list[float]]:
             of("cluster.workers.due_scan.SCAN_S"),
         ],
         "unfinished [jobs]": [of("otp.durable.jobs.host.JOBS_MAX")],
-        "jobs that run": [of("otp.durable.jobs.node_jobs.RUNNING_MAX"), of("otp.durable.jobs.node_jobs.QUEUED_MAX")],
+        "jobs that run": [of("otp.durable.jobs.pool.RUNNING_MAX"), of("otp.durable.jobs.pool.QUEUED_MAX")],
         "the saved exception of a step": [
             of("otp.durable.jobs.saved_errors.writer.ATTRIBUTES_BYTES_MAX") / 1024,
             of("otp.durable.jobs.saved_errors.writer.ATTRIBUTES_BYTES_MAX") / 2 / 1024,
@@ -198,7 +198,7 @@ def figures() -> dict[str, list[float]]:
         "holders of a": [of("cluster.limits.settings.HOLDERS_MAX"), of("cluster.limits.settings.SHOWN_HOLDERS_MAX")],
         "the backlog of a limit": [of("cluster.limits.backlog.ENTRIES_MAX")],
         "requests of one job": [
-            of(f"otp.durable.jobs.permits.attempt_permits.{name}") for name in ("ASKED_MAX", "ASKED_IN_ALL_MAX")
+            of(f"cluster.limits.attempt_permits.{name}") for name in ("ASKED_MAX", "ASKED_IN_ALL_MAX")
         ],
         "the terms of a": [of("cluster.limits.limit.GROUP_LENGTH_MAX"), of("cluster.limits.backlog.PRIORITY_MAX")],
         "priorities that remember": [of("cluster.limits.backlog.CURSORS_MAX")],

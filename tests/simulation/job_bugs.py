@@ -13,8 +13,8 @@ from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.otp.durable.jobs.record import JobRecord, StepRecord
-from zmqcluster.otp.durable.jobs.running_step import RunningStep
 from zmqcluster.otp.durable.jobs.steps import Steps
+from zmqcluster.otp.durable.jobs.tries import RunningStep
 
 
 def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:

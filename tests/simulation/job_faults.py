@@ -38,7 +38,8 @@ class Jobs(Witness):
     def __init__(self, run: FaultRun, stack: ExitStack) -> None:
         super().__init__(run, stack)
         inline_bytes = INLINE_BYTES[self.simulation.seed % len(INLINE_BYTES)]
-        stack.enter_context(patch("zmqcluster.otp.durable.jobs.sequencer.AWAKE_S_MAX", AWAKE_S_MAX))
+        stack.enter_context(patch("zmqcluster.otp.durable.jobs.waits.AWAKE_S_MAX", AWAKE_S_MAX))
+        stack.enter_context(patch("zmqcluster.otp.durable.jobs.steps.AWAKE_S_MAX", AWAKE_S_MAX))
         stack.enter_context(patch("zmqcluster.otp.durable.jobs.record.INLINE_BYTES_MAX", inline_bytes))
         self.acknowledged: set[int] = set()
         self.plans: dict[int, Plan] = {}

@@ -27,8 +27,8 @@ from zmqcluster.cluster.limits.backlog import request_of
 from zmqcluster.cluster.limits.server import LimitServer
 from zmqcluster.otp.durable.jobs.permits.terms import Request, key_of_limit
 from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, JobRecord, Permit, records_in
-from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.steps import STEPS
+from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.otp.durable.rows.stored_format import decode_value
 from zmqcluster.stores.backup_rows import Restore
 from zmqcluster.stores.row_store import StoredRow

@@ -11,7 +11,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.cluster.supervisor import departures
-from zmqcluster.otp.durable.jobs import node_jobs
+from zmqcluster.otp.durable.jobs import pool
 from zmqcluster.testing import Simulation
 
 KEYS = [f"k{number}" for number in range(8)]
@@ -147,7 +147,7 @@ def test_a_step_that_outlasts_shutdown_s_is_no_loss(simulation, shards, caplog):
     assert "has not finished within shutdown_s" in caplog.text
     start(simulation, "a", shards)
     simulation.eventually(lambda: counts() == {"first": 16}, 10_000)
-    assert simulation.at("a", lambda: node_jobs.node_jobs().events) == {("drained_senders", "resumed"): 8}
+    assert simulation.at("a", lambda: pool.node_jobs().events) == {("drained_senders", "resumed"): 8}
 
 
 def test_the_drain_leaves_a_part_of_the_nodes_time_for_the_last_commits(simulation, monkeypatch):
@@ -158,7 +158,7 @@ def test_the_drain_leaves_a_part_of_the_nodes_time_for_the_last_commits(simulati
 
 
 def test_queued_jobs_and_new_ones_are_left_to_the_next_node(simulation, monkeypatch):
-    monkeypatch.setattr(node_jobs, "RUNNING_MAX", 3)
+    monkeypatch.setattr(pool, "RUNNING_MAX", 3)
     start(simulation, "a", None)
     send_all(simulation, 2)
     simulation.stop("a", wait=False)
@@ -243,7 +243,7 @@ def test_a_change_of_the_layout_repeats_no_step(simulation, shards):
         simulation.run_on("a", lambda key=key: senders[key].send.start(25))
     stop(simulation, "b")
     check_each_step_runs_once(simulation, keys)
-    assert simulation.at("a", lambda: node_jobs.node_jobs().events["drained_senders", "resumed"]) == len(keys) > 0
+    assert simulation.at("a", lambda: pool.node_jobs().events["drained_senders", "resumed"]) == len(keys) > 0
 
 
 @LAYOUTS
@@ -256,7 +256,7 @@ def test_an_endless_step_blocks_no_move_and_no_deferred_reply(simulation, shards
     assert {simulation.run_on("a", senders[key].defer.__call__, 1_000) for key in KEYS} == {"released"}
     simulation.eventually(lambda: BEGUN[-1][2] == "b", 25_000)
     assert "this ends its running steps" in caplog.text
-    assert not simulation.at("b", lambda: node_jobs.node_jobs().events["drained_senders", "lost"])
+    assert not simulation.at("b", lambda: pool.node_jobs().events["drained_senders", "lost"])
 
 
 @LAYOUTS
@@ -266,13 +266,13 @@ def test_a_node_without_quorum_does_not_drain(simulation, shards):
     name = homes(simulation)["k0"]
     simulation.cut({name}, {*"abc"} - {name})
     simulation.eventually(lambda: not simulation.node(name).nodes(), 30_000)
-    simulation.eventually(lambda: not simulation.at(name, lambda: node_jobs.node_jobs().running.total()), 2_000)
+    simulation.eventually(lambda: not simulation.at(name, lambda: pool.node_jobs().running.total()), 2_000)
 
 
 @LAYOUTS
 def test_a_duplicate_does_not_drain(simulation, shards):
     def running_count() -> int:
-        return sum(simulation.at(name, lambda: node_jobs.node_jobs().running.total()) for name in "ab")
+        return sum(simulation.at(name, lambda: pool.node_jobs().running.total()) for name in "ab")
 
     start(simulation, "ab", shards)
     send_all(simulation, 1e6)

@@ -14,7 +14,7 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.random_jobs import Program, draw
 from zmqcluster.otp.durable.jobs.history import History, Turn
-from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.otp.durable.jobs.pool import node_jobs
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.testing.environments import NodeEnvironment
 from zmqcluster.testing.simulated_store import SimulatedStore
@@ -86,7 +86,7 @@ class Run:
                 elif how == "exit" and self.pid:
                     zc.exit(self.pid, zc.Shutdown("lost"))
                 elif how == "drain" and self.steps:
-                    self.steps.order.end_after_steps(self.steps.attempt.interruption(), 5)
+                    self.steps.attempt.end_after_steps(self.steps.attempt.interruption(), 5)
 
 
 async def _signal(name: str, after_s: float) -> None:
@@ -127,10 +127,10 @@ class HistoryByName(History):
     ("target", "bug", "seed", "problem"),
     [
         ("method.History", HistoryByName, 7, "two branches"),
-        ("step_ends._record_cancelled", lambda *_: None, 0, "ran after their end"),
-        ("replayed_timeouts.ReplayedTimeouts.expire_for", lambda *_: False, 187, "two branches"),
-        ("sequencer.REACTION_TURNS", 1, 74, "two branches"),
-        ("rests.Rests.status", lambda _: "sleeping", 0, "hung"),
+        ("replay.DeliveryOrder._record_cancelled", lambda *_: None, 0, "ran after their end"),
+        ("replay.ReplayedTimeouts.expire_for", lambda *_: False, 187, "two branches"),
+        ("replay.REACTION_ITERATIONS", 1, 74, "two branches"),
+        ("waits.status_of", lambda _: "sleeping", 0, "hung"),
     ],
 )
 def test_planted_bug_is_found(target: str, bug: object, seed: int, problem: str) -> None:

@@ -19,7 +19,7 @@ from zmqcluster.cluster.workers.mail import inbox_scan
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.monitoring import worker_requests
 from zmqcluster.monitoring.typed_arguments import readings_of_json
-from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.otp.durable.jobs.pool import node_jobs
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation

@@ -37,7 +37,7 @@ from zmqcluster.django.options import Options
 from zmqcluster.django.records import Record, new_request, now_s, result_of, with_attempt
 from zmqcluster.django.submission import Submission, find_uncommitted
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.runtime.django_private import is_django_test
 

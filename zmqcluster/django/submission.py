@@ -18,7 +18,7 @@ from zmqcluster.django.framework import TaskResult, signals
 from zmqcluster.django.lookup import Found
 from zmqcluster.django.options import Options
 from zmqcluster.django.records import Record, now_s
-from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.runtime.django_private import has_committed_manually, is_in_atomic, is_manual
 
 __all__ = ["Submission", "find_uncommitted"]

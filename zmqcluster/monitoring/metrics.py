@@ -35,7 +35,7 @@ from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.durable.cleanup.retention import RETAINED
 from zmqcluster.otp.durable.indexes.catalog import CATALOGS, Catalog
-from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
+from zmqcluster.otp.durable.jobs.pool import NODE_JOBS
 from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.supervision.restart_intensity import RESTARTS

@@ -25,10 +25,10 @@ from pydantic_ai import RunContext, UserPromptPart
 from zmqcluster.core import encode
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
 from zmqcluster.otp.durable.jobs.functions import current_steps, step
+from zmqcluster.otp.durable.jobs.history import fingerprint
 from zmqcluster.otp.durable.jobs.record import ACCEPTED
-from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.pydantic_ai.idle_runs import IdleRuns
 
 __all__ = ["Runs", "current_runs", "unused_name"]
@@ -81,19 +81,19 @@ RUNS: WeakKeyDictionary[Attempt, Runs] = WeakKeyDictionary()
 def current_runs() -> Runs:
     steps = current_steps()
     if (runs := RUNS.get(steps.attempt)) is None:
-        runs = RUNS[steps.attempt] = Runs(steps.order.process)
-        steps.order.inspect = runs.idle.waits_of
+        runs = RUNS[steps.attempt] = Runs(steps.open.process)
+        steps.waits.inspect_with(runs.idle.waits_of)
     return runs
 
 
 def unused_name(text: str) -> str:
     """Return a name for a step that begins before the next ``await``."""
-    name, used = _shortened(text), current_steps().order.names
+    name, used = _shortened(text), current_steps().open.names
     return next(_unused(f"{name} #", 2)) if name in used else name
 
 
 def _unused(prefix: str, first: int) -> Iterator[str]:
-    used = current_steps().order.names
+    used = current_steps().open.names
     return (name for number in count(first) if (name := f"{prefix}{number}") not in used)
 
 
@@ -118,7 +118,7 @@ def _find_run(agent: str, prompts: int, deps: bytes) -> str:
 async def _hold_if_renamed(agent: str) -> None:
     """Under a new name it would repeat its tools. It cannot take the saved steps, which may be another agent's."""
     steps = current_steps()
-    saved, accepted = steps.history.steps, steps.order.details.get(ACCEPTED, 0)
+    saved, accepted = steps.history.steps, steps.details.get(ACCEPTED, 0)
     for run, former in (found.groups() for name in saved if (found := PAID_STEP.fullmatch(name))):
         if run in saved and saved[run].number > accepted:
             await steps.hold(RENAMED.format(agent, former))

@@ -16,7 +16,7 @@ from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.workers import Workers
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
-from zmqcluster.otp.durable.jobs.running_step import STEP, RunningStep
+from zmqcluster.otp.durable.jobs.tries import STEP, RunningStep
 from zmqcluster.otp.durable.kept_replies import STEP_KEY
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import is_duration

@@ -22,7 +22,7 @@ import zmqcluster as zc
 from zmqcluster.core import decode
 from zmqcluster.monitoring import work_tracer
 from zmqcluster.otp.durable import alarms
-from zmqcluster.otp.durable.jobs import node_jobs
+from zmqcluster.otp.durable.jobs import pool
 from zmqcluster.otp.durable.tracing import Destination
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
@@ -240,7 +240,7 @@ def test_async_handler_of_a_letter_with_a_key(shop: Shop) -> None:
 
 
 def test_job_does_not_inherit_a_trace_with_its_place(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_jobs, "RUNNING_MAX", 1)
+    monkeypatch.setattr(pool, "RUNNING_MAX", 1)
     trace_id = shop.request(ada.delegate.start)
     shop.simulation.run_on("web", lambda: ada.once.start.enqueue("untraced"))
     shop.simulation.run_ms(6_000)

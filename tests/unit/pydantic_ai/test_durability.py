@@ -191,7 +191,7 @@ async def answer_and_wait(agent, prompt):
 async def test_stored_names_of_steps(job):
     async def body():
         await ai.Agent("test", tools=[quick], capabilities=[JobDurability(name="a")]).run("hello")
-        return [*runs.current_steps().order.names]
+        return [*runs.current_steps().open.names]
 
     await job.start(body)
     tool = "a 1: tool quick 1 pyd_ai_tool_call_id__quick"

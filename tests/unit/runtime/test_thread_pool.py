@@ -18,7 +18,7 @@ from tests.support.node_process import free_port
 from zmqcluster.core import THREAD_POOL
 from zmqcluster.host_lookup import look_up
 from zmqcluster.monitoring.metrics import METRICS
-from zmqcluster.otp.durable.jobs.step_threads import run_in_thread
+from zmqcluster.otp.durable.jobs.tries import run_in_thread
 from zmqcluster.runtime import thread_pool
 
 

@@ -33,8 +33,8 @@ from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RestartsEx
 from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.cleanup.stored_state import StoredState, edit_stored
-from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
 from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
+from zmqcluster.otp.durable.jobs.pool import NODE_JOBS
 from zmqcluster.otp.durable.jobs.record import JOBS, Job, JobRecord, Permit, records_in
 from zmqcluster.otp.durable.peer_requests import answers_of_all
 from zmqcluster.otp.durable.saved_state import SavedState

@@ -13,8 +13,8 @@ from zmqcluster.core import BoundCall, WorkerRequest, new_pair, request_of, spee
 from zmqcluster.errors import ClusterError, DecodeError, NoSuchMethod, Overloaded
 from zmqcluster.native.error_copies import RefusedCopy
 from zmqcluster.otp.durable.agenda import is_misfit_error, misfit
-from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.steps import STEPS
+from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.stores.store import Key
 
 __all__ = ["WorkerCall"]
@@ -92,5 +92,5 @@ def _is_other_release(request: WorkerRequest, error: Exception) -> bool:
     return is_misfit_error(error, function) and not misfit(function, count, *request.keywords or ())
 
 
-call_worker.__qualname__ = "WorkerCall.__call__"  # in warnings, and see running_step.py
+call_worker.__qualname__ = "WorkerCall.__call__"  # in warnings, and see jobs/tries.py
 speed_up_calls(WorkerCall, call_worker, WorkerVia, STEP)

@@ -35,7 +35,7 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.agenda import spread_backoff_ms
-from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.otp.durable.once import STEP_RETRY, TOO_LATE, TRY
 from zmqcluster.runtime.fairness import let_others_run
 

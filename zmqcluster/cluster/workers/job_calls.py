@@ -1,6 +1,6 @@
 """Calls to the worker of a waiting job. They ask the store before they start it, because it may have been forgotten.
 
-The wake-up of a job that waits for another job's result may be lost: see otp/durable/jobs/result_waits.py.
+The wake-up of a job that waits for another job's result may be lost: see otp/durable/jobs/waits.py.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Supervisor of the parts of one ``Workers`` on one node, and their graceful shutdown.
 
-The running steps of their jobs finish first: see otp/durable/jobs/drain.py. Then:
+The running steps of their jobs finish first: see otp/durable/jobs/pool.py. Then:
 
 1. If no node that keeps running can take the workers, they stay until all nodes that stop have finished their work.
 2. The workers drain their mailboxes and move to other nodes. This node can still call and start workers elsewhere.
@@ -39,7 +39,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.durable.jobs.host import WAKE_JOB
-from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
+from zmqcluster.otp.durable.jobs.pool import node_jobs
 from zmqcluster.otp.durable.sweeper import AwakeLimit
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node

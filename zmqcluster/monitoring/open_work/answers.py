@@ -14,7 +14,7 @@ from zmqcluster.monitoring.open_work.surveys import surveys_of
 from zmqcluster.monitoring.saved_worker import shown_job, shown_letter
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.otp.durable.indexes.hosts import hosted_classes
-from zmqcluster.otp.durable.jobs.node_jobs import NODE_JOBS
+from zmqcluster.otp.durable.jobs.pool import NODE_JOBS
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node

@@ -4,7 +4,7 @@
 Such a retry runs only if it is certain that no try has run. If a try changed the state and then refused the
 call, the retry gets the same refusal.
 
-A job's step numbers its calls, and the number is part of their keys (jobs/running_step.py). Such a key also counts
+A job's step numbers its calls, and the number is part of their keys (jobs/tries.py). Such a key also counts
 a refusal once. If it comes again with other arguments, the step may have changed the order of its calls, so that one
 would be lost and another doubled: the call with the next number is then refused.
 

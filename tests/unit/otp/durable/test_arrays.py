@@ -10,7 +10,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
+from zmqcluster.otp.durable.jobs.history import fingerprint
 
 
 class Counts(zc.GenServer, durable="test arrays"):

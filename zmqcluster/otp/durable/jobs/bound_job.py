@@ -33,11 +33,10 @@ from zmqcluster.otp.durable.jobs.handle_command import HandleCommand, check_awai
 from zmqcluster.otp.durable.jobs.host import RESULT, ServerJobs
 from zmqcluster.otp.durable.jobs.listing import infos_of
 from zmqcluster.otp.durable.jobs.lost_signals import warn_of_dropped
-from zmqcluster.otp.durable.jobs.node_jobs import node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import POLL_S
-from zmqcluster.otp.durable.jobs.result_waits import waiting_for_result
-from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.pool import node_jobs
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
+from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -260,7 +259,7 @@ class BoundJob(Generic[P, R_co]):
         return self._poll_in_job(steps, self._bind, job_id)
 
     async def _poll_in_job(self, steps: Steps, bind: Callable[[str], Any], job_id: str) -> Any:
-        with steps.waiting(), waiting_for_result(steps, job_id, bind, self.result):
+        with steps.waiting_for_result(job_id, bind, self.result):
             return await self._poll(job_id)
 
     async def _poll(self, job_id: str) -> Any:

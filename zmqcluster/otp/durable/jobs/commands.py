@@ -21,12 +21,12 @@ from typing import Any
 from zmqcluster.core import CallMethod, CastMethod, encode
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError
 from zmqcluster.otp.durable import tracing
-from zmqcluster.otp.durable.jobs.attempt import ASK, RELEASE
+from zmqcluster.otp.durable.jobs.attempt import ASK, RELEASE, Terms
 from zmqcluster.otp.durable.jobs.host import HOST_METHODS, ServerJobs, named
 from zmqcluster.otp.durable.jobs.listing import infos_of
 from zmqcluster.otp.durable.jobs.outcomes import TELL_END, discard_failed, find_failed
 from zmqcluster.otp.durable.jobs.permits.grants import take_grant
-from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request, Terms
+from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
 from zmqcluster.otp.durable.jobs.record import (
     WAIT,
     FailedJob,

@@ -1,4 +1,7 @@
-"""Functions for the code of a job: ``step``, ``sleep``, ``wait``, and what it can ask about itself."""
+"""The public functions for the code of a job: ``step``, ``sleep``, ``wait``, and what it can ask about itself.
+
+Each checks its arguments, and passes them to the Steps of the job that the running task belongs to.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,10 @@ from typing import Any, NamedTuple, TypeVar, TypeVarTuple, overload
 
 from zmqcluster.core import new_tuple
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
-from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.attempt import HasTerms, Terms, terms_of
 from zmqcluster.otp.durable.jobs.signals import checked_signal
-from zmqcluster.otp.durable.jobs.step_function import RetryOn, StepFunction
-from zmqcluster.otp.durable.jobs.step_runs import run_step
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
+from zmqcluster.otp.durable.jobs.tries import STEP, RetryOn, StepFunction
 from zmqcluster.runtime.process import is_duration
 
 __all__ = ["CurrentJob", "check_tries", "current_job", "current_steps", "sleep", "step", "step_key", "wait"]
@@ -102,11 +103,11 @@ async def step(
         _check_retry_on(retry_on)
     terms = None if limit is None else terms_of(limit)
     call = new_tuple(StepFunction, function, arguments, retries, retry_on, timeout_s, terms)
-    return await run_step(steps, name, call)
+    return await steps.run(name, call)
 
 
 def check_tries(retries: int, timeout_s: float | None) -> None:
-    """Raise ConfigError for these options of a step."""
+    """Raise ConfigError if these options of a step are invalid."""
     if type(retries) is not int or retries < 0:
         raise ConfigError(f"retries= is an int of at least 0, not {retries!r}")
     if timeout_s is not None and not is_duration(timeout_s):
@@ -155,7 +156,8 @@ def _is_seconds(value: object) -> bool:
 
 def current_job() -> CurrentJob:
     """Return the ``id`` of the running job, the ``key`` of its worker, its ``attempt``, and the ``retry`` of a step."""
-    attempt, running = current_steps("zc.current_job()").attempt, STEP.get()
+    attempt = current_steps("zc.current_job()").attempt
+    running = STEP.get()
     return CurrentJob(attempt.id, attempt.key.name, attempt.number, 0 if running is None else running.retry)
 
 

@@ -11,7 +11,7 @@ from zmqcluster.core import CallMethod, CastMethod
 from zmqcluster.errors import NoProcessError, UsageError
 from zmqcluster.otp.durable.jobs.attempt import CALL, Attempt, JobFunction
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
-from zmqcluster.otp.durable.jobs.running_step import STEP
+from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.otp.durable.once import STEP_RETRY, TRY
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.streams.method import StreamMethod

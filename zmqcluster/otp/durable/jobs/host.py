@@ -25,10 +25,10 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.feature import Feature
 from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, SAVE_ALL, Attempt, Failure, JobFunction, Pause, held
-from zmqcluster.otp.durable.jobs.node_jobs import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled
 from zmqcluster.otp.durable.jobs.permits.node_limits import why_unusable
 from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
+from zmqcluster.otp.durable.jobs.pool import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.record import (
     COUNT,
     FAILED,
@@ -215,11 +215,9 @@ class ServerJobs(Feature):
         """Make the attempt, which runs after this commit. ``origin`` is the arguments of a new job, or the record."""
         state = self._state
         writes = state.pending_rows().writes()
-        attempt = Attempt(state, self._node_jobs, function, job.id, job.attempt, origin)
+        trace = "" if tracing.tracer is None else job.trace
+        attempt = Attempt(state, self._node_jobs, function, job.id, job.attempt, origin, self._is_moving, trace)
         self._attempts[job.id] = attempt
-        attempt.is_draining = self._is_moving
-        if tracing.tracer is not None:
-            attempt.trace = job.trace
         writes.callbacks.append(partial(self._node_jobs.on_committed, attempt))
 
     # --- saving steps
@@ -266,9 +264,7 @@ class ServerJobs(Feature):
             orphans = self._node_jobs.orphans.get(self._state.store_key, ())
             attempt = next((orphan for orphan in orphans if orphan.id == job_id), None)
         if attempt is not None:
-            attempt.signals[step] = record
-            if attempt.order is not None:
-                attempt.order.poke()
+            attempt.on_signal(step, record)
 
     # --- waiting for the result of a job
 
@@ -467,7 +463,7 @@ class ServerJobs(Feature):
         self._attempts = {}
         orphans = []
         for attempt in attempts:
-            attempt.state = None
+            attempt.on_server_exit()
             if may_continue and attempt.is_launched:
                 orphans.append(attempt)
             else:

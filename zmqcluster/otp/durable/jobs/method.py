@@ -17,19 +17,27 @@ from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.agenda import misfit
-from zmqcluster.otp.durable.jobs.attempt import RELEASE, Attempt, Failure, JobFunction, held
+from zmqcluster.otp.durable.jobs.attempt import (
+    RELEASE,
+    Attempt,
+    Failure,
+    HasTerms,
+    JobFunction,
+    Permits,
+    Terms,
+    held,
+    terms_of,
+)
 from zmqcluster.otp.durable.jobs.bound_job import BoundJob
 from zmqcluster.otp.durable.jobs.commands import OWN_METHODS, methods_of
 from zmqcluster.otp.durable.jobs.handle import JobHandle
 from zmqcluster.otp.durable.jobs.handle_command import check_all_awaited
 from zmqcluster.otp.durable.jobs.history import History
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
-from zmqcluster.otp.durable.jobs.permits.attempt_permits import AttemptPermits, begin_whole_job
-from zmqcluster.otp.durable.jobs.permits.terms import HasTerms, Terms, terms_of
 from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, JobRecord, Outcome, encode_bounded, encode_name
-from zmqcluster.otp.durable.jobs.running_step import STEP
 from zmqcluster.otp.durable.jobs.saved_errors import text_of
 from zmqcluster.otp.durable.jobs.steps import STEPS, Steps
+from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.saved_state import OWN_KEY
 from zmqcluster.otp.gen_server import GenServer
@@ -113,21 +121,23 @@ class JobMethod(JobFunction, Generic[P, R_co]):
 
     # --- the process of an attempt
 
-    async def _take_permit(self, attempt: Attempt, encoded: bytes) -> Terms | None:
-        if self.limit is None:  # a release has removed it
+    async def _take_permit(self, attempt: Attempt, encoded: bytes, details: dict[str, Any]) -> Permits | None:
+        """Acquire the permit of the whole job, or else pause the attempt."""
+        if self.limit is None:  # a deploy has removed it
             await attempt.call(RELEASE, ([WHOLE_JOB],))
             return None
         try:
             terms = self.terms_for(encoded)
         except ConfigError as error:
             attempt.pause(held(str(error)))
-        await begin_whole_job(attempt, terms)
-        return terms
+        permits = terms.new_permits(attempt, details)
+        await permits.acquire(None, terms)
+        return permits
 
     async def run(self, attempt: Attempt) -> None:
         set_label(f"the job {attempt.cls.__qualname__}.{self.name}")
         dictionary()[OWN_KEY] = attempt.key
-        origin, attempt.origin = attempt.origin, b""
+        origin = attempt.take_origin()
         try:
             encoded, rows = (origin, {}) if isinstance(origin, bytes) else await _load(attempt, origin)
             decoded: Any = decode(encoded)
@@ -140,11 +150,9 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             return
         details = {} if isinstance(origin, bytes) else origin.details
         is_limited = self.limit is not None or (isinstance(origin, JobRecord) and origin.permit(WHOLE_JOB))
-        terms = await self._take_permit(attempt, encoded) if is_limited else None
-        steps = Steps(attempt, history, details)
-        if terms is not None:
-            steps.permits = AttemptPermits(steps.order, terms)
-        del origin, encoded, rows  # the job may run for long
+        permits = await self._take_permit(attempt, encoded, details) if is_limited else None
+        steps = Steps(attempt, history, details, permits)
+        del origin, encoded, rows, permits  # the job may run for long
         STEPS.set(steps)
         if STEP.get() is not None:
             STEP.set(None)
@@ -159,12 +167,11 @@ class JobMethod(JobFunction, Generic[P, R_co]):
                 if (failure := self._failure_of(steps, error)) is None:
                     raise
                 ending = failure
-            if steps.order.ending is not None:
-                steps.order.on_job_ended()
+            if attempt.closing is not None:
+                steps.on_job_ended()
             attempt.end(ending, history.unsaved if type(ending) is Failure else None)
         finally:
-            attempt.is_over = True
-            steps.order.close()
+            steps.close()
 
     async def run_traced(self, attempt: Attempt, tracer: tracing.Tracer) -> None:
         async def run() -> None:

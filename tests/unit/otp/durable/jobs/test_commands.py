@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.otp.durable.jobs import node_jobs
+from zmqcluster.otp.durable.jobs import pool
 from zmqcluster.otp.durable.jobs.commands import REPAIR
 from zmqcluster.otp.durable.jobs.outcomes import TELL_END
 from zmqcluster.otp.durable.jobs.signals import EARLY_MAX
@@ -125,7 +125,7 @@ async def test_a_job_that_resumes_sees_no_uncommitted_signal(desk, monkeypatch):
         await asyncio.sleep(10)
         raise RuntimeError
 
-    monkeypatch.setattr(node_jobs, "RUNNING_MAX", 1)
+    monkeypatch.setattr(pool, "RUNNING_MAX", 1)
     CODE.job, CODE.handler = job, handler
     job_id = await desk.other.start()
     await asyncio.sleep(1)

@@ -13,8 +13,8 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.monitoring.metrics import METRICS
-from zmqcluster.otp.durable.jobs import host, node_jobs, steps
-from zmqcluster.otp.durable.jobs.fingerprint import fingerprint
+from zmqcluster.otp.durable.jobs import host, pool, steps
+from zmqcluster.otp.durable.jobs.history import fingerprint
 from zmqcluster.otp.durable.jobs.listing import saved_jobs
 from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
 from zmqcluster.otp.durable.state_format import entry_of
@@ -118,7 +118,7 @@ async def stored(node):
 
 
 def jobs_running() -> int:
-    return node_jobs.node_jobs().running["job_desks"]
+    return pool.node_jobs().running["job_desks"]
 
 
 async def test_a_job_resumes_without_its_finished_steps_and_leaves_only_its_outcome(desk, node):
@@ -465,7 +465,7 @@ async def test_without_a_sweep_later_jobs_delete_old_outcomes(desk, node, monkey
 
 async def test_a_job_inherits_no_context_variable(desk, monkeypatch):
     """A job that waits for another gives its place up, and so starts the next attempt from its own context."""
-    monkeypatch.setattr(node_jobs, "RUNNING_MAX", 1)
+    monkeypatch.setattr(pool, "RUNNING_MAX", 1)
     tenant = ContextVar("tenant", default="nobody")
 
     async def read_tenant(_):
@@ -482,8 +482,8 @@ async def test_a_job_inherits_no_context_variable(desk, monkeypatch):
 
 
 async def test_jobs_and_steps_are_bounded(desk, monkeypatch):
-    monkeypatch.setattr(node_jobs, "RUNNING_MAX", 2)
-    monkeypatch.setattr(node_jobs, "QUEUED_MAX", 2)
+    monkeypatch.setattr(pool, "RUNNING_MAX", 2)
+    monkeypatch.setattr(pool, "QUEUED_MAX", 2)
     monkeypatch.setattr(host, "JOBS_MAX", 3)
     monkeypatch.setattr(steps, "STEPS_MAX", 2)
     ids = [await begin(lambda _: zc.sleep("a", 10)) for _ in range(3)]

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.otp.durable.jobs.permits import attempt_permits
+from zmqcluster.cluster.limits import attempt_permits
 from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
 from zmqcluster.otp.durable.jobs.steps import STEPS
 

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.otp.durable.jobs.step_threads import run_in_thread
+from zmqcluster.otp.durable.jobs.tries import run_in_thread
 
 
 @pytest.mark.parametrize("is_whole", [False, True])

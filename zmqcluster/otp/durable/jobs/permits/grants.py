@@ -6,19 +6,19 @@ from typing import Literal
 
 from zmqcluster.otp.durable.jobs.attempt import Attempt
 from zmqcluster.otp.durable.jobs.host import ServerJobs
-from zmqcluster.otp.durable.jobs.permits.attempt_permits import STRAY_MS
 from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
 from zmqcluster.otp.durable.jobs.permits.terms import Pace, Request
 from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, Job
-from zmqcluster.otp.durable.jobs.sequencer import Sequencer
+from zmqcluster.otp.durable.jobs.steps import Steps
 from zmqcluster.otp.durable.saved_state import SavedState
 
-__all__ = ["Answer", "take_grant"]
+__all__ = ["STRAY_MS", "Answer", "take_grant"]
 
 # "unknown": this instance has no such request. "later": the job cannot take it now. "taken": its try has not begun yet.
 # "spent": it has begun, or never will. "paused": it cannot for PAUSED_MS or more, after repeated losses.
 Answer = Literal["unknown", "later", "paused", "taken", "spent"]
 PAUSED_MS = 10_000
+STRAY_MS = 1_000  # a resumed job has so long to reach the steps for which it had asked
 
 
 def take_grant(state: SavedState, request: Request, pace: Pace, revision_max: int) -> Answer | int:
@@ -50,11 +50,13 @@ def take_grant(state: SavedState, request: Request, pace: Pace, revision_max: in
 
 def _drop_if_unwanted(jobs: ServerJobs, job: Job, attempt: Attempt, step: str) -> None:
     """A grant that no try spends would count against the rate for as long as the attempt runs."""
-    if not isinstance(order := attempt.order, Sequencer):
+    steps = attempt.steps
+    if not isinstance(steps, Steps):
         return
+    has_had_time = attempt.loop.time() - steps.order.began_s > STRAY_MS / 1000
     if step == WHOLE_JOB:
-        if all(each.permit != WHOLE_JOB for each in order.open.values()):  # the retry that asked for it was cancelled
-            del attempt.grants[step]
-    elif order.working and step not in order.open and order.loop.time() - order.began_s > STRAY_MS / 1000:
+        if all(each.permit != WHOLE_JOB for each in steps.open.values()):  # the retry that asked for it was cancelled
+            attempt.take_grant(step)
+    elif has_had_time and steps.open.working_count and step not in steps.open:
         jobs.permits(job).release(step)  # a release has removed the step, and the job has gone on
         jobs.on_change()

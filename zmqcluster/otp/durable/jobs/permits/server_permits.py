@@ -10,9 +10,9 @@ from collections.abc import Collection
 from functools import partial
 
 from zmqcluster.core import hash64
-from zmqcluster.otp.durable.jobs.attempt import Attempt, Grant, Pause
+from zmqcluster.otp.durable.jobs.attempt import Attempt, Grant, Pause, Terms
 from zmqcluster.otp.durable.jobs.permits.node_limits import node_limits, time_of_ticket
-from zmqcluster.otp.durable.jobs.permits.terms import Pace, Request, Terms, key_of_limit
+from zmqcluster.otp.durable.jobs.permits.terms import Pace, Request, key_of_limit
 from zmqcluster.otp.durable.jobs.record import JOBS, WHOLE_JOB, Job, Permit
 from zmqcluster.otp.durable.letters.posting import CLOCK, new_body, new_letter
 from zmqcluster.otp.durable.saved_state import SavedState
