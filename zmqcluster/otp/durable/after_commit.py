@@ -1,4 +1,8 @@
-"""After-commit callbacks. They are part of the handler's write set, so whatever discards its change discards them."""
+"""After-commit callbacks: functions that run once the change of a handler is committed.
+
+A callback is kept with the rows and letters that its handler has written, so whatever discards the handler's change
+discards the callback too.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ __all__ = ["after_commit", "start_after_deletion"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-RUNNING_MAX = 50_000  # on a node; those that wait for their commit start in any case
+RUNNING_MAX = 50_000  # callbacks on a node; one that already waits for its commit starts in any case
 CALLBACK_BYTES = 2_048  # of its process; it counts towards the bound of one commit
 RUNNING: NodeKey[set[Pid]] = NodeKey("durable.commit_callbacks")
 FAILED = "%s %r: after_commit(%s) has failed, and is not retried. Such errors are not logged again for a minute"
@@ -57,7 +61,8 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
         raise ConfigError(f"after_commit takes a function, not a {given}: write after_commit(send, order_id)")
     if is_dry_run():
         return
-    state, name = own_state("after_commit()"), getattr(function, "__qualname__", type(function).__name__)
+    state = own_state("after_commit()")
+    name = getattr(function, "__qualname__", type(function).__name__)
     callback = CommitCallback(state.writer, state.store_key, name, partial(function, *arguments, **keywords))
     if state.has_forgotten_itself:  # that was its last commit
         callback()
@@ -78,7 +83,7 @@ def start_after_deletion(state: SavedState) -> None:
 
 @dataclass(slots=True)
 class CommitCallback:
-    """Once it runs it belongs to the node, so its server may sleep, move or crash."""
+    """One callback. Once it runs it belongs to the node, so its server may sleep, move or crash meanwhile."""
 
     writer: Committer
     key: Key
@@ -86,14 +91,16 @@ class CommitCallback:
     function: Callable[[], object]
 
     def __call__(self) -> None:
-        """Start it. The state writer calls this, so it runs no code of the program."""
+        """Start the callback in a process of its own. The state writer calls this, and must run no program code."""
         running = _running()
-        if at_end(pid := spawn(self._run), CommitCallback, running.discard):
+        pid = spawn(self._run)
+        if at_end(pid, CommitCallback, running.discard):
             running.add(pid)
 
     async def _run(self) -> None:
         try:
-            if inspect.isawaitable(result := self.function()):
+            result = self.function()
+            if inspect.isawaitable(result):
                 await result
         except Exception as error:
             if self.writer.may_log((self.key.kind, self.name, type(error).__name__)):

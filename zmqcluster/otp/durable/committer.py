@@ -3,27 +3,21 @@
     changes ── store.save([...]) ──> the replies that waited are sent ──> loads ──> queries
         more changes meanwhile ──────> the next transaction
 
-A node sends its store one such request at a time, so a load or a query sees all changes that were made before it.
-While the store is unreachable, the committer retries and the servers keep running. Their callers wait until their calls
-time out, or are refused if the backlog is too large (native/process/durable_backlog.pxi).
+A *change* is the new state of one server, with the rows and letters that it has written. A *load* reads the state of a
+server that starts. A *query* is any other read, such as a page of rows or of an inbox.
 
-If the store refuses a change because another instance of the server has committed one, this instance is stale and
-stops. A revision check has the same effect. It runs before each reply while the instance may be stale (staleness.py).
+A node sends its store one request at a time, so a load or a query sees all changes that were made before it. While the
+store is unreachable, the committer retries and the servers keep running. Their callers wait until their calls time
+out, or are refused if the backlog is too large (native/process/durable_backlog.pxi).
 
-Batched queries: what the servers of a node ask of the store goes out in one request for each kind of query.
+If the store refuses a change because another instance of the server has committed one, this instance is *stale*, and
+stops. A *revision check* asks the store the same question without saving anything. It runs before each reply while the
+instance may be stale (staleness.py).
 
-The state writer sends them between its commits. A query therefore sees each change that was settled before it was
-asked, and no commit of this node is in flight while it runs.
-
-The ``Stage`` of a node's store, as the node has read it last.
-
-A node may know an earlier stage than the store has. That is safe: it then writes the replies of ``once`` twice.
-
-Size of a request that loads states. Commits wait for it, so it must not take long on a store that is slow per row.
-
-A request may take twice as long as the quickest one, which stands for the latency, plus ROWS_S. Only one that takes
-over twice as long makes the next ones smaller, so a store that is only far away gets full batches. At the smallest
-size the latency is measured again.
+    Committer      the queue of changes and loads, and one pass over it
+    StoreQueries   the queue of queries
+    StoreStage     how far the store is migrated, as this node knows it
+    LoadBatches    how many states one request loads
 """
 
 from __future__ import annotations
@@ -65,12 +59,12 @@ R = TypeVar("R")
 T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
 
-COMMITS_MAX = 200  # that the dashboard sums up
-DEFER_TURNS_MAX = 8  # of the event loop, see ``defers_commit``
-FEW_STARTS = 32  # their first changes are committed together; more of them overlap with their commits
+COMMITS_MAX = 200  # the latest commits, which the dashboard sums up
+DEFER_TURNS_MAX = 8  # turns of the event loop for which ``defer_commit`` can delay a commit
+FEW_STARTS = 32  # so many loaded servers commit their first changes together; more overlap with their commits
 LETTERS_PER_TURN = 8  # see ``_gather_changes``: the fewest that a turn of the event loop is expected to handle
-GATHER_S_MAX = 0.025
-END_PAUSE_S = 0.002
+GATHER_S_MAX = 0.025  # longest delay of a commit by ``_gather_changes``
+END_PAUSE_S = 0.002  # between two commits of a node that stops
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
 SAVED_BYTES_MAX = 16 * 1024 * 1024  # per transaction, plus one state, so that it fits the store's timeout
 STARTED_BYTES_MAX = 1024 * 1024  # loaded states handed to their servers per turn of the loop: a few milliseconds
@@ -81,27 +75,34 @@ WENT_BACK = (
     "durable servers of this node end, and restart from the current contents of the store"
 )
 
-POLL_S = 30.0
+POLL_S = 30.0  # between two reads of the stage of a store that is not fully migrated
 
-COUNT_MIN = 16
-ROWS_S = 0.1
+COUNT_MIN = 16  # states in the smallest batch of loads
+ROWS_S = 0.1  # what the rows of a batch of loads may take beyond the latency
 
 
 class Wake(LocalMessage):
-    """There is something to save or to load."""
+    """Message to the committer's process: there is something to save, to load or to ask."""
 
 
 class Committer(ChangeQueue):
-    """The process of state_writer.py runs it.
+    """The queue of one node. The base class, in the core, holds the servers that have a change or need a check.
 
+    The process ``pid`` calls ``save_and_load`` whenever it gets a ``Wake``.
+
+    Args:
+        lease: must be valid for each commit.
+        awake: returns the servers that run on this node.
+        on_problem: called with a description after each failure of the store.
     Attributes:
         row_store: the same store, for use unless ``stage`` is NO_ROWS.
-        on_mail, followed: subscribers. They get the committed changes that have letters, and the rows of one key.
-        defers_commit: the next commit waits a few turns of the event loop while this is true, which saves a second one.
-        letters_count: the letters read, and the changes with letters committed, since ``save_and_load`` last began.
+        followed: the callbacks that were passed to ``follow``.
+        kinds_with_rows: the kinds of servers whose rows this node helps to sweep.
+        trusted_from_s: before this time, each reply waits for a revision check.
+        awake_until_s: if the clock passes this time, the node was paused.
     """
 
-    pid: Pid  # of that process
+    pid: Pid
 
     def __init__(
         self,
@@ -110,18 +111,21 @@ class Committer(ChangeQueue):
         awake: Callable[[], Sequence[CommitTracker]],
         on_problem: Callable[[str], None],
     ) -> None:
-        self.store, self.row_store = store, cast("RowStore", store)
+        self.store = store
+        self.row_store = cast("RowStore", store)
         self.clock = wall_clock()
         self.now_s: Callable[[], float] = current_scheduler().loop.time
         self.requests = StoreRequests(store, self.clock.unix_ms, on_problem, self._on_late)
-        self._lease, self._awake = lease, awake
+        self._lease = lease
+        self._awake = awake
         self._is_woken = False  # whether a Wake is in the mailbox
         self._locked = LockedChanges(self.wake)
         self.queries = StoreQueries(self.requests, self._locked, self.wake, ROWS_MAX)
         self.stages = StoreStage(store, self.queries, self.now_s)
-        self._unanswered = self._no_changes = self._batch([], [])  # see ``save_last_changes``
-        self._checking: list[CommitTracker] = []  # those of the open request that have no change
-        self._loads: list[tuple[Key, Receiver[Saved]]] = []
+        self._no_changes = self._batch([], [])
+        self._unanswered = self._no_changes  # the changes of the open request
+        self._checking: list[CommitTracker] = []  # the servers of the open request that have no change
+        self._loads: list[Load] = []
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
         self._load_batches = LoadBatches(ROWS_MAX)
         self.load_s = 0.0  # how long the last batch of loads has kept commits waiting
@@ -129,14 +133,15 @@ class Committer(ChangeQueue):
         self.kinds_with_rows: set[str] = set()
         self._on_mail: Callable[[list[RowChange]], None] | None = None
         self._defers_commit: Callable[[], bool] | None = None
-        self._letters_count = 0
+        self._letters_count = 0  # letters read, and changes with letters committed, since the last pass began
         self.followed: dict[Key, Callable[[Any, Any], None]] = {}
-        self.trusted_from_s, self.awake_until_s = -math.inf, math.inf
+        self.trusted_from_s = -math.inf
+        self.awake_until_s = math.inf
         self._staleness = None if node().links is None else Staleness(self, node())
         self._logged = RateLimit()
 
     def is_cut_off_since(self, since_s: float) -> bool:
-        """Whether a node is missing, and none has come back since shortly before that time."""
+        """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
         return self._staleness is not None and self._staleness.is_cut_off_since(since_s)
 
     @property
@@ -162,20 +167,24 @@ class Committer(ChangeQueue):
         """Return what is wrong with the store, for the error of a call without a reply; "" if nothing is known."""
         return self.requests.problem()
 
+    def set_paused(self, is_paused: bool) -> None:
+        """Say whether the node's periodic checks are paused. If so, the core calls ``on_pause`` at the next message."""
+        self.awake_until_s = -math.inf if is_paused else math.inf
+
     def may_log(self, topic: Hashable) -> bool:
-        """Whether a warning about ``topic`` is due: once a minute."""
+        """Whether a warning about ``topic`` may be logged now, which is the case once a minute."""
         return self._logged.allows(topic, self.clock.unix_ms())
 
     # --- called by the servers of the node
 
     def load(self, key: Key, loaded: Receiver[Saved]) -> None:
-        """Set ``loaded`` to what is saved of ``key``, after all changes that were made before."""
+        """Give ``loaded`` the saved state of ``key``, after all changes that were made before this call."""
         self._loads.append((key, loaded))
         if len(self._loads) == 1:
             self.wake()
 
     def read(self, key: Key) -> asyncio.Future[Saved]:
-        """As ``load``, for a row that belongs to no server."""
+        """Return a future of the saved state of a key that belongs to no server."""
         loaded: asyncio.Future[Saved] = asyncio.get_running_loop().create_future()
         self.load(key, loaded)
         return loaded
@@ -186,6 +195,8 @@ class Committer(ChangeQueue):
         letters = change.rows.sent if isinstance(change, RowChange) else ()
         self.add_change(change, len(change.state or b"") + sum(len(letter.body) for letter in letters), answer)
         return answer
+
+    # --- for those who watch commits, or influence their timing
 
     def subscribe_to_mail(self, on_mail: Callable[[list[RowChange]], None]) -> None:
         """Call ``on_mail`` after each transaction with those of its changes that have letters."""
@@ -211,6 +222,8 @@ class Committer(ChangeQueue):
         """Delay the next commit for a few turns of the event loop while ``is_early()``, which saves a second one."""
         self._defers_commit = is_early
 
+    # --- the process and the requests
+
     def _on_late(self, is_late: bool) -> None:
         """While the store does not answer, drop the replies and loads that nobody waits for any more."""
         self.is_late = is_late
@@ -219,18 +232,16 @@ class Committer(ChangeQueue):
             self._loads = [(key, loaded) for key, loaded in self._loads if not loaded.done()]
 
     def wake(self) -> None:
-        """Called when there is something to save or to load."""
+        """Tell the process that there is something to save, to load or to ask."""
         if not self._is_woken:
             self._is_woken = True
             send(self.pid, Wake())
 
-    # --- called by its process
-
     async def save_last_changes(self, has_servers: Callable[[], bool]) -> None:
-        """Repeat an interrupted request unchanged, because the store may have committed it; then save the rest."""
+        """Commit until all servers of a stopping node have exited, and log the changes that are left unsaved."""
         self.discard({state for state in self.queued() if state.only_checks and not state.is_awake})
         try:
-            if self._unanswered.states:
+            if self._unanswered.states:  # the store may have committed an interrupted request, so repeat it unchanged
                 await self._save_and_check(self._unanswered, self._no_changes)
             while has_servers() or self.queued_count or self._locked or self.backlogs:
                 self.queries.take()
@@ -243,18 +254,26 @@ class Committer(ChangeQueue):
             self._locked.close()
             changed = (state for state in self.queued() if not state.only_checks)
             unsaved = {*self._unanswered.states, *self._locked.states(), *changed}
-            if unsaved_count := len(unsaved):
+            if unsaved:
                 text = "%r: the node ends before it has saved the last changes of %d servers"
-                log.error(text, self.store, unsaved_count)
+                log.error(text, self.store, len(unsaved))
 
     async def save_and_load(self) -> None:
-        """Process the current queue only. Under load it never empties, so later work waits behind other messages."""
+        """Make one pass: commit the queued changes, then load, then answer the queries.
+
+        Under load the queue never empties. What arrives during the pass therefore waits for the next ``Wake``, behind
+        the other messages of the process.
+        """
         if self._defers_commit is not None:
             await self._defer(self._defers_commit)
-        turns_count, self._letters_count = self._letters_count // LETTERS_PER_TURN, 0
-        if turns_count and not hasattr(self.store, "batch_count"):  # else the servers run during a part of the commit
+        turns_count = self._letters_count // LETTERS_PER_TURN
+        self._letters_count = 0
+        # A store with a ``batch_count`` commits in parts, and the servers already run during each part.
+        if turns_count and not hasattr(self.store, "batch_count"):
             await self._gather_changes(turns_count)
-        loads, self._loads = self._loads, []  # first: changes that were made before them are saved below
+        # The loads and queries are selected before the commit, so that it includes all changes that preceded them.
+        loads = self._loads
+        self._loads = []
         self._is_loading = bool(loads)
         self.queries.take()
         await self._save_changes()
@@ -278,12 +297,13 @@ class Committer(ChangeQueue):
 
     async def _gather_changes(self, turns_max: int) -> None:
         """Let the ready processes run, so that a server commits its letters and its next calls as one change."""
-        scheduler, until_s = current_scheduler(), self.now_s() + GATHER_S_MAX
-        await asyncio.sleep(0)  # a turn that runs this process asks for the next one only at its end
+        scheduler = current_scheduler()
+        until_s = self.now_s() + GATHER_S_MAX
+        await asyncio.sleep(0)  # the scheduler's turn that runs this process asks for the next turn only at its end
         for _ in range(turns_max):
-            turns = scheduler.turns
+            turns_before = scheduler.turns
             await asyncio.sleep(0)
-            if scheduler.turns == turns or self.now_s() > until_s:
+            if scheduler.turns == turns_before or self.now_s() > until_s:
                 return
 
     async def _answer_queries(self) -> None:
@@ -292,17 +312,19 @@ class Committer(ChangeQueue):
         except RevisionsWentBack as error:  # from the check of a ``FencedDeletion``
             self._end_all(error, [])
 
-    def _take_independent_loads(self) -> list[tuple[Key, Receiver[Saved]]]:
+    def _take_independent_loads(self) -> list[Load]:
         """Take the loads that came during a commit, except those that must follow a change that is still queued."""
         changed = {state.store_key for state in self.queued()}
-        loads, self._loads = self._loads, [load for load in self._loads if load[0] in changed]
-        return [load for load in loads if load[0] not in changed]
+        independent = [load for load in self._loads if load[0] not in changed]
+        self._loads = [load for load in self._loads if load[0] in changed]
+        return independent
 
     async def check_revisions(self, states: list[S]) -> list[S]:
-        """Return those of these servers that are stale. Without any, the store can still detect a restore."""
-        if self._locked:  # the next try checks them
+        """Return the stale ones among these servers. An empty list still lets the store detect a restore."""
+        if self._locked:  # the next try of a locked change checks its server
             states = [state for state in states if state.store_key not in self._locked]
-        asked_s, batch = self.now_s(), self._batch([*states], [state.last_change(Change) for state in states])
+        asked_s = self.now_s()
+        batch = self._batch([*states], [state.last_change(Change) for state in states])
         try:
             answers = await self.requests.ask(batch.check, batch.changes)
         except RevisionsWentBack as error:
@@ -314,7 +336,8 @@ class Committer(ChangeQueue):
     async def _save_changes(self) -> None:
         """Save all that has changed until now, in one transaction unless it would be too large.
 
-        A store with a ``batch_count`` gets smaller ones, so that it commits one while the servers of the last continue.
+        A store with a ``batch_count`` gets smaller transactions, so that it commits one while the servers of the
+        previous one continue.
         """
         for batch in self._locked.take_due():
             if not await self._save_and_check(batch, self._no_changes):
@@ -330,17 +353,23 @@ class Committer(ChangeQueue):
                 return
 
     def _count_unlocked(self) -> int:
-        """Take the servers out of the queue that wait for a locked row, and return how many are left."""
-        if locked := self._locked:
-            self.discard({s for s in self.queued() if locked.defers(s.store_key, partial(self.put_back, [s]))})
+        """Take the servers that wait for a locked row out of the queue, and return how many servers are left."""
+        if self._locked:
+            deferred = set()
+            for state in self.queued():
+                if self._locked.defers(state.store_key, partial(self.put_back, [state])):
+                    deferred.add(state)
+            self.discard(deferred)
         return self.queued_count
 
     def _batch(self, states: list[CommitTracker], changes: list[Change]) -> ChangeBatch:
         return ChangeBatch(self.store, self._lease, self.now_s, states, changes)
 
     async def _save_and_check(self, saving: ChangeBatch, checking: ChangeBatch) -> bool:
-        """Return False if the store has gone back in time, so that all servers stop."""
-        self.asked_s, self._unanswered, self._checking = self.now_s(), saving, checking.states
+        """Commit one batch, and check the revisions of another. Return False if the store has gone back in time."""
+        self.asked_s = self.now_s()
+        self._unanswered = saving
+        self._checking = checking.states
         try:
             if saving.states:
                 self._on_answers(saving, await self.requests.ask(saving.save, saving.changes))
@@ -360,23 +389,28 @@ class Committer(ChangeQueue):
 
     def _end_all(self, error: RevisionsWentBack, checked: list[CommitTracker]) -> None:
         """Stop every server, because its next change would overwrite the restored backup."""
-        awake, saving, self._unanswered = self._awake(), self._unanswered, self._no_changes
+        awake = self._awake()
+        saving = self._unanswered
+        self._unanswered = self._no_changes
         log.error(WENT_BACK, self.store, error, len(awake))
         self._lease.expire()
         locked = self._locked.take_all()
         states = [*saving.states, *checked, *self.queued(), *awake]
+        # False tells a server that its change is not saved, and None that nobody knows.
         answers: dict[CommitTracker, bool | None] = dict.fromkeys(states, False)
         if saving.has_failed:  # an earlier try, or a part of it, may be in the backup
-            answers.update(dict.fromkeys(saving.states))
-        answers.update(dict.fromkeys(locked))
+            answers.update(dict.fromkeys(saving.states, None))
+        answers.update(dict.fromkeys(locked, None))
         self.discard(answers)
         for state, answer in answers.items():
             state.on_answer(answer)
 
     def _on_answers(self, batch: ChangeBatch, answers: list[bool | Exception | None]) -> None:
+        """Publish the committed letters of a batch, and give each of its servers the store's answer."""
         if self._on_mail is not None and RowChange in map(type, batch.changes):
             sent = zip(batch.changes, answers, strict=True)
-            if mail := [each for each, answer in sent if type(each) is RowChange and each.rows.sent and answer is True]:
+            mail = [each for each, answer in sent if type(each) is RowChange and each.rows.sent and answer is True]
+            if mail:
                 self._letters_count += len(mail)
                 self._on_mail(mail)
         if answers.count(True) == len(batch.states):
@@ -394,13 +428,15 @@ class Committer(ChangeQueue):
                 refused.add(state)
         self.discard(refused)  # their later changes build on the refused one
 
-    async def _load(self, loads: list[tuple[Key, Receiver[Saved]]]) -> None:
-        """Load one batch. The rest waits for the next pass, so that commits get their turn."""
-        count, began_s = self._load_batches.count, self.now_s()
-        part, self._loads[:0] = loads[:count], loads[count:]
-        if locked := self._locked:
+    async def _load(self, loads: list[Load]) -> None:
+        """Load one batch of states. The other loads wait for the next pass, so that commits get their turn."""
+        count = self._load_batches.count
+        began_s = self.now_s()
+        part = loads[:count]
+        self._loads[:0] = loads[count:]
+        if self._locked:
             wanted = (each for each in part if not each[1].done())
-            part = [each for each in wanted if not locked.defers(each[0], partial(self.load, *each))]
+            part = [each for each in wanted if not self._locked.defers(each[0], partial(self.load, *each))]
         if not part:
             return
         load = getattr(self.store, "load_each", self.store.load)
@@ -419,7 +455,8 @@ class Committer(ChangeQueue):
                 await asyncio.sleep(0)
                 left_bytes = STARTED_BYTES_MAX
         self.load_s = self.now_s() - began_s
-        if 1 < (started_count := len(part)) <= FEW_STARTS:
+        started_count = len(part)
+        if 1 < started_count <= FEW_STARTS:  # when some of these servers have a change, wait briefly for the others
             self._defers_commit = lambda: 0 < self.queued_count < started_count
 
 
@@ -433,11 +470,20 @@ class Receiver(Protocol[T_contra]):
     def set_exception(self, error: BaseException, /) -> None: ...
 
 
+Load = tuple[Key, Receiver[Saved]]
 Waiting = dict[Request[Any, Any], list[tuple[Any, Receiver[Any]]]]
 
 
 class StoreQueries:
-    """The waiting queries of a node. ``wake`` tells the state writer of them; a request has ``count_max`` at most."""
+    """The waiting queries of a node. All queries for one function of the store go out in one request.
+
+    The committer sends them between its commits. A query therefore sees each change that was settled before it was
+    asked, and no commit of this node is in flight while it runs.
+
+    Args:
+        wake: tells the committer that a query waits.
+        count_max: the most queries in one request.
+    """
 
     def __init__(
         self, requests: StoreRequests, locked: LockedChanges, wake: Callable[[], None], count_max: int
@@ -448,7 +494,7 @@ class StoreQueries:
         self._count_max = count_max
         self._waiting: Waiting = {}
         self._taken: Waiting = {}
-        self.is_answering = False  # otherwise each query without an answer will see all that is committed now
+        self.is_answering = False  # if not, each unanswered query will see all that is committed now
 
     @property
     def has_waiting(self) -> bool:
@@ -461,13 +507,15 @@ class StoreQueries:
         return answer
 
     def add(self, request: Request[R, T], query: R, answer: Receiver[T]) -> None:
+        """As ``ask``, with a receiver in place of the future."""
         if not answer.done():
             self._waiting.setdefault(request, []).append((query, answer))
             self._wake()
 
     def take(self) -> None:
         """Select the queries that ``answer`` sends. Those that are asked later wait for the commit after that."""
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         for request, queries in waiting.items():
             self._taken.setdefault(request, []).extend(queries)
 
@@ -475,12 +523,18 @@ class StoreQueries:
         """Send the selected queries. If this is interrupted, the next call sends those that have no answer."""
         self.is_answering = True
         for request, queries in self._taken.items():
-            if locked := self._locked:
-                queries[:] = [q for q in queries if not locked.defers(key_of(q[0]), partial(self.add, request, *q))]
+            if self._locked:
+                queries[:] = [each for each in queries if not self._defers(request, *each)]
             for first in range(0, len(queries), self._count_max):
-                if part := [each for each in queries[first : first + self._count_max] if not each[1].done()]:
+                part = [each for each in queries[first : first + self._count_max] if not each[1].done()]
+                if part:
                     await self._send(request, part)
-        self._taken, self.is_answering = {}, False
+        self._taken = {}
+        self.is_answering = False
+
+    def _defers(self, request: Request[R, T], query: R, answer: Receiver[T]) -> bool:
+        """Return whether a query must wait for a locked change of its server. If so, it is added again later."""
+        return self._locked.defers(key_of(query), partial(self.add, request, query, answer))
 
     async def _send(self, request: Request[R, T], queries: list[tuple[R, Receiver[T]]]) -> None:
         results = await self._requests.ask(request, [query for query, _ in queries])
@@ -494,7 +548,13 @@ class StoreQueries:
 
 
 class StoreStage:
-    """``may_have_rows``: the store is of a kind that has rows, even if its tables are missing."""
+    """How far the node's store is migrated, as the node has last read it.
+
+    The node may know an earlier stage than the store has. That is safe: it then writes the replies of ``once`` twice.
+
+    Attributes:
+        may_have_rows: the store is of a kind that has rows, even if its tables are missing.
+    """
 
     def __init__(self, store: Store, queries: StoreQueries, now_s: Callable[[], float]) -> None:
         self.present = Stage.NO_ROWS
@@ -518,20 +578,30 @@ class StoreStage:
         return stage
 
     def poll(self) -> None:
-        """Called periodically, to notice a migration by another node or by an administrator."""
+        """Read the stage again if that is due, to notice a migration by another node or by an administrator."""
         if self.may_have_rows and self.present is not Stage.UPGRADED and self._now_s() - self._polled_s >= POLL_S:
             self.refresh()
 
 
 class LoadBatches:
-    """``count`` is the number of states for the next request."""
+    """Chooses ``count``, the number of states that the next request loads.
+
+    Commits wait for a load, so it must not take long on a store that is slow per row. A request may take twice as long
+    as the quickest one, which stands for the latency, plus ROWS_S. Only a request that takes over twice as long makes
+    the next ones smaller, so a store that is merely far away gets full batches.
+    """
 
     def __init__(self, count_max: int) -> None:
         self.count = self._count_max = count_max
         self._quickest_s = math.inf
 
     def on_loaded(self, count: int, took_s: float) -> None:
-        self._quickest_s = took_s if self.count == COUNT_MIN else min(self._quickest_s, took_s)
-        fitting = count * (2 * self._quickest_s + ROWS_S) / took_s if took_s else math.inf
-        at_least = COUNT_MIN if took_s > 2 * self._quickest_s else self.count
-        self.count = int(min(max(fitting, at_least), self._count_max))
+        if self.count == COUNT_MIN:  # at the smallest size, measure the latency anew
+            self._quickest_s = took_s
+        else:
+            self._quickest_s = min(self._quickest_s, took_s)
+        allowed_s = 2 * self._quickest_s + ROWS_S
+        fitting_count = count * allowed_s / took_s if took_s else math.inf
+        was_slow = took_s > 2 * self._quickest_s
+        at_least = COUNT_MIN if was_slow else self.count
+        self.count = int(min(max(fitting_count, at_least), self._count_max))

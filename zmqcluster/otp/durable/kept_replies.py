@@ -1,13 +1,14 @@
-"""Replies of ``once`` calls in the blob of a durable server: the last REPLIES_MAX, beside its fields.
+"""Replies of ``once`` calls in the state of a durable server: the last REPLIES_MAX, beside its attributes.
 
-A store without rows has them only here. One with rows (reply_rows.py) has a copy here while it is of format 1.
+A store without rows has the replies only here. A store with rows has them as rows (reply_rows.py), and has a copy here
+for as long as it is of format 1.
 
     "zc.replies"   {key: reply}, the latest last. A second method that is called with a key has "key\\0method"
     "zc.once"      bytes: a record for each reply, with hashes of its key, method and arguments, and its stamp
     "zc.dropped"   the highest stamp of a reply that was dropped
 
-A stamp is the time of a call on the caller's clock. ``Workers`` send the same stamp with each retry. If it is above the
-stamps of all dropped replies, the reply to this call was not among them, whatever the clock skew.
+A *stamp* is the time of a call on the caller's clock. ``Workers`` send the same stamp with each retry. If a stamp is
+above those of all dropped replies, the reply to its call was not among them, whatever the clock skew.
 
 Release 0.1.0 writes only the first entry. A reply without a record comes from that release and, as it did there,
 applies to every method. It gets a record with ANY_METHOD when it is copied to a row.
@@ -37,7 +38,8 @@ __all__ = [
     "hash_of_method",
 ]
 
-RECORDS, DROPPED = "zc.once", "zc.dropped"
+RECORDS = "zc.once"
+DROPPED = "zc.dropped"
 REPLIES_MAX = 1_000
 RECORD = struct.Struct(">QIIq")
 MISSING: Final = object()
@@ -84,7 +86,8 @@ class KeptReplies:
     def find(self, method: str, key: str) -> Found:
         """Return the reply that ``method`` has given for ``key``, or MISSING, and its record."""
         replies = self._entries.get(REPLIES, ())
-        if (own_key := f"{key}\0{method}") in replies:
+        own_key = f"{key}\0{method}"
+        if own_key in replies:
             return replies[own_key], self._record_of(own_key)
         if key in replies:
             record = self._record_of(key)
@@ -105,8 +108,9 @@ class KeptReplies:
 
         Return the highest stamp of those that were dropped, or 0.
         """
-        replies, dropped = self._entries.setdefault(REPLIES, {}), [0]
-        if key in replies:
+        replies = self._entries.setdefault(REPLIES, {})
+        dropped = [0]  # their stamps
+        if key in replies:  # another method has a reply for this key
             key = f"{key}\0{method}"
         if key in replies:
             dropped.append(self._drop(key))
@@ -134,17 +138,23 @@ class KeptReplies:
         return bool(stamp <= self._entries.get(DROPPED, 0))
 
     def has_foreign(self) -> bool:
-        """Whether replies of 0.1.0 are among them. Then the last has no record, or, if it repeats a key, the first."""
+        """Whether release 0.1.0 has added replies, which have no records.
+
+        The last reply then has no record. If 0.1.0 has repeated a key that still has a record, the first one has none.
+        """
         replies = self._entries.get(REPLIES)
         if not replies:
             return False
         is_last_recorded = self._start_of_record(next(reversed(replies))) == len(self._records) - RECORD.size
-        return not is_last_recorded or hash64(encoded_text(next(iter(replies)))).to_bytes(8) not in self._records
+        if not is_last_recorded:
+            return True
+        first_key = next(iter(replies))
+        return hash64(encoded_text(first_key)).to_bytes(8) not in self._records
 
     def take_uncopied(self, *, is_first: bool) -> list[tuple[str, ReplyRecord, Any]]:
-        """Return key, record and reply of those that are no rows yet, which the caller must now make them.
+        """Return the key, record and reply of each reply that is no row yet. The caller must now write these rows.
 
-        They are those without a record; with ``is_first``, all.
+        Those are the replies without a record, or all replies if the server writes its first row (``is_first``).
         """
         if not (self.has_foreign() or (is_first and self)):
             return []
@@ -158,13 +168,15 @@ class KeptReplies:
             records.append(RECORD.pack(*record))
             if not is_copied:
                 bare, separator, method = key.rpartition("\0")
-                uncopied.append((bare if separator and hash_of_method(method) == record.method else key, record, reply))
+                has_method_suffix = bool(separator) and hash_of_method(method) == record.method
+                uncopied.append((bare if has_method_suffix else key, record, reply))
         if is_first:  # 0.1.0 has dropped the replies of the remaining records
             self.record_dropped(max((record.stamp for record in found.values()), default=0))
         self._entries[RECORDS] = b"".join(records)
         return uncopied
 
     def _drop(self, key: str) -> int:
+        """Remove a reply and its record; return its stamp, or 0."""
         del self._entries[REPLIES][key]
         start = self._start_of_record(key)
         return 0 if start is None else self._drop_record(start)
@@ -179,5 +191,6 @@ class KeptReplies:
         return None if start is None else ReplyRecord(*RECORD.unpack_from(self._entries[RECORDS], start))
 
     def _start_of_record(self, key: str) -> int | None:
+        """Return the offset of the record of ``key``, if it has one."""
         start = self._records.rfind(hash64(encoded_text(key)).to_bytes(8))
         return None if start < 0 or start % RECORD.size else start

@@ -1,15 +1,19 @@
-"""Idempotent calls (``once``): the method runs once per key, and its change commits together with its reply.
+"""Idempotent calls (``once``): the method runs once per key, and its change is committed together with its reply.
 
-``Workers`` add the keyword TRY: the stamp of the call (kept_replies.py), and whether an earlier try may have run.
-Such a retry runs only if it is certain that no try has run. If a try changed the state and then refused the
-call, the retry gets the same refusal.
+    call_once ──> a refusal or a reply is stored for the key ──> repeat it
+             ├──> this is a retry, and its reply may have been dropped ──> refuse it
+             └──> run the method ──> store its reply with its change
 
-A job's step numbers its calls, and the number is part of their keys (jobs/tries.py). Such a key also counts
-a refusal once. If it comes again with other arguments, the step may have changed the order of its calls, so that one
-would be lost and another doubled: the call with the next number is then refused.
+``Workers`` add the keyword TRY to a call. It has the call's *stamp*, which is its time on the caller's clock, and says
+whether this is a *retry*: an earlier try may have run. A retry runs only if it is certain that no try has run. If a try
+has changed the state and then refused the call, the retry gets the same refusal.
 
-Replies are rows (reply_rows.py), or part of the blob (kept_replies.py) if the store has no rows. They are both only
-in a store that could not be migrated to format 2: release 0.1.0 can still open it, and reads only the blob.
+A job's step numbers its calls, and the number is part of their keys. With such a key a refusal is stored too. If the
+key comes again with other arguments, the step may have changed the order of its calls, so that one call would be lost
+and another doubled. The call with the next number is then refused.
+
+Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows. They are stored
+in both ways in a store that could not be migrated to format 2: release 0.1.0 can still open it, and reads no rows.
 """
 
 from __future__ import annotations
@@ -44,7 +48,7 @@ __all__ = ["STEP_RETRY", "TOO_LATE", "TRY", "call_once", "refuse_misfit"]
 log = logging.getLogger("zmqcluster.durable")
 
 TRY = "@try"
-STEP_RETRY = None  # in TRY instead of False, as which release 0.2 reads it: the step that calls has failed before
+STEP_RETRY = None  # in TRY, in place of False: the calling step has failed before. Release 0.2 takes it for False
 TOO_LATE = "a server that has dropped the replies of that time"  # ``server`` of the CallTimeout that refuses a retry
 OTHER_ARGUMENTS = "%s %r: %s.once(%.100r) came again with other arguments. It did not run, and got the first reply"
 REORDERED = (
@@ -68,7 +72,7 @@ Run = Callable[[], Any]
 
 
 class OnceCall(NamedTuple):
-    """What is kept of a call beside its reply: the first arguments of ``KeptReplies.keep``."""
+    """What is stored of a call beside its reply. ``arguments`` is their hash."""
 
     method: str
     key: str
@@ -90,13 +94,14 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
 
 def _answer(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run, found: Found, rows: RowsOfKey) -> Any:
     """Repeat the stored refusal or reply. Else run the method, unless an earlier reply may have been dropped."""
-    refusal = _stored_refusal(state, call, bool(is_retry) and found[0] is MISSING, rows)
+    has_reply = found[0] is not MISSING
+    refusal = _stored_refusal(state, call, bool(is_retry) and not has_reply, rows)
     is_of_step_retry = is_retry is STEP_RETRY and call.key.startswith(STEP_KEY)
-    if is_of_step_retry and (refusal or found[0] is not MISSING) and _may_log(state, call, FROM_STORE):
+    if is_of_step_retry and (refusal or has_reply) and _may_log(state, call, FROM_STORE):
         log.warning(FROM_STORE, *state.store_key, call.method)
     if refusal is not None:
         raise refusal
-    if found[0] is not MISSING:
+    if has_reply:
         return _repeat_reply(state, call, found)
     if is_retry and KeptReplies(state.extra_fields).may_have_dropped(call.stamp):
         raise Refusal(CallTimeout(TOO_LATE, None))
@@ -114,7 +119,9 @@ async def _answer_after_query(state: SavedState, call: OnceCall, is_retry: bool 
 
 
 async def _read_rows(state: SavedState, key: str) -> RowsOfKey:
-    writer, entries = state.writer, state.extra_fields
+    """Return the stored rows of a key. If the store cannot have rows at all, give up those that the state names."""
+    writer = state.writer
+    entries = state.extra_fields
     if writer.stage is not Stage.NO_ROWS or await writer.stages.refresh() is not Stage.NO_ROWS:
         return await state.feature(ReplyRows).read(key)
     problem = NO_TABLES % (*state.store_key, writer.store)
@@ -128,6 +135,7 @@ async def _read_rows(state: SavedState, key: str) -> RowsOfKey:
 
 
 def _repeat_reply(state: SavedState, call: OnceCall, found: Found) -> Any:
+    """Return the stored reply of an earlier call with this key."""
     reply, record = found
     is_other = record is not None and record.arguments not in (0, call.arguments)
     if is_other and state.writer.may_log((state.store_key.kind, call.method)):
@@ -142,6 +150,7 @@ def _repeat_reply(state: SavedState, call: OnceCall, found: Found) -> Any:
 def _run(
     calls: dict[str, Any], server: Any, call: OnceCall, arguments: tuple[Any, ...], keywords: dict[str, Any]
 ) -> Any:
+    """Call the method, and store its reply or its refusal with its change."""
     state: SavedState = server._saved
     name = call.method
     if name not in calls:
@@ -175,6 +184,7 @@ def _stored_refusal(state: SavedState, call: OnceCall, is_retry: bool, rows: Row
 
 
 def _refuse_next_of_step(state: SavedState, call: OnceCall) -> None:
+    """Store a refusal for the next call of a step that may have changed the order of its calls."""
     step, _, number = call.key.rpartition("/")
     if number.isdecimal():
         refused = failure_code(UsageError(REORDERED.format(call.method, *state.store_key)), True)
@@ -184,6 +194,7 @@ def _refuse_next_of_step(state: SavedState, call: OnceCall) -> None:
 async def _keep_later(
     server: Any, call: OnceCall, function: Any, handler: Coroutine[Any, Any, Any], is_letter: bool
 ) -> Any:
+    """As ``_run``, for the coroutine of an async method."""
     try:
         reply = await handler
     except Refusal as refusal:
@@ -196,9 +207,10 @@ async def _keep_later(
 
 
 def refuse_misfit(server: Any, function: Any, error: TypeError) -> None:
-    """Refuse the call if its method has not begun. A decorator may have."""
-    is_direct = error.__traceback__ is not None and error.__traceback__.tb_next is None
-    if is_direct or (is_misfit_error(error, function) and not server._saved.has_changed(server)):
+    """Raise a Refusal if ``error`` means that the arguments do not fit the method. The server then does not crash."""
+    # Without a further frame in the traceback, no code has run. Otherwise a decorator may have changed the server.
+    has_run_nothing = error.__traceback__ is not None and error.__traceback__.tb_next is None
+    if has_run_nothing or (is_misfit_error(error, function) and not server._saved.has_changed(server)):
         server._saved.is_in_once = False
         raise Refusal(error.with_traceback(None)) from None
 
@@ -215,10 +227,13 @@ def _keep_reply(state: SavedState, call: OnceCall, reply: Any, is_letter: bool) 
 
 
 def _keep_action(state: SavedState, call: OnceCall, action: Any, is_letter: bool) -> Any:
-    """A step adds its key unasked, so the method may return whatever it returns to other callers."""
+    """Store the reply within a ``Reply``, ``Stop`` or other action that a method has returned to a job's step.
+
+    A step adds its key unasked, so the method may return whatever it returns to other callers.
+    """
     if is_letter:
         _keep(state, call, None)
-    elif isinstance(getattr(state.fields.cls, call.method), CastMethod):  # its own job waits until it is handled
+    elif isinstance(getattr(state.fields.cls, call.method), CastMethod):  # the server's own job waits for this cast
         _keep(state, call, None)
         return _with_reply(action)
     elif isinstance(action, Reply):
@@ -234,6 +249,7 @@ def _keep_action(state: SavedState, call: OnceCall, action: Any, is_letter: bool
 
 
 def _with_reply(action: ServerAction) -> ServerAction:
+    """Return the action of a cast with the reply None added."""
     if isinstance(action, Stop):
         return Stop(action.reason, reply=None)
     if isinstance(action, Continue):
@@ -251,14 +267,15 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
 
 
 def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
-    blob, stage = KeptReplies(state.extra_fields), state.writer.stage
+    """Store a reply as a row, in the state, or in both ways, depending on the stage of the store."""
+    in_state = KeptReplies(state.extra_fields)
+    stage = state.writer.stage
     if stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
-        blob.record_dropped(blob.keep(*call, reply))
+        in_state.record_dropped(in_state.keep(*call, reply))
         return
-    state.feature(ReplyRows).keep(
-        call.key, ReplyRecord(0, hash_of_method(call.method), call.arguments, call.stamp), reply
-    )
+    record = ReplyRecord(0, hash_of_method(call.method), call.arguments, call.stamp)
+    state.feature(ReplyRows).keep(call.key, record, reply)
     if stage is Stage.UPGRADED:
-        blob.clear()
+        in_state.clear()
     else:
-        blob.keep(*call, reply)
+        in_state.keep(*call, reply)

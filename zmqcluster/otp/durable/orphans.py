@@ -16,7 +16,10 @@ T = TypeVar("T")
 
 
 class Orphans(dict[Key, list[T]], Generic[T]):
-    """The next instance pops those of its key. ``on_dropped`` gets those that nobody has taken in time."""
+    """The orphans of a node, by the key of their server. The next instance of a server pops those of its key.
+
+    ``on_dropped`` gets the orphans that no instance has taken within KEPT_S.
+    """
 
     def __init__(self, on_dropped: Callable[[Key, list[T]], None]) -> None:
         self._on_dropped = on_dropped

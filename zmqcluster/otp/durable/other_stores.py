@@ -33,7 +33,10 @@ class StoreInUse:
 
 
 class OtherStores:
-    """The connected nodes whose store is not ``store``. It runs in the process of the state writer."""
+    """Knows the connected nodes whose store is not ``store``. It runs in the process of the state writer.
+
+    Each store has an *identity*, which the state writers of connected nodes tell each other.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -43,7 +46,8 @@ class OtherStores:
     async def compare(self, own_identity: str) -> None:
         """Tell the peers of this node's store, and wait briefly for those that have another one."""
         self.own_identity = own_identity
-        peers, now_s = node().nodes(), asyncio.get_running_loop().time
+        peers = node().nodes()
+        now_s = asyncio.get_running_loop().time
         for peer in peers:
             self._tell(peer)
         end_s = now_s() + COMPARE_S

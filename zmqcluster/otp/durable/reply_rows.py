@@ -3,31 +3,25 @@
     key     generation (4 bytes), digest of the idempotency key (16), CRC-32 of the method (4), "r" for a refusal
     value   CRC-32 of the arguments (4), stamp or position (8), the encoded reply
 
-Only the stamp of a refusal is ever compared. Any other row has its position in its generation instead, negated, which
-tells expiry which replies are the last ones. Release 0.2 writes a stamp in each row.
+A *stamp* is the time of a call on the caller's clock. Only the stamp of a refusal is ever compared. Any other row has
+its position in its generation instead, negated, which tells expiry which replies are the last ones. Release 0.2 writes
+a stamp in each row.
 
-A server that knows all its keys (known_keys.py) queries the store only for a repeated one. Any other server also
-queries for a new key, and in the same request for the keys of the calls in its mailbox.
-
-Generations of the replies that a server stores as rows: which rows are kept, and which are being deleted.
+A *generation* is a group of replies that expire together:
 
     number - 2: expired        number - 1: previous        number: current
     deleted in slices          kept                        kept, and gets the new replies
 
-A new generation begins when the current one has REPLIES_MAX replies and is as old as the window. Each reply of the
-previous one is then both outside the window and not among the last REPLIES_MAX, so that generation expires.
+A new generation begins when the current one has REPLIES_MAX replies and is as old as the *window*, ``once_window_s``.
+Each reply of the previous one is then both outside the window and not among the last REPLIES_MAX, so that generation
+expires. Digests are spread evenly, so a range of row keys holds a known share of the rows, and expiry needs no query.
 
-Age is measured with the monotonic clock of a node, never with the wall clock, which may jump. The time between two
-replies on different nodes is not counted, so an age is never too high. The sweep ends the generations of a server that
-moves often or is not called any more: see cleanup/expiry_rules.py.
+A server that knows all its keys queries the store only for a repeated key. Any other server also queries for a new key,
+and in the same request for the keys of the calls in its mailbox.
 
-A row's key begins with the number of its generation and a hash. A range of hashes thus holds a known share of the
-rows, and expiry needs no query.
-
-Membership filter of a server's idempotency keys: it shows that a key is new without a query to the store.
-
-It has a fingerprint of every key whose reply is a row. A server with too many keys has no filter, and neither has one
-whose node has used up its budget.
+    ReplyRows     reads and writes the replies of one running server
+    Generations   the counts of the generations, which are saved in the state
+    KnownKeys     a filter in memory that shows that a key is new
 """
 
 from __future__ import annotations
@@ -93,7 +87,10 @@ FINGERPRINT_BYTES = 4
 
 
 def window_s_of(fields: Any) -> float:
-    """A class of 0.1.0 may use this name for something else, so a wrong value is no error."""
+    """Return for how long a class keeps its replies at least.
+
+    A class of release 0.1.0 may use the name ``once_window_s`` for something else, so a wrong value is no error.
+    """
     window_s = fields.defaults.get("once_window_s", getattr(fields.cls, "once_window_s", WINDOW_S))
     if is_duration(window_s):
         return float(window_s)
@@ -115,6 +112,7 @@ def _suffix_of(key: str, method: int) -> bytes:
 
 
 def _range(generation: int, digest: bytes) -> tuple[bytes, bytes]:
+    """Return the first row key, and the key after the last, of the rows of a generation that begin with ``digest``."""
     start = prefix_of(generation) + digest
     return start, start + AFTER_ALL
 
@@ -123,15 +121,19 @@ class RowsOfKey(dict[bytes, bytes]):
     """The rows of one idempotency key, by the part of their key that follows the digest."""
 
     def find(self, method: str, key: str) -> Found:
-        """As ``KeptReplies.find``."""
-        for each in (hash_of_method(method), ANY_METHOD):
-            if (value := self.get(_suffix_of(key, each))) is not None:
-                return decode_or_keep(value[HEADER.size :]), ReplyRecord(0, each, *HEADER.unpack_from(value))
+        """Return the reply that ``method`` has given for ``key``, or MISSING, and its record."""
+        for method_hash in (hash_of_method(method), ANY_METHOD):
+            value = self.get(_suffix_of(key, method_hash))
+            if value is not None:
+                return decode_or_keep(value[HEADER.size :]), ReplyRecord(0, method_hash, *HEADER.unpack_from(value))
         return MISSING, None
 
 
 class ReplyRows(Feature):
-    """The replies of one running server. Its state is settled between a ``keep`` and the next ``read``."""
+    """The replies of one running server.
+
+    A read asks only the store. That is enough, because the state is settled between a ``keep`` and the next ``read``.
+    """
 
     __slots__ = (
         *("_clock", "_known", "_may_load", "_prefetched", "_queries_count"),
@@ -164,7 +166,8 @@ class ReplyRows(Feature):
 
     async def read(self, key: str) -> RowsOfKey:
         """Query the store for the rows of ``key``."""
-        digest, generations = _digest_of(key), Generations.of(self._state.extra_fields)
+        digest = _digest_of(key)
+        generations = Generations.of(self._state.extra_fields)
         numbers = generations.kept_numbers()
         if not self._known.is_complete and digest not in self._prefetched:
             self._queries_count += 1
@@ -181,18 +184,22 @@ class ReplyRows(Feature):
         return found
 
     def keep(self, key: str, record: ReplyRecord, reply: Any) -> None:
-        """Add a reply to the running handler's writes, with the replies that only the state's blob has so far.
+        """Add a reply to the running handler's writes, together with the replies that only the state has so far.
 
         Raises:
             StateNotEncodable, StateTooLarge: the reply cannot be stored.
         """
-        entries, writes = self._state.extra_fields, self._rows.writes()
-        generations, blob = Generations.of(entries), KeptReplies(entries)
-        blob.record_dropped(generations.advance(self._clock, int(self._state.writer.now_s() * 1000), self._window_s))
-        for each in blob.take_uncopied(is_first=GENERATIONS not in entries):
+        entries = self._state.extra_fields
+        writes = self._rows.writes()
+        generations = Generations.of(entries)
+        in_state = KeptReplies(entries)
+        now_ms = int(self._state.writer.now_s() * 1000)
+        in_state.record_dropped(generations.advance(self._clock, now_ms, self._window_s))
+        for each in in_state.take_uncopied(is_first=GENERATIONS not in entries):
             self._put(generations, *each)
         self._put(generations, key, record, reply)
-        if (expired := generations.take_slice()) is not None:
+        expired = generations.take_slice()
+        if expired is not None:
             writes.delete_range(REPLIES, *expired)
         generations.save(entries)
 
@@ -212,8 +219,12 @@ class ReplyRows(Feature):
         self._prefetched.pop(digest, None)
 
     def _is_worth_loading(self, count: int) -> bool:
-        """A server that wakes for one call reads one row. It loads all keys once its queries have cost as much."""
-        return self._may_load and self._queries_count * ROWS_PER_QUERY >= count and self._known.has_room_for(count + 1)
+        """Whether to load all ``count`` keys into the filter now.
+
+        A server that wakes for one call should read one row, so the keys are loaded once its queries have cost as much.
+        """
+        have_queries_cost_more = self._queries_count * ROWS_PER_QUERY >= count
+        return self._may_load and have_queries_cost_more and self._known.has_room_for(count + 1)
 
     async def _load_keys(self, numbers: list[int]) -> None:
         pages = await asyncio.gather(
@@ -234,6 +245,7 @@ class ReplyRows(Feature):
         self._prefetched = answers | {each: sum(islice(counts, len(numbers))) > 0 for each in asked}
 
     def _waiting_keys(self) -> Iterator[str]:
+        """Yield the idempotency keys of the first calls in the server's mailbox."""
         for message in current_scheduler().messages_at(self._state.pid)[: 4 * PREFETCH_MAX]:
             match message:
                 case Call((_, str(key), *_), method="@once"):
@@ -249,7 +261,12 @@ def prefix_of(number: int) -> bytes:
 
 @dataclass
 class Generations:
-    """The generations of one server. A stamp is the highest one of its generation: see kept_replies.py."""
+    """The generations of one server's replies. The stamp of a generation is the highest stamp of its replies.
+
+    Age is measured with the monotonic clock of a node, never with the wall clock, which may jump. The time between two
+    replies on different nodes is not counted, so an age is never too high. The sweep ends the generations of a server
+    that moves often or is not called any more.
+    """
 
     number: int = 0
     count: int = 0
@@ -287,15 +304,21 @@ class Generations:
         """Begin a new generation if that is due. Return the highest stamp that has expired by this, or 0."""
         if clock == self.clock:
             self.age_ms += max(0, now_ms - self.clock_ms)
-        self.clock, self.clock_ms = clock, now_ms
-        if self.count < REPLIES_MAX or self.age_ms <= window_s * 1000 or self.deleted_count < self.expired_count:
-            return 0
-        return self.begin_next()
+        self.clock = clock
+        self.clock_ms = now_ms
+        is_full = self.count >= REPLIES_MAX
+        is_old = self.age_ms > window_s * 1000
+        is_deleting = self.deleted_count < self.expired_count
+        if is_full and is_old and not is_deleting:
+            return self.begin_next()
+        return 0
 
     def begin_next(self) -> int:
         """Let the previous generation expire, and return its stamp."""
         expired_stamp = self.previous_stamp
-        self.expired_count, self.previous_count, self.previous_stamp = self.previous_count, self.count, self.stamp
+        self.expired_count = self.previous_count
+        self.previous_count = self.count
+        self.previous_stamp = self.stamp
         self.number += 1
         self.count = self.stamp = self.deleted_count = self.age_ms = 0
         return expired_stamp
@@ -309,6 +332,7 @@ class Generations:
         return start, self._first_undeleted()
 
     def _first_undeleted(self) -> bytes:
+        """Return the row key up to which the expired generation is deleted: its number, then a share of all digests."""
         share = (self.deleted_count << 64) // self.expired_count
         return (((self.number - 2) << 64) + share).to_bytes(12)
 
@@ -324,7 +348,11 @@ BUDGET = NodeKey[Budget]("durable.known_keys")
 
 
 class KnownKeys:
-    """The filter of one server. Keys are given as their digests."""
+    """Membership filter of one server's idempotency keys. It shows that a key is new without a query to the store.
+
+    It has a fingerprint of every key whose reply is a row, or it is empty and shows nothing. That is the case if the
+    server has too many keys, or if its node has used up its budget. Keys are given as their digests.
+    """
 
     __slots__ = ("_budget", "_fingerprints")
 
@@ -334,7 +362,7 @@ class KnownKeys:
 
     @property
     def is_complete(self) -> bool:
-        """Whether it has all keys. Otherwise it has none."""
+        """Whether the filter has all keys. Otherwise it has none."""
         return self._fingerprints is not None
 
     def has_room_for(self, count: int) -> bool:

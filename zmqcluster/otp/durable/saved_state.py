@@ -1,9 +1,12 @@
-"""SavedState: the state of one running durable server, as its features see it. It imports none of them.
+"""SavedState: the state of one running durable server, as its features and its handlers see it.
 
-A feature keeps ``zc.*`` entries in ``extra_fields``, adds rows and letters to ``pending_rows``, and has the ``agenda``
-call it later. All of it commits with the attributes. server_state.py has the server's start and end.
+A *feature* is a part of a server that most servers do not need, such as its alarms, its inbox or its jobs. This file
+imports none of them. A feature keeps its own entries, named ``zc.*``, in ``extra_fields``. It adds rows and letters to
+``pending_rows``, and has the ``agenda`` call it later. All of that is committed together with the server's attributes.
 
-Finds the state of the running durable server.
+A state is *settled* when a handler returns: it is then encoded, and queued for the next commit if it has changed.
+
+The functions at the end of the file find the state of the server that calls them.
 """
 
 from __future__ import annotations
@@ -45,11 +48,14 @@ DRY_RUN = "zmqcluster.dry_run"  # in the dictionary of a process: the server of 
 
 
 class Forgotten(UndroppableMessage):
-    """The server has forgotten itself in its last handler."""
+    """Message of a server to itself: its last handler has deleted its state, so it must stop."""
 
 
 class SavedState(CommitTracker):
-    """The base class holds the last settled state and the waiting replies."""
+    """The base class, in the core, holds the last settled state and the replies that wait for its commit.
+
+    The subclass in server_state.py adds the start and the end of the server.
+    """
 
     __slots__ = ("_agenda", "_end_error")
     store_key: Key
@@ -57,7 +63,7 @@ class SavedState(CommitTracker):
     rows: PendingRows | None
     _agenda: Agenda | None  # None until the server has a feature
     _end_error: ServerExited | None  # for calls after a refused change: replies may show that change
-    undo_log: list[Callable[[], object]] | None = None  # of the running handler, if a refusal rolls it back
+    undo_log: list[Callable[[], object]] | None = None  # undoes the running handler, with ``roll_back_refusals``
 
     # --- its features
 
@@ -70,7 +76,8 @@ class SavedState(CommitTracker):
     def feature(self, cls: Callable[[SavedState], F]) -> F:
         """Return the server's feature of this class. It is made at its first use, because most servers have none."""
         agenda = self._agenda or self.agenda
-        if (found := agenda.features.get(cls)) is None:
+        found = agenda.features.get(cls)
+        if found is None:
             found = agenda.features[cls] = cls(self)
             if self.is_awake:
                 agenda.hide()
@@ -98,7 +105,7 @@ class SavedState(CommitTracker):
 
     @property
     def is_leaving(self) -> bool:
-        """Whether it or its node stops. Work that may never end is then left to the next instance."""
+        """Whether the server or its node stops. Work that may never end is then left to the next instance."""
         return self.drain_reason is not None or is_stopping()
 
     @property
@@ -127,9 +134,12 @@ class SavedState(CommitTracker):
             del self.extra_fields[table]
 
     def next_wake_ms(self) -> int | None:
-        """Return when a server that sleeps must be started again."""
-        entries = self.extra_fields  # this is called at each change of a server with rows or mail
-        return next_wake_ms(entries) if ALARMS in entries or TIMEOUTS in entries or JOBS in entries else None
+        """Return when the server must be started again if it sleeps; None if nothing is due."""
+        entries = self.extra_fields
+        # This runs at each change of a server with rows or mail, and most of those have nothing that is due.
+        if ALARMS in entries or TIMEOUTS in entries or JOBS in entries:
+            return next_wake_ms(entries)
+        return None
 
     # --- waiting for the store
 
@@ -150,7 +160,7 @@ class SavedState(CommitTracker):
             raise ProcessExit(self._end_error.reason)
 
     async def is_current(self) -> bool:
-        """Check the revision. If another instance has committed a later state or it was deleted, this one stops."""
+        """Ask the store whether this instance has the latest state. If not, the server stops."""
         if self._end_error is not None:
             return False
         confirmed = current_scheduler().promise()
@@ -168,6 +178,7 @@ class SavedState(CommitTracker):
 
 
 def is_dry_run() -> bool:
+    """Whether the caller runs a server's code only to convert a stored state, so that nothing it does is saved."""
     try:
         return DRY_RUN in dictionary()
     except NotInProcess:
@@ -175,14 +186,15 @@ def is_dry_run() -> bool:
 
 
 def own_server() -> Any:
-    """Return the running server, or None."""
+    """Return the running server, or the server of a dry run; None if there is neither."""
     server = current_scheduler().server_of(current_pid())
     return dictionary().get(DRY_RUN) if server is None else server
 
 
 def own_state(function: str) -> SavedState:
     """Return the state of the running server. Raises UsageError, which names ``function``, if it is not durable."""
-    if (server := current_scheduler().server_of(current_pid())) is None:
+    server = current_scheduler().server_of(current_pid())
+    if server is None:
         server = own_server()
     if server is None or server._durable is None:
         raise UsageError(f"{function} is for the handlers of a durable server")

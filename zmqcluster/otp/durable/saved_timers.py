@@ -1,9 +1,9 @@
-"""Timers of a durable state machine: saved with its state, and started again with it.
+"""Timeouts of a durable state machine: they are saved with its state, and started again with it.
 
     Timeout(60) ──> the machine ends after 20 s, and is started 10 s later ──> Elapsed comes after 30 s more
 
-Their attempts follow the rules of alarms: see durable_timers.py. Each keeps a timer of its own, beside the agenda's,
-because a machine gets its timeouts and its messages in the order in which they happened.
+A timeout whose handler raises, or is lost with its node, is retried as an alarm is. Unlike an alarm, each timeout has a
+timer of its own, because a machine must get its timeouts and its messages in the order in which they happened.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ __all__ = ["SavedTimers"]
 class SavedTimers(StateTimers, DurableTimers):
     """The timers of one machine."""
 
-    table, noun = TIMEOUTS, "timeout"
+    table = TIMEOUTS
+    noun = "timeout"
 
     def __init__(self, state: SavedState) -> None:
         StateTimers.__init__(self)
@@ -31,12 +32,18 @@ class SavedTimers(StateTimers, DurableTimers):
 
     def resume(self) -> list[TimeoutFired]:
         """Start the timers that were saved; return the messages of those that are due, the earliest first."""
-        names = sorted(self._saved, key=self._due_ms)
-        return [fired for name in names if (fired := self._start(name, self._left_s(name), self._saved[name][1]))]
+        due = []
+        for name in sorted(self._saved, key=self._due_ms):
+            _, content = self._saved[name]
+            fired = self._start(name, self._left_s(name), content)
+            if fired:
+                due.append(fired)
+        return due
 
     def on_clock_jump(self) -> None:
         for name in sorted(self._saved.keys() & self._running, key=lambda name: (self._due_ms(name), name)):
-            if (ref := self._running[name].ref) is not None and cancel_timer(ref) is not None:
+            ref = self._running[name].ref
+            if ref is not None and cancel_timer(ref) is not None:
                 self._restart(name)
 
     def set(self, timeout: Timeout) -> TimeoutFired | None:
@@ -58,7 +65,8 @@ class SavedTimers(StateTimers, DurableTimers):
             if not self._state.is_refused:
                 self._restart(name)
             return False
-        if self._queued_at != self._state.change_number:  # else the event that has set it is the cause of a crash
+        # If nothing was settled since a timeout of 0 s was set, a crash counts against the event that has set it.
+        if self._queued_at != self._state.change_number:
             self._on_attempt(name)
         return True
 

@@ -1,11 +1,13 @@
 """Staleness detection: the periods in which a durable server of this node may have a second instance elsewhere.
 
-A node trusts its instances only after it has been in touch with all nodes that it knows of for SETTLE_S. It knows of
-those that its topologies list, and of former peers that have not said goodbye. Why one is missing does not matter: a
-closed connection may be a killed process or a firewall. After MISSING_S_MAX it counts as gone.
+If that other instance commits, the one on this node is *stale*, and must not reply from its outdated state.
+
+A node trusts its instances only after it has been in touch for SETTLE_S with all nodes that it knows of. It knows of
+the nodes that its topologies list, and of former peers that have not said goodbye. Why a node is missing does not
+matter: a closed connection may be a killed process or a firewall. After MISSING_S_MAX the node counts as gone.
 
 Until then each reply waits for the store: for the commit of its change, or else for a check of the revision. The first
-reply of each server after the period waits too. See ``hold`` in native/process/commit_tracker.pxi.
+reply of each server after the period waits too. The core holds the replies: native/process/commit_tracker.pxi.
 """
 
 from __future__ import annotations
@@ -25,7 +27,11 @@ MISSING_S_MAX = 600.0  # a machine that is missing for longer is probably gone; 
 
 
 class Staleness:
-    """Sets ``trusted_from_s`` and ``awake_until_s`` of the queue of a node that has a name."""
+    """Watches the peers of a node that has a name, and sets two times in the node's queue of changes.
+
+    ``trusted_from_s`` is the end of the present period. ``awake_until_s`` moves ahead with each tick, so if the clock
+    passes it, the node was paused, and its peers may have started its servers elsewhere.
+    """
 
     def __init__(self, queue: ChangeQueue, node: Node) -> None:
         self._queue = queue
@@ -41,6 +47,7 @@ class Staleness:
         self._timer = self._tick_later()
 
     def is_cut_off_since(self, since_s: float) -> bool:
+        """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
         return bool(self._missing_since_s) and self._joined_s + SETTLE_S < since_s
 
     def close(self) -> None:
@@ -56,7 +63,8 @@ class Staleness:
 
     def _on_node(self, _: NodeUp | NodeDown | None) -> None:
         assert self._node.links is not None
-        before, self._peers = self._peers, self._node.nodes_without_clients()
+        before = self._peers
+        self._peers = self._node.nodes_without_clients()
         if len(self._peers) > len(before):
             self._joined_s = self._loop.time()
         self._lost = self._node.links.lost_nodes()
@@ -64,8 +72,9 @@ class Staleness:
             self.doubt()
 
     def _update_missing(self) -> bool:
-        """Return whether other nodes are missing than before."""
-        before, missing = self._missing_since_s, {*self._lost, *self._node.unreached_nodes()}
+        """Record which nodes are missing, and return whether that has changed."""
+        before = self._missing_since_s
+        missing = {*self._lost, *self._node.unreached_nodes()}
         if missing == before.keys():
             return False
         self._missing_since_s = {name: before.get(name, self._loop.time()) for name in missing}
@@ -73,7 +82,8 @@ class Staleness:
 
     def _tick_later(self) -> asyncio.TimerHandle:
         self._queue.awake_until_s = self._loop.time() + self._pause_s
-        scheduler, interval_s = self._node.scheduler, self._pause_s / 2
+        scheduler = self._node.scheduler
+        interval_s = self._pause_s / 2
         delay_s = interval_s if scheduler.virtual else until_multiple(time.time(), interval_s)
         return self._loop.call_later(delay_s, self._tick, context=scheduler.context)
 

@@ -1,14 +1,15 @@
-"""State format: the stored bytes of one durable server, a dict in the message encoding.
+"""Stored format of the state of a durable server: a dict in the message encoding.
 
     {"zc.notes": {"last": [checksum, [note, ...], indexes]}, "zc.replies": {...}, "total": 5, "last": ["entry", 5]}
 
-Releases that do not know notes (see native/notes.py) must be able to read a state. The optional notes are therefore
-moved from each entry to ``zc.notes``, which such a release writes back unchanged. If it has changed an entry, the
-checksum no longer matches, and that entry is read as it was written: by position.
+An *entry* is an attribute of the server, or data of the library, whose name begins with "zc.". Single entries can be
+read and replaced without the classes of the program.
 
-Single entries of a stored state, read and replaced without the classes of the program. See state_format.py.
+**Notes** name the fields of the dataclasses in a value (native/notes.py). Releases that do not know notes must be able
+to read a state, so the optional notes are moved from each entry to ``zc.notes``, which such a release writes back
+unchanged. If it has changed an entry, the checksum no longer matches, and the entry's fields are read by position.
 
-Stored format of the times at which a state is due. Its ``wake_ms`` is the first of the first three tables.
+**Due times** say when a sleeping server must be started. They are Unix times in ms, in these entries:
 
     ALARMS                     {name: when it rings next}
     TIMEOUTS                   {name: (when it is due, content)}
@@ -16,13 +17,13 @@ Stored format of the times at which a state is due. Its ``wake_ms`` is the first
     REPEATS                    {name: [the time of the schedule that rings next, *Schedule]}
     RETRIES[ALARMS], ...       {name: [when it is retried, the time for which it was set, attempts that have failed]}
     MARKS[ALARMS], ...         {name: [when it is due, attempts that were lost, whether one has begun]}
-    DEADLINE                   [when ``forget_after_s`` is checked, ...]: see cleanup/deadline.py
+    DEADLINE                   [when ``forget_after_s`` is checked, ...]
 
-Times are Unix times in ms. An older release writes the tables that it does not know back unchanged. An entry of RETRIES
-or MARKS is therefore valid only if the alarm still has its time, and an entry of REPEATS may have lost its alarm.
+A state is due at the earliest time in the first three tables. If they have none, it is due at its DEADLINE.
 
-A state for which nothing else is due is due at its DEADLINE. Release 0.3 writes ROLLBACK_ALARM into the REPEATS of a
-state with a deadline. It is no alarm, and is ignored.
+An older release writes the tables that it does not know back unchanged. An entry of RETRIES or MARKS is therefore valid
+only if the alarm still has its time, and an entry of REPEATS may have lost its alarm. Release 0.3 writes ROLLBACK_ALARM
+into the REPEATS of a state with a deadline. That is no alarm, and is ignored.
 """
 
 from __future__ import annotations
@@ -70,9 +71,13 @@ _NOTES_TEXT = NOTES.encode()
 
 IMPORTING = "zc.importing"  # [life, Unix time in ms] of an import that is writing the rows of the next life
 FORMER_LIVES = "zc.former_lives"  # the numbers that this life had before imports; letters in transit name them
+_PLACEHOLDER_START = encode({IMPORTING: None})[:-1]
 
-ALARMS, TIMEOUTS, REPEATS = "zc.alarms", "zc.timeouts", "zc.alarms.repeats"
-DEADLINE, ROLLBACK_ALARM = "zc.forget", "zc.forget_after_s"
+ALARMS = "zc.alarms"
+TIMEOUTS = "zc.timeouts"
+REPEATS = "zc.alarms.repeats"
+DEADLINE = "zc.forget"
+ROLLBACK_ALARM = "zc.forget_after_s"
 RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
 MARKS = {ALARMS: "zc.alarms.marks", TIMEOUTS: "zc.timeouts.marks"}
 EXPIRY = "zc.expiry"  # the marks from which the sweep measures the age of what expires
@@ -113,7 +118,8 @@ def decode_entries(encoded: bytes) -> dict[str, Any]:
         except DecodeError:
             pass  # it is raised again below, or belongs to one entry
     state = {name: decode_or_keep(content) for name, content in noted_entries(encoded).items()}
-    if type(replies := state.get(REPLIES)) is Undecoded:
+    replies = state.get(REPLIES)
+    if type(replies) is Undecoded:
         state[REPLIES] = {key: decode_or_keep(content) for key, content in split_entries(replies.content).items()}
     return state
 
@@ -134,7 +140,9 @@ def noted_entries(encoded: bytes) -> dict[str, bytes]:
 
 
 def split_entries(encoded: bytes) -> dict[str, bytes]:
-    is_dict = encoded[:1] in (b"\xde", b"\xdf") or b"\x80" <= encoded[:1] < b"\x90"
+    """Return the bytes of each entry as they are stored. Raises DecodeError."""
+    first_byte = encoded[:1]
+    is_dict = first_byte in (b"\xde", b"\xdf") or b"\x80" <= first_byte < b"\x90"  # the maps of MessagePack
     parts = split_parts(encoded) if is_dict else []
     names: list[Any] = [decode(name) for name in parts[::2]]
     if not is_dict or not all(type(name) is str for name in names):
@@ -151,8 +159,10 @@ def decode_or_keep(content: bytes) -> object:
 
 
 def entry_of(state: bytes | None, name: str) -> Any:
-    """Return an internal entry of a state, or None. Raises DecodeError."""
-    content = noted_entries(state).get(name) if state is not None and name.encode() in state else None
+    """Return one internal entry of a stored state, or None. Raises DecodeError."""
+    if state is None or name.encode() not in state:
+        return None
+    content = noted_entries(state).get(name)
     return None if content is None else decode(content)
 
 
@@ -170,12 +180,10 @@ def is_placeholder(state: bytes | None) -> bool:
     return state is not None and state.startswith(_PLACEHOLDER_START)
 
 
-_PLACEHOLDER_START = encode({IMPORTING: None})[:-1]
-
-
 def next_wake_ms(state: dict[str, Any]) -> int | None:
     """Return when a server with this state must be started, if it sleeps."""
-    first_ms: int | None = min(alarms.values()) if (alarms := state.get(ALARMS)) else None
+    alarms = state.get(ALARMS)
+    first_ms: int | None = min(alarms.values()) if alarms else None
     if TIMEOUTS in state:
         for due_ms, _ in state[TIMEOUTS].values():
             if first_ms is None or due_ms < first_ms:

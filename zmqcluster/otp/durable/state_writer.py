@@ -1,13 +1,10 @@
 """StateWriter: what the durable servers of one node, and their features, need of that node.
 
 Each node that uses a store has one state writer. It is the node's committer, so all changes, loads and queries go
-through it. It also knows which durable servers are *awake*, which means that they run on this node now.
+through it. It also knows which durable servers are *awake*, which means that they run on this node now. A *kind* is the
+name that a class has as ``durable=``, and ``AwakeServers`` holds the awake servers of one kind.
 
-This class holds no process. Its subclass in writer_process.py adds the process, and the background work of the node.
-
-The running durable servers of one kind on a node: by key, and in the order of their last messages.
-
-An idle server costs no processor time here, and the garbage collector sees none of these entries.
+``StateWriter`` has no process. Its subclass in writer_process.py adds the process, and the node's background work.
 """
 
 from __future__ import annotations
@@ -50,7 +47,7 @@ END_S_MAX = 5.0  # longest time that ``forget`` waits for an instance to stop
 AWAKE: NodeKey[dict[str, AwakeServers]] = NodeKey("durable.awake")  # by kind
 PARTS = 64  # of the table of keys: one dict with 250,000 holds the loop for 20 ms when it grows
 CHECKED_ON_USE_S = 5.0  # the same bound of staleness as that of the periodic check
-COMPARED_AFTER_S = tuple(2.0**power for power in range(3, 26))  # idle times, up to a year: see idle_round.py
+COMPARED_AFTER_S = tuple(2.0**power for power in range(3, 26))  # idle times at which a sweep looks for changes
 
 
 def current_writer() -> StateWriter:
@@ -217,23 +214,30 @@ def awake_servers(kind: str) -> AwakeServers:
 
 
 class AwakeServers(UseOrder):
-    """A server is here from the end of its ``init`` until it exits, or the store refuses it."""
+    """The awake servers of one kind: by key, and in the order of their last messages.
+
+    A server is here from the end of its ``init`` until it exits, or until the store refuses it. An idle server costs no
+    processor time here, and the garbage collector sees none of these entries.
+
+    The base class, in the core, keeps the order. A *cursor* is a place in it, from which a sweep continues.
+    """
 
     def __init__(self) -> None:
         self.check_after_s = math.inf  # see ``count_shards``
         self._shards_count = 0
         self.has_workers = False  # whether ``Workers`` of the kind run on this node, or ever did
         self.classes: dict[Any, None] = {}  # their DurableFields: several after ``sys.change_code``
-        self.on_added: Callable[[], None] | None = None
+        self._on_added: Callable[[], None] | None = None
         self.kept_awake: frozenset[str] = frozenset()  # the keys in ``start=`` of the ``Workers``
         self.falling_asleep: dict[Pid, None] = {}
         self.evicted_count = 0  # by ``max_awake``
         self.with_garbage: dict[SavedState, None] = {}
         self.warned: set[str] = set()  # the problems that were logged
-        self.recent = self.new_cursor()  # those behind it have had a message since the last idle round
+        self.recent = self.new_cursor()  # the servers behind it have had a message since the last idle round
         self.idle = [(idle_s, self.new_cursor()) for idle_s in COMPARED_AFTER_S]
         # Cursors that outlast a turn are kept here: the collector of another thread must not take one out of the list.
-        self.sleepy, self.over_limit = self.new_cursor(), self.new_cursor()
+        self.sleepy = self.new_cursor()  # for ``sleep_after_s``
+        self.over_limit = self.new_cursor()  # for ``max_awake``
         self._scheduler = current_scheduler()
         self._pids: list[dict[str, Pid]] = [{} for _ in range(PARTS)]  # of the latest instance of each key, by its hash
         for part in self._pids:
@@ -244,22 +248,32 @@ class AwakeServers(UseOrder):
         return not self._shards_count
 
     def count_shards(self, change: int) -> None:
-        """While this node has a shard of the kind, its servers are checked on use instead of periodically."""
+        """Count a shard of this kind that starts (1) or stops (-1) on this node.
+
+        While the node has a shard, the revisions of its servers are checked on use instead of periodically.
+        """
         self._shards_count += change
         self.check_after_s = CHECKED_ON_USE_S if self._shards_count else math.inf
 
     @property
     def sleep_after_s(self) -> float:
-        """The shortest idle time after which one of them sleeps."""
+        """The shortest idle time after which one of these servers sleeps."""
         return min((each.sleep_after_s for each in self.classes if each.sleep_after_s is not None), default=math.inf)
+
+    def watch_starts(self, on_added: Callable[[], None] | None) -> None:
+        """Call ``on_added`` whenever a server is added. None ends that."""
+        self._on_added = on_added
+
+    def count_eviction(self) -> None:
+        self.evicted_count += 1
 
     def add(self, state: SavedState) -> None:
         self.append(state)
         name = state.store_key.name
         self._pids[hash(name) % PARTS][name] = state.pid
         self.classes[state.fields] = None
-        if self.on_added is not None:
-            self.on_added()
+        if self._on_added is not None:
+            self._on_added()
 
     def remove(self, state: SavedState) -> None:
         self.unlink(state)
@@ -284,5 +298,5 @@ class AwakeServers(UseOrder):
         return cursor
 
     def states(self) -> list[SavedState]:
-        """Return them all, the longest idle first."""
+        """Return all these servers, the longest idle first."""
         return self.advance(self.new_cursor(), math.inf, self.count)

@@ -1,32 +1,21 @@
-"""Requests to the store of a node: waits out outages, isolates the rows that fail, and tracks the store's problem.
+"""Requests to the store, and their retries: an outage is waited out, and a row that fails is isolated from the others.
+
+A *request* is a function of the store that takes a list of rows, such as keys or changes, and returns an answer for
+each. A node sends one request at a time. What happens after an error depends on its cause:
 
     OSError ──────────────────────────────────> an outage: retry until the store answers
     TimeoutError ──> probe ──it fails too─────> an outage
                        └─────it is committed──> the request is at fault: split it
-    RowLocked ────────────────────────────────> split it; for a change that is left see locked_changes.py
+    RowLocked ────────────────────────────────> split it, and keep the locked change for later
     another error ────────────────────────────> the store refuses the request: split it
 
-A row that is refused gets that error. One that times out by itself, twice with a probe after each, gets StoreTimeout.
-The probe is a commit, because a store that cannot write may still answer queries.
+A row that is refused gets that error as its answer. A row that times out by itself twice, with a successful probe after
+each timeout, gets StoreTimeout. The probe is a commit, because a store that cannot write may still answer queries.
 
-Circuit breaker for the servers whose requests keep timing out, in a store that works.
-
-All servers of a node wait while such a request is tried. When it happens to a server twice in a row, its requests of
-that sort fail at once for PAUSE_FACTOR times as long as the node has waited for it. Callers that retry in a loop
-therefore take about a fifth of the node's time with the store.
-
-ChangeBatch: the changes of one request to the store, through all of its retries. It adds two rules to the store's.
-
-- A refusal proves that a change is not saved only if it answers the first try. After any other, an earlier try
-  may have been committed, and another instance may have built on it.
-- A store accepts everybody for a key without a row, and it removes old tombstones. An instance that the store has not
-  confirmed for UNCONFIRMED_S may have missed its tombstone, so it is refused if its row is gone.
-
-LockedChanges: the changes whose row another transaction has locked. Their servers wait, and all others commit.
-
-    a change meets a lock ──> it is kept ──one every RETRY_S──> sent again, unchanged ──> committed, or kept again
-
-What must follow such a change is deferred with it: the later changes, checks, loads and queries of its key.
+    StoreRequests    sends and retries the requests, and describes the store's present problem
+    RequestBreaker   pauses the requests of a server whose row keeps timing out
+    ChangeBatch      the changes of one request, and what their earlier tries may have saved
+    LockedChanges    the changes that wait for a row that another transaction has locked
 """
 
 from __future__ import annotations
@@ -60,27 +49,29 @@ log = logging.getLogger("zmqcluster.durable")
 R = TypeVar("R")
 T = TypeVar("T")
 
-RETRY_S_MIN, RETRY_S_MAX = 0.05, 2.0
+RETRY_S_MIN = 0.05
+RETRY_S_MAX = 2.0
 SLOW = "%r has not answered for %g s: is its disk or its network slow, or is another process stopped that uses it?"
 SLOW_S = 5.0  # a slower request is logged as a warning
 LATE_S = 1.0  # a slower request is named in timeout errors, and makes backlogged servers refuse calls
 OUTAGE_MS = 5_000  # minimum time between two log lines about outages: a flapping store fails every other request
 HEARD_S_MAX = 15.0  # how long a problem reported by another node is valid; that node repeats it at each retry
-GRACE_S = 2.0  # for which a request that times out is retried at least, though all others wait
-FAIL_FAST_S = 10.0  # after a row was given up, others get no such time: many may be locked together
-SINGLES_MAX = 32  # a timeout takes far longer than an answer, so a request is split into many parts at once
-PROBE = Key("zc.probes", "store")  # it never has a state
+GRACE_S = 2.0  # a single row that times out is retried at least so long, though all other servers wait
+FAIL_FAST_S = 10.0  # so long after a row was given up, others get no GRACE_S: many may be locked together
+SINGLES_MAX = 32  # so many rows are sent one by one after a timeout, which takes far longer than an answer
+PROBE = Key("zc.probes", "store")  # the key that probes write; it never has a state
 
 Request = Callable[[list[R]], Awaitable[Sequence[T]]]  # to the store, about many rows
 
 PAUSE_FACTOR = 4
-MEMORY_S = 600.0  # a timeout that is older counts no more
+MEMORY_S = 600.0  # the breaker forgets a timeout after this time
 SUBJECTS_MAX = 1_000
 
-UNCONFIRMED_S = 10.0  # two periodic checks. Tombstones last an hour, but by the clocks of other processes
-NOBODY, NO_REVISION = "nobody", -1
+UNCONFIRMED_S = 10.0  # two periodic checks. Tombstones last an hour, but the clocks of other processes measure it
+NOBODY = "nobody"  # as the writer of a change
+NO_REVISION = -1
 
-RETRY_S = 0.25  # all servers wait while a try fails, which takes PostgreSQL 20 ms
+LOCKED_RETRY_S = 0.25  # all servers wait while the try of a locked row fails, which takes PostgreSQL 20 ms
 
 
 class StoreRequests:
@@ -108,7 +99,7 @@ class StoreRequests:
         self._late_count = 0  # how often the timer has fired during the current try
         self._asked_ms: int | None = None  # when the request began that has no answer yet
         self._failure = ""
-        self._logged = RateLimit()  # of what the store refuses
+        self._logged = RateLimit()  # limits the log lines about refused requests
         self._outages = RateLimit(OUTAGE_MS)
         self._is_outage_logged = False
         self._heard: dict[str, tuple[int, str]] = {}  # by node: when it reported a problem, and the text
@@ -123,27 +114,28 @@ class StoreRequests:
             return self._failure
         if self._asked_ms is not None and now_ms - self._asked_ms > LATE_S * 1000:
             return f"{self._store!r} has not answered since {_clock(self._asked_ms)}."
-        told = (
-            f"{text} Reported by {node}."
-            for node, (at_ms, text) in self._heard.items()
-            if now_ms - at_ms < HEARD_S_MAX * 1000
-        )
-        return next(told, "")
+        for node, (heard_ms, text) in self._heard.items():
+            if now_ms - heard_ms < HEARD_S_MAX * 1000:
+                return f"{text} Reported by {node}."
+        return ""
 
     def hear(self, node: str, problem: str) -> None:
         """Record a problem that another node has reported."""
         self._heard[node] = self._unix_ms(), problem
 
     async def ask(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
-        """Return an answer or an error for each row. A change with an error may have been saved.
+        """Send a request, and return an answer or an error for each row. A change with an error may have been saved.
 
         Raises:
-            RevisionsWentBack: as the store.
+            RevisionsWentBack: the store has lost commits, for example by a restore.
         """
         loop = asyncio.get_running_loop()
-        self._timer, self._suspect_since_s = loop.call_later(LATE_S, self._on_timer), loop.time()
+        self._timer = loop.call_later(LATE_S, self._on_timer)
+        self._suspect_since_s = loop.time()
         try:
-            return await (self._ask_past_breaker if self._breaker else self._ask)(request, rows)
+            if self._breaker:
+                return await self._ask_past_breaker(request, rows)
+            return await self._ask(request, rows)
         finally:
             self._timer.cancel()
             if self._is_late:
@@ -151,6 +143,7 @@ class StoreRequests:
                 self._on_late(False)
 
     async def _ask_past_breaker(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
+        """Send the rows that the breaker lets pass. The others get StoreTimeout at once."""
         now_s = _now_s()
         self._breaker.expire(now_s)
         refusals = [self._breaker.refusal(_subject(request, row), now_s) for row in rows]
@@ -163,6 +156,7 @@ class StoreRequests:
         return [next(left) if each is None else StoreTimeout(repr(self._store), each) for each in refusals]
 
     async def _ask(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
+        """Send a request. If the request is at fault for an error, split it until the failing rows are alone."""
         outcome = await self._ask_during_outage(request, rows)
         if not isinstance(outcome, Exception):
             return outcome
@@ -183,18 +177,25 @@ class StoreRequests:
         return answers
 
     async def _ask_during_outage(self, request: Request[R, T], rows: list[R]) -> list[T | Exception] | Exception:
-        """Return the answers, or an error for which the request is at fault."""
-        pause_s, began_ms, faults_count = RETRY_S_MIN, self._unix_ms(), 0
+        """Retry while the store is down. Return the answers, or an error for which the request is at fault."""
+        pause_s = RETRY_S_MIN
+        began_ms = self._unix_ms()
+        faults_count = 0  # consecutive timeouts in a store that works
         while True:
             try:
                 answers = await self._ask_once(request, rows)
             except OSError as problem:
-                if isinstance(problem, RowLocked) and len(rows) > 1:
+                can_split = len(rows) > 1
+                if isinstance(problem, RowLocked) and can_split:
                     self._on_success()
                     return problem
                 self._on_failure(problem, began_ms)
-                faults_count = faults_count + 1 if await self._is_at_fault(problem) else 0
-                if (faults_count and len(rows) > 1) or (faults_count > 1 and self._has_waited(GRACE_S)):
+                if await self._is_at_fault(problem):
+                    faults_count += 1
+                else:
+                    faults_count = 0
+                # Several rows are split at the first fault. A single row would be given up, so it gets more tries.
+                if (faults_count and can_split) or (faults_count > 1 and self._has_waited(GRACE_S)):
                     self._on_success()
                     return problem
                 await asyncio.sleep(0 if faults_count == 1 else pause_s)
@@ -224,15 +225,18 @@ class StoreRequests:
         return False
 
     async def _probe(self, keys: list[Key]) -> Sequence[bool | None]:
-        """Commit a deletion: a store accepts it from every node, and raises no RevisionsWentBack for it."""
+        """Test the store by committing a deletion, which it accepts from every node and even after a restore."""
         (found,) = await self._store.load(keys)
         return await self._store.save([Change(keys[0], f"probe {self._unix_ms()}", found.revision, 1, None)])
 
     def _has_waited(self, wait_s: float) -> bool:
+        """Whether the open request has been under suspicion for ``wait_s``, or gets no such time at present."""
         return _now_s() >= self._suspect_since_s + wait_s or _now_s() < self._fail_fast_until_s
 
     def _give_up(self, request: Request[R, T], row: R, cause: str) -> StoreTimeout:
-        now_s, (sort, key) = _now_s(), _subject(request, row)
+        """Return the error for a row that keeps timing out, and tell the breaker of it."""
+        now_s = _now_s()
+        sort, key = _subject(request, row)
         self._fail_fast_until_s = now_s + FAIL_FAST_S
         self._breaker.on_timeout((sort, key), cause, now_s - self._suspect_since_s, now_s)
         if self._logged.allows(cause, self._unix_ms()):
@@ -250,7 +254,8 @@ class StoreRequests:
     def _on_success(self) -> None:
         if self._is_outage_logged:
             log.warning("%r works again", self._store)
-        self._failure, self._is_outage_logged = "", False
+        self._failure = ""
+        self._is_outage_logged = False
 
     async def _refusal_of_all(self) -> str | None:
         """Return why the whole store is unusable, such as a corrupted file; None if it only refuses single rows."""
@@ -271,7 +276,8 @@ class StoreRequests:
             log.error("%r refuses a request: %s", self._store, problem)
 
     async def _ask_once(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
-        self._asked_ms, self._late_count = self._unix_ms(), 0
+        self._asked_ms = self._unix_ms()
+        self._late_count = 0
         try:
             answers: list[T | Exception] = [*await request(rows)]
         finally:
@@ -281,6 +287,7 @@ class StoreRequests:
         return answers
 
     def _on_timer(self) -> None:
+        """Called every LATE_S while a request has no answer."""
         self._timer = asyncio.get_running_loop().call_later(LATE_S, self._on_timer)
         self._is_late = True
         self._late_count += 1
@@ -313,7 +320,15 @@ def _clock(unix_ms: int) -> str:
 
 
 class RequestBreaker:
-    """A subject is a sort of request, with the key of a server. It is false while it knows of no timeout."""
+    """Circuit breaker for the servers whose requests keep timing out in a store that works.
+
+    All servers of a node wait while such a request is tried. When a server's request times out twice in a row, its
+    requests of that sort fail at once for PAUSE_FACTOR times as long as the node has waited. Callers that retry in a
+    loop therefore take about a fifth of the node's time with the store.
+
+    A *subject* is the name of a request together with the key of a server. The breaker is false while it knows of no
+    timeout.
+    """
 
     def __init__(self) -> None:
         self._timeouts: dict[Hashable, tuple[float, str]] = {}  # the end of its pause, and the cause; the oldest first
@@ -331,6 +346,7 @@ class RequestBreaker:
         return None
 
     def on_timeout(self, subject: Hashable, cause: str, took_s: float, now_s: float) -> None:
+        """Record a timeout that took ``took_s``. The first one of a subject starts no pause."""
         is_repeated = self._timeouts.pop(subject, None) is not None
         self._timeouts[subject] = (now_s + PAUSE_FACTOR * took_s if is_repeated else now_s, cause)
         if len(self._timeouts) > SUBJECTS_MAX:
@@ -345,7 +361,10 @@ class RequestBreaker:
 
 
 class Lease(Protocol):
-    """What a node must renew before it sends or acknowledges a commit after ``until_s``: indexes/node_indexes.py."""
+    """The time until which a node may commit without reading again which indexes the store has.
+
+    After ``until_s`` the node must call ``renew`` before it sends or acknowledges a commit. ``expire`` ends the lease.
+    """
 
     until_s: float
 
@@ -355,7 +374,16 @@ class Lease(Protocol):
 
 
 class ChangeBatch:
-    """``save`` and ``check`` are requests for ``StoreRequests``, which may pass them any part of ``changes``."""
+    """The changes of one request, through all of its retries. ``states`` has the server of each change.
+
+    ``save`` and ``check`` are requests for ``StoreRequests``, which may pass them any part of ``changes``. They add two
+    rules to those of the store:
+
+    - A refusal proves that a change is not saved only if it answers the first try. After any other try, an earlier one
+      may have been committed, and another instance may have built on it.
+    - A store accepts any writer for a key without a row, and it removes old tombstones. An instance that the store has
+      not confirmed for UNCONFIRMED_S may have missed its own tombstone, so it is refused if its row is gone.
+    """
 
     __slots__ = ("_lease", "_now_s", "_store", "changes", "has_failed", "has_lost_answer", "states")
 
@@ -368,7 +396,7 @@ class ChangeBatch:
         self.states = states
         self.changes = changes
         self.has_failed = False  # a try to save has raised
-        self.has_lost_answer = False  # one has timed out, lost its connection, or was interrupted
+        self.has_lost_answer = False  # a try has timed out, lost its connection, or was interrupted
 
     def part(self, position: int, after: ChangeBatch | None) -> ChangeBatch:
         """Return a batch for further tries to save one change: ``after`` with that change added, or a new one."""
@@ -380,21 +408,25 @@ class ChangeBatch:
         return part
 
     async def save(self, changes: list[Change]) -> list[bool | RowLocked | None]:
-        """As ``Store.save``. None is the answer to a refused change that an earlier try may have saved.
+        """Save the changes, and return for each whether the store has accepted it.
 
-        RowLocked is the answer to a single change, and is raised for several.
+        None is the answer to a refused change that an earlier try may have saved. RowLocked is returned as the answer
+        to a single change, and is raised for several.
         """
         suspects = self._unconfirmed(changes)
-        forgotten = _missing(suspects, await self._store.check(_probes(suspects)) if suspects else ())
-        others = [change for change in changes if change.writer not in forgotten] if forgotten else changes
-        answers = [*await self._save(others)] if others else []
+        probed = await self._store.check(_probes(suspects)) if suspects else ()
+        forgotten = _missing(suspects, probed)
+        sent = [change for change in changes if change.writer not in forgotten] if forgotten else changes
+        answers = [*await self._save(sent)] if sent else []
         if forgotten:
-            left = iter(answers)
-            answers = [change.writer not in forgotten and next(left) for change in changes]
-        return [answer or None for answer in answers] if self.has_failed else answers
+            of_sent = iter(answers)
+            answers = [False if change.writer in forgotten else next(of_sent) for change in changes]
+        if self.has_failed:
+            return [answer or None for answer in answers]
+        return answers
 
     async def check(self, changes: list[Change]) -> list[bool | None]:
-        """As ``Store.check``. A check saves nothing, so no answer is None."""
+        """Return for each change whether the store would accept it. Nothing is saved, so no answer is None."""
         suspects = self._unconfirmed(changes)
         answers = await self._store.check(changes + _probes(suspects))
         forgotten = _missing(suspects, answers[len(changes) :])
@@ -402,6 +434,7 @@ class ChangeBatch:
         return [bool(answer) and change.writer not in forgotten for change, answer in asked]
 
     async def _save(self, changes: list[Change]) -> Sequence[bool | RowLocked | None]:
+        """Save under a valid lease, and record whether a failed try may have been committed."""
         if self._now_s() > self._lease.until_s:
             await self._lease.renew()
         answers = None
@@ -413,12 +446,13 @@ class ChangeBatch:
         except RevisionsWentBack:
             raise
         except BaseException as error:
-            if answers is not None:
+            if answers is not None:  # the changes are saved, but the lease could not be renewed
                 self.has_lost_answer = True
             elif isinstance(error, RowLocked) and len(changes) == 1:
                 return [error]
             self.has_failed = True
-            self.has_lost_answer |= isinstance(error, OSError | TimeoutError) or not isinstance(error, Exception)
+            was_interrupted = not isinstance(error, Exception)
+            self.has_lost_answer |= was_interrupted or isinstance(error, OSError | TimeoutError)
             raise
 
     def _unconfirmed(self, changes: list[Change]) -> list[Change]:
@@ -434,11 +468,18 @@ def _probes(changes: list[Change]) -> list[Change]:
 
 
 def _missing(changes: list[Change], answers_to_probes: Sequence[bool | None]) -> set[str]:
+    """Return the writers whose rows are gone, which their accepted probes show."""
     return {change.writer for change, is_accepted in zip(changes, answers_to_probes, strict=True) if is_accepted}
 
 
 class LockedChanges:
-    """Of one node; false if it has none. ``wake`` tells the state writer that a retry is due."""
+    """The changes whose row another transaction has locked. Their servers wait, and all other servers commit.
+
+        a change meets a lock ──> it is kept ──after a pause──> sent again, unchanged ──> committed, or kept again
+
+    Whatever must follow a kept change is deferred with it: the later changes, checks, loads and queries of its key.
+    The object is false while it keeps no change. ``wake`` tells the state writer that a retry is due.
+    """
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self.is_due = False
@@ -457,10 +498,12 @@ class LockedChanges:
         return [state for batch in self._batches.values() for state in batch.states]
 
     def keep(self, batch: ChangeBatch, position: int) -> None:
-        """Keep one change of ``batch``. Two servers of a node may have the same key."""
+        """Keep one change of ``batch`` for a later try. Two servers of a node may have the same key."""
         key = batch.changes[position].key
-        self._batches[key], self.is_due = batch.part(position, self._batches.get(key)), False
-        self._timer = self._timer or asyncio.get_running_loop().call_later(RETRY_S, self._on_timer)
+        self._batches[key] = batch.part(position, self._batches.get(key))
+        self.is_due = False
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(LOCKED_RETRY_S, self._on_timer)
 
     def defers(self, key: Hashable, ask_again: Callable[[], object]) -> bool:
         """Return whether a change of ``key`` is kept. If so, ``ask_again`` is called before its next try."""
@@ -469,7 +512,7 @@ class LockedChanges:
         return key in self._batches
 
     def take_due(self) -> Iterator[ChangeBatch]:
-        """Remove one after another, until ``keep`` shows that a row is still locked."""
+        """Remove and yield the kept changes for a retry, until a call of ``keep`` shows that a row is still locked."""
         while self.is_due and self._batches:
             yield self._take(next(iter(self._batches)))
         self.is_due = False
@@ -488,5 +531,6 @@ class LockedChanges:
         return self._batches.pop(key)
 
     def _on_timer(self) -> None:
-        self._timer, self.is_due = None, True
+        self._timer = None
+        self.is_due = True
         self._wake()

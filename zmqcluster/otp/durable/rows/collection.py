@@ -1,21 +1,21 @@
-"""Row reader: the range queries and the paging of everything that reads the rows of a server.
+"""What Logs and Tables have in common: how they read their rows, and how a running server checks their use.
 
-A range has the keys with ``start <= key < end``. Each page shows the rows as they are when it is read, so a scan is no
-snapshot. Whether the rows still belong to the caller's state is checked by the subclasses: see collection.py.
-
-Base classes of Log and Table, which are views: they hold no rows, cache none, and get them from a source.
+A *collection* is a Log or a Table. It is a view: it holds no rows, caches none, and gets them from a *source*. Its
+*head*, which is in the server's state, names its rows in the store.
 
     used in          source                              has own writes    after each read it checks
-    its server       server_rows.py                      the handler's     the revision
-    a stream         otp/durable/settled_state.py        no                the revision
-    ``zc.states``    otp/durable/saved_rows.py           no                that the stored state still has the rows
+    its server       ServerRows                          the handler's     the revision
+    a stream         see settled_state.py                no                the revision
+    ``zc.states``    see saved_rows.py                   no                that the stored state still has the rows
 
-A read asks the store, which has all settled writes by then, and lays the source's own writes over the answer.
+A read asks the store, which has all settled writes by then, and lays the source's own writes over the answer. A *range*
+has the keys with ``start <= key < end``. Each page shows the rows as they are when it is read, so a scan is no
+snapshot.
 
-Source of the Logs and Tables of a running server. If its revision holds after a read, no other instance has written.
-
-It also checks each handler at its end, for mistakes that Python itself lets pass. These checks raise before the
-handler's change is settled, so nothing of it is saved. See native/process/durable_server.pxi.
+    RowReader    range queries and paging, also for the internal rows of other features
+    RowSource    a reader that knows heads, and whether its rows still belong to its state
+    Collection   the base class of Log and Table
+    ServerRows   the source of a running server
 """
 
 from __future__ import annotations
@@ -89,7 +89,8 @@ def unread_range(page: Page[Row], start: bytes, end: bytes, is_reversed: bool = 
     """Return what is left of a range after its first page."""
     if not page.may_have_more:
         return end, end
-    return (start, page.items[-1][0]) if is_reversed else (key_after(page.items[-1][0]), end)
+    last_key = page.items[-1][0]
+    return (start, last_key) if is_reversed else (key_after(last_key), end)
 
 
 async def _ask_directly(request: Request, wanted: RowRange) -> Any:
@@ -146,25 +147,25 @@ class KeyType(NamedTuple):
 
 
 class RowSource(RowReader, ABC):
-    """The rows that belong to one state. ``name`` is always that of the attribute of a Log or a Table."""
+    """The rows that belong to one state. ``name`` is always the name of the attribute of a Log or a Table."""
 
     __slots__ = ()
 
     @abstractmethod
     def head(self, name: str) -> list[Any]:
-        """Return the fields of its ``Head``."""
+        """Return the fields of the collection's ``Head``."""
 
     @abstractmethod
     def place(self, name: str) -> str:
-        """Return what errors call it."""
+        """Return what errors call the collection."""
 
     @abstractmethod
     def has_rows(self) -> bool:
-        """Whether this life has written any. If not, the store is not asked."""
+        """Whether this life of the server has written any rows. If not, the store is not asked."""
 
     @abstractmethod
     async def confirm(self, name: str) -> None:
-        """Raise unless the rows that were just read belong to the state: their removal must not look like their end."""
+        """Raise unless the rows just read belong to the state, so that removed rows do not look like the end."""
 
     @abstractmethod
     def writable(self, name: str) -> SavedState:
@@ -196,7 +197,7 @@ class RowSource(RowReader, ABC):
 
 
 class Collection:
-    """Its head (stored_format.py) is in the extra fields of the state, and is saved and rolled back there."""
+    """Base class of Log and Table. The head is in the extra fields of the state, and is saved and rolled back there."""
 
     __slots__ = ("_name", "_source")
 
@@ -214,13 +215,15 @@ class Collection:
 
     @classmethod
     def _of(cls, source: RowSource, name: str) -> Self:
+        """Return a view of the attribute ``name``. The constructor only tells programs not to call it."""
         made = object.__new__(cls)
-        made._source, made._name = source, name
+        made._source = source
+        made._name = name
         return made
 
     @classmethod
     def _create(cls, extra_fields: dict[str, Any], name: str) -> None:
-        """Add an empty one to a state."""
+        """Add the head of an empty collection to a state."""
         collection = f"{name}#{extra_fields[DROPPED]}" if DROPPED in extra_fields else name
         extra_fields.setdefault(ROWS, {})[name] = [cls._TYPE, collection, 0, 0]
 
@@ -231,6 +234,7 @@ class Collection:
         raise UsageError(f"{self!r} cannot be copied: its rows are in the store. Copy what you read from it")
 
     def _take_old_value(self, empty: object) -> Any:
+        """Remove and return the plain value that an older version of the class has saved under this name."""
         server = current_scheduler().server_of(self._source.writable(self._name).pid)
         server = own_server() if server is None else server
         old = vars(server).get(self._name, empty)
@@ -259,6 +263,7 @@ class Collection:
         return encoded
 
     def _put(self, collection: str, key: bytes, value: object, encoded: bytes | None) -> None:
+        """Write one row in the running handler. ``encoded`` is None for a deletion."""
         rows = self._source.writable(self._name).rows
         assert rows is not None  # the source has created them
         rows.reserve(len(key) + len(encoded or b""), "a write to", self._name).put(collection, key, encoded)
@@ -294,7 +299,7 @@ class Collection:
 
 
 class Iteration(AsyncIterator[T]):
-    """Base class of their iterators. These are no generators, which ``break`` leaves to a finalizer task."""
+    """Base class of the iterators. They are no generators, because ``break`` leaves those to a finalizer task."""
 
     if not TYPE_CHECKING:  # type checkers reject these without them
 
@@ -314,12 +319,21 @@ class ReadValue(NamedTuple):
 
 
 class ServerRows(RowSource):
-    """``values`` are those that the running handler has read."""
+    """The source of a running server. If the revision still holds after a read, no other instance has written rows.
+
+    It also checks each handler at its end, for two mistakes that Python lets pass: a read that was not awaited, and a
+    change to a value that was read but not written back. The core calls ``check`` before it settles the handler's
+    change, so nothing of a faulty handler is saved.
+
+    Attributes:
+        values: the mutable values that the running handler has read.
+    """
 
     __slots__ = ("_of_rows", "_pending", "_reads", "_size_bytes", "_state", "after_handler", "values")
 
     def __init__(self, state: SavedState) -> None:
-        self._state, self._pending = state, state.pending_rows()
+        self._state = state
+        self._pending = state.pending_rows()
         super().__init__(state.writer.row_store, state.store_key, self._pending.life, state.writer.queries.ask)
         self._reads: list[Coroutine[Any, Any, Any]] = []
         self.values: dict[int, ReadValue] = {}  # by id
@@ -346,7 +360,10 @@ class ServerRows(RowSource):
             raise ProcessExit(reason) if self._state.is_running_now() else ServerExited(self._state.pid, reason)
 
     def writable(self, name: str) -> SavedState:
-        """A task's write is saved as its change of an attribute is: with the handler, or else by the idle round."""
+        """Return the state, if the caller is a handler or a task of a server that still runs.
+
+        A task's write is saved as its change of an attribute is: with the next handler, or else by the idle round.
+        """
         state = self._state
         if state.is_running_now():
             return state
@@ -392,7 +409,7 @@ class ServerRows(RowSource):
             self._unwatch(next(iter(self.values)))
 
     def on_written(self, row: RowId, value: object) -> None:
-        """The row is replaced, or a value that was read is saved in another one: changing it was no mistake."""
+        """Stop watching a value that is written back, and the values that were read from a row that is replaced."""
         for value_id in (id(value), *self._of_rows.get(row, ())):
             if value_id in self.values:
                 self._unwatch(value_id)
@@ -413,21 +430,29 @@ class ServerRows(RowSource):
         if self.after_handler is not None:
             if isinstance(result, Refusal) and self._state.fields.roll_back_refusals:
                 return  # it would settle the handler's change
-            after_handler, self.after_handler = self.after_handler, None
+            after_handler = self.after_handler
+            self.after_handler = None
             after_handler()
 
     def discard_reads(self) -> None:
-        self._reads, self.values, self._of_rows, self._size_bytes = [], {}, {}, 0
+        self._reads = []
+        self.values = {}
+        self._of_rows = {}
+        self._size_bytes = 0
 
     def _check_reads(self, result: object) -> None:
-        reads, values = self._reads, self.values
+        reads = self._reads
+        values = self.values
         self.discard_reads()
-        if forgotten := [read for read in reads if getcoroutinestate(read) == CORO_CREATED]:
+        forgotten = [read for read in reads if getcoroutinestate(read) == CORO_CREATED]
+        if forgotten:
             for read in forgotten:
                 read.close()
             name = getattr(forgotten[0], "__qualname__", "").replace("._", ".")
             raise UsageError(f"{name}() reads from the store, and was not awaited: write `await`, in an `async def`")
-        for collection, _, value, encoded in () if isinstance(result, Refusal) else values.values():
+        if isinstance(result, Refusal):
+            return
+        for collection, _, value, encoded in values.values():
             if _differs(value, encoded):
                 raise UsageError(
                     f"a {type(value).__qualname__} that was read from {collection!r} was changed, which does not "

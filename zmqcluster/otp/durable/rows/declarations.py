@@ -1,12 +1,15 @@
-"""Descriptor of an attribute that is annotated as a Log or a Table, and how such annotations are recognised.
+"""How a class declares its Logs and Tables, and what happens when a saved state has other ones.
 
-Schema changes of Logs and Tables: compares those of a saved state with those that its class declares.
+An attribute that is annotated as a Log or a Table becomes a descriptor, which gives each server a view of its own rows.
+Annotations may be texts whose names are not defined, so this file parses them itself.
 
-the state has            the class declares      what happens
-nothing                  a Log or Table          it begins empty
-a list or a dict         a Log or Table          ``code_change`` takes the old value, or the server does not start
-a Log or Table           nothing                 it is kept, until ``code_change`` deletes or renames it
-a Log or Table           a plain attribute       ``code_change`` replaces it, or the server does not start
+When a server starts, the Logs and Tables of its saved state are compared with those that its class declares:
+
+    the state has            the class declares      what happens
+    nothing                  a Log or Table          it begins empty
+    a list or a dict         a Log or Table          ``code_change`` takes the old value, or the server does not start
+    a Log or Table           nothing                 it is kept, until ``code_change`` deletes or renames it
+    a Log or Table           a plain attribute       ``code_change`` replaces it, or the server does not start
 """
 
 from __future__ import annotations
@@ -64,7 +67,8 @@ class CollectionAttribute:
             self._refuse_plain(server)
         rows = server._saved.rows
         view = _new(self.cls)  # as ``Collection._of``, whose call would take as long as the rest
-        view._source, view._name = (rows and rows.reads) or rows_of(server._saved), self.name
+        view._source = (rows and rows.reads) or rows_of(server._saved)
+        view._name = self.name
         return view
 
     def __set__(self, server: Any, value: object) -> None:
@@ -80,7 +84,10 @@ class CollectionAttribute:
         raise UsageError(f"to drop {type(server).__qualname__}.{self.name}, also remove its annotation from the class")
 
     def _rename(self, server: Any, old_name: str) -> bool:
-        """Take over a collection that the class no longer declares, in ``code_change``, if this one is new."""
+        """Handle ``self.new = self.old`` in ``code_change``, and return whether the assignment is such a renaming.
+
+        It is one if this attribute is new and unused, and the class no longer declares the old one.
+        """
         state: SavedState = server._saved
         rows = state.pending_rows()
         if rows.created is None or self.name not in rows.created or old_name in server._durable.collections:
@@ -114,9 +121,14 @@ def install_collections(
     found = {}
     for name, (hint, scope) in hints.items():
         outer, arguments = _split(hint, scope)
-        place, present = f"{cls.__qualname__}.{name}", getattr_static(cls, name, MISSING)
+        place = f"{cls.__qualname__}.{name}"
+        present = getattr_static(cls, name, MISSING)
         is_collection = outer is Log or outer is Table
-        inner = arguments if is_collection else [hint] if is_durable else []
+        inner = []  # the annotations in which no Log or Table may occur
+        if is_collection:
+            inner = arguments
+        elif is_durable:
+            inner = [hint]
         if any(each is Log or each is Table for part in inner for each in named_by(part, scope)):
             raise ConfigError(
                 f"{place} has a Log or a Table inside another type, but each is an attribute by itself. For many "
@@ -160,7 +172,8 @@ def _split(hint: Any, scope: Scope, depth: int = 0) -> tuple[Any, list[Any]]:
         return None, []
     if isinstance(text, str):
         return _split_text(text, {**(getattr(hint, "__extra_names__", None) or {})}, scope, depth + 1)
-    origin, arguments = get_origin(hint), list(get_args(hint))
+    origin = get_origin(hint)
+    arguments = list(get_args(hint))
     if origin is Annotated or origin is Final:
         return _split(arguments[0], scope, depth + 1)
     if hasattr(type(origin or hint), "__value__"):  # a type statement
@@ -169,6 +182,7 @@ def _split(hint: Any, scope: Scope, depth: int = 0) -> tuple[Any, list[Any]]:
 
 
 def _split_text(text: str, extra_names: dict[str, Any], scope: Scope, depth: int) -> tuple[Any, list[Any]]:
+    """As ``_split``, for an annotation that is a text."""
     try:
         node = ast.parse(text.strip(), mode="eval").body
     except (SyntaxError, ValueError):  # an annotation may be any text
@@ -218,7 +232,8 @@ def changing_code(server: Any) -> Generator[None]:
         return
     rows = state.pending_rows()
     before = {name: copy.deepcopy(state.extra_fields.get(name)) for name in (ROWS, GARBAGE, DROPPED, LIFE)}
-    earlier, state.is_in_once = rows.unsettled, True  # nothing is settled half way
+    earlier = rows.unsettled
+    state.is_in_once = True  # so that nothing is settled half way
     if earlier is not None:
         rows.unsettled = WriteSet()
         rows.unsettled.extend(earlier)
@@ -239,10 +254,12 @@ def changing_code(server: Any) -> Generator[None]:
                 state.extra_fields[name] = entry
         raise
     finally:
-        rows.created, state.is_in_once = None, False
+        rows.created = None
+        state.is_in_once = False
 
 
 def _create_missing(state: SavedState, fields: Any) -> list[str]:
+    """Add the declared Logs and Tables that the state lacks, and return their names."""
     if fields.collections and state.writer.stage is Stage.NO_ROWS:
         name, attribute = next(iter(fields.collections.items()))
         raise ConfigError(
@@ -264,6 +281,7 @@ def _create_missing(state: SavedState, fields: Any) -> list[str]:
 
 
 def _check_moved(state: SavedState, fields: Any, attributes: Container[str]) -> None:
+    """Raise UsageError if a plain value is left under the name of a declared Log or Table."""
     for name, attribute in fields.collections.items():
         if name in attributes:
             method = "extend" if attribute.cls is Log else "update"
@@ -275,6 +293,7 @@ def _check_moved(state: SavedState, fields: Any, attributes: Container[str]) -> 
 
 
 def _show_undeclared(server: Any) -> list[str]:
+    """Give ``code_change`` the saved Logs and Tables that the class no longer declares, and return their names."""
     state: SavedState = server._saved
     heads = {
         name: head for name, head in heads_of(state.extra_fields).items() if name not in server._durable.collections
@@ -284,6 +303,7 @@ def _show_undeclared(server: Any) -> list[str]:
 
 
 def _drop_deleted(server: Any, undeclared: list[str]) -> None:
+    """Drop the undeclared Logs and Tables that ``code_change`` has deleted or replaced, and hide the others again."""
     state: SavedState = server._saved
     fields = server._durable
     for name in undeclared:

@@ -1,7 +1,10 @@
 """Garbage collection of rows: a large trim or a dropped Table is deleted in steps, each in a commit of its own.
 
-The state lists the ranges that are left, so a later instance continues. A step begins after a commit, or in the idle
-round. It deletes only between two handlers, because it settles the state, which a running one may have half changed.
+    the state lists a range as garbage ──commit──> ask where its first rows end ──> delete up to there ──commit──> ...
+
+The state lists the ranges that are left, so a later instance continues. A step begins after a commit, or in the node's
+idle round. It deletes only between two handlers, because it settles the state, which a running handler may have half
+changed.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ def collect_garbage(state: SavedState) -> None:
 
 
 def _on_answer(state: SavedState, collection: str, start: bytes, end: bytes, answer: asyncio.Future[Page[Row]]) -> None:
+    """Delete the rows that the store has returned, now or after the running handler."""
     state.pending_rows().is_collecting = False
     if answer.cancelled() or answer.exception() is not None or _server_of(state) is None:
         return  # the writer has logged an error, and the idle round retries

@@ -1,14 +1,15 @@
-"""Position of an item as ``follow`` returns it: a number, whose text also says which history of the log it is of.
+"""Append-only log: an attribute of a durable server whose items are rows in the store, so its length costs nothing.
+
+    trimmed │ start                     │ end: the position of the next item
+      … 39  │ 40  41  42  …  49  50  51 │
+
+The server's state holds only ``start`` and ``end``. A reader that follows the log gets each position as a ``Position``,
+whose text also says which history of the log it belongs to:
 
     12-5f0c19a7348e2b10c4d1e9f3      the number, then life, era and checksum as 8 hexadecimal digits each
 
-The life changes with ``forget``, and the era with the command ``restore``. The checksum of the item shows a database
+The life changes with ``forget``, and the era with the command ``restore``. The checksum of the item reveals a database
 that has gone back in time by other means, and has given the number to another item since.
-
-Append-only log: an attribute of a durable server whose items are rows, so its length costs nothing.
-
-trimmed │ start                     │ end: the position of the next item
-  … 39  │ 40  41  42  …  49  50  51 │
 """
 
 from __future__ import annotations
@@ -64,15 +65,22 @@ def parse_position(after: object) -> tuple[int | None, Mark | None]:
     """Return the number and the mark in an argument ``after``, as far as it has them. Raises BadPosition."""
     if after is None or after == "":
         return None, None
-    number, mark = None, None
+    number = None
+    mark = None
     if isinstance(after, str):
-        if found := TEXT.fullmatch(after):
-            number = int(found[1] or found[2])
-            mark = Mark(*(int(part, 16) for part in found.groups()[2:])) if found[2] else None
+        found = TEXT.fullmatch(after)
+        if found:
+            plain_number, marked_number, *marks = found.groups()
+            number = int(plain_number or marked_number)
+            if marked_number:
+                mark = Mark(*(int(part, 16) for part in marks))
     elif isinstance(after, int) and not isinstance(after, bool):
-        number, mark = int(after), after._mark if isinstance(after, Position) else None
+        number = int(after)
+        if isinstance(after, Position):
+            mark = after._mark
     if number is None or not -1 <= number <= POSITION_MAX:
-        raise BadPosition(f"{after!r:.60}" if number is None or abs(number) < 10**20 else "a number of that size")
+        is_printable = number is None or abs(number) < 10**20
+        raise BadPosition(f"{after!r:.60}" if is_printable else "a number of that size")
     return number, mark
 
 
@@ -107,7 +115,8 @@ class Log(Collection, Generic[T]):
         Raises:
             StateNotEncodable, CommitTooLarge: it cannot be encoded, or is too large. The log is unchanged.
         """
-        encoded, head = self._encoded(item), self._source.head(self._name)
+        encoded = self._encoded(item)
+        head = self._source.head(self._name)
         position: int = head[END]
         self._put(head[COLLECTION], position_key(position), item, encoded)
         head[END] = position + 1
@@ -121,7 +130,8 @@ class Log(Collection, Generic[T]):
     def trim(self, *, keep: int) -> None:
         """Remove all but the last ``keep`` items. Many are deleted from the store in steps, after the commit."""
         head = self._source.head(self._name)
-        start, new_start = head[START], head[END] - _checked("keep", keep)
+        start = head[START]
+        new_start = head[END] - _checked("keep", keep)
         if new_start <= start:
             return
         state = self._source.writable(self._name)
@@ -192,22 +202,27 @@ class Log(Collection, Generic[T]):
         return items
 
     async def _page(self, start: int, stop: int) -> list[Row]:
-        """Return the first rows that exist between two positions; none only if there are none."""
-        source, name = self._source, self._name
-        while start < stop and (start := max(start, source.trimmed_to(name))) < stop:
-            collection, written = source.head(name)[COLLECTION], source.own_writes()
+        """Return the first rows that exist between two positions. The list is empty only if there are none."""
+        source = self._source
+        name = self._name
+        while start < stop:
+            start = max(start, source.trimmed_to(name))
+            if start >= stop:
+                break
+            collection = source.head(name)[COLLECTION]
+            written = source.own_writes()
             keys = [*map(position_key, range(start, min(stop, start + PAGE_ROWS)))]
             own = [(key, value) for key in keys if (value := written.get((collection, key)))] if written else []
-            count = len(keys) - len(own)  # the handler's own items are the last ones
-            if count == 0:
+            stored_count = len(keys) - len(own)  # the handler's own items are the last ones
+            if stored_count == 0:
                 return own
-            page = await self._stored(collection, keys[0], position_key(start + count), count)
-            found = len(page.items)
-            if found == count:
+            page = await self._stored(collection, keys[0], position_key(start + stored_count), stored_count)
+            found_count = len(page.items)
+            if found_count == stored_count:
                 return page.items + own
-            if page.may_have_more and page.items[-1][0] == keys[found - 1]:
+            if page.may_have_more and page.items[-1][0] == keys[found_count - 1]:  # a short page without a gap
                 return page.items
-            if source.trimmed_to(name) <= start:  # else a handler has trimmed them meanwhile
+            if source.trimmed_to(name) <= start:  # otherwise a handler has trimmed the missing items meanwhile
                 problem = f"the store lacks items of {self._place} of {source.key.name!r} after {start}"
                 raise DecodeError(0, f"{problem}: was its state copied or restored without its rows?")
         return []
@@ -238,9 +253,12 @@ class Log(Collection, Generic[T]):
 
 
 class _Items(Iteration[T]):
+    """Iterates over the items that a Log had when the iteration began, page by page."""
+
     def __init__(self, log: Log[T]) -> None:
         self._log = log
-        self._position, self._stop = log.start, log.end
+        self._position = log.start
+        self._stop = log.end
         self._rows: deque[Row] = deque()
 
     async def __anext__(self) -> T:

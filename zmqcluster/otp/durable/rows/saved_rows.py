@@ -1,8 +1,7 @@
-"""Functions for durable servers, and for their saved states.
+"""``zc.states``: the saved states of a kind, with read-only views of their Logs and Tables.
 
-Read-only views of the Logs and Tables in a saved state, for ``zc.states``. They read nothing until they are asked.
-
-A view has the positions of its state, and reads the rows as they are at the time of the read.
+A view reads nothing until it is asked. It has the positions of the state that it came with, and reads the rows as they
+are at the time of the read.
 """
 
 from __future__ import annotations
@@ -46,10 +45,11 @@ async def states(kind: str, after: str = "") -> AsyncIterator[tuple[str, dict[st
 def saved_collections(store: RowStore, key: Key, entries: dict[str, Any]) -> dict[str, SavedLog | SavedTable]:
     """Return a view of each Log and Table in the entries of a state, by the name of its attribute."""
     life = entries.get(LIFE, 0)
-    return {
-        name: (SavedLog._of if head.type == LOG else SavedTable._of)(SavedRows(store, key, life, head), name)
-        for name, head in heads_of(entries).items()
-    }
+    views: dict[str, SavedLog | SavedTable] = {}
+    for name, head in heads_of(entries).items():
+        source = SavedRows(store, key, life, head)
+        views[name] = SavedLog._of(source, name) if head.type == LOG else SavedTable._of(source, name)
+    return views
 
 
 class SavedRows(RowSource):
@@ -72,7 +72,8 @@ class SavedRows(RowSource):
     async def confirm(self, name: str) -> None:
         (saved,) = await self.store.load([self.key])
         life, heads = saved_heads(saved.state)
-        head = next((each for each in heads.values() if each.collection == self._head.collection), None)  # or renamed
+        # The attribute may have been renamed, so its head is found by its collection.
+        head = next((each for each in heads.values() if each.collection == self._head.collection), None)
         if life != self.life or head is None or head.end < self._head.end:  # only a restore takes the end back
             raise UsageError(
                 f"{self.place(name)} was cleared, forgotten or replaced since zc.states() read it: read it again"

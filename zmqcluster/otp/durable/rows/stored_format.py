@@ -1,16 +1,17 @@
 """Stored format of Logs and Tables: what a reader needs who has the state and the rows, but not the class.
 
-    in the state   "zc.life": 7                                                see stores/row_store.py
-                   "zc.rows": {"turns": ["log", "turns", 40, 52],              type, collection, start, end
+    in the state   "zc.life": 7                                                the life that owns the rows
+                   "zc.rows": {"turns": ["log", "turns", 40, 52],              heads: type, collection, start, end
                                "users": ["table", "users#1", 0, 0]}
                    "zc.garbage": {"users": [first key, key after the last]}    rows that are being deleted
     a Log's row    the position as 8 bytes, big-endian  ->  the item           for start <= position < end
-    a Table's row  the key, see table_keys.py           ->  the value
+    a Table's row  the encoded key                      ->  the value
 
-Values have the message encoding, with their notes. A row outside of the ``key_range`` of every head is garbage. A
-collection that was cleared or dropped is never used again in its life, so a position names one item for ever.
+A *life* of a server lasts until it is forgotten. A *collection* is the name under which the store has the rows of one
+Log or Table. One that was cleared or dropped is never used again in its life, so a position names one item for ever.
+Values have the message encoding, with their notes. A row outside of the ``key_range`` of every head is garbage.
 
-Order-preserving encoding of the keys of a Table: the order of the bytes is the natural order of the keys.
+The keys of a Table are encoded so that the order of the bytes is the natural order of the keys:
 
     bytes, str   tag | the bytes or UTF-8, with 00 written as 00 FF | 00
     tuple        tag | its elements | 00
@@ -71,7 +72,8 @@ __all__ = [
 ROWS = "zc.rows"
 GARBAGE = "zc.garbage"
 DROPPED = "zc.rows.dropped"  # how many collections this life has given up; new ones have it in their name
-LOG, TABLE = "log", "table"
+LOG = "log"
+TABLE = "table"
 COLLECTION, START, END = 1, 2, 3  # in the list of a head
 
 KEY_BYTES_MAX = 512
@@ -205,7 +207,8 @@ def decode_table_key(encoded: bytes) -> object:
 
 def _decoded(encoded: bytes, at: int) -> tuple[object, int]:
     """Return the key that begins at ``at``, and where it ends."""
-    tag, at = encoded[at : at + 1], at + 1
+    tag = encoded[at : at + 1]
+    at += 1
     if tag in (STR_TAG, BYTES_TAG):
         end = encoded.index(TERMINATOR, at)
         while encoded.startswith(ESCAPED_ZERO, end):

@@ -1,10 +1,12 @@
-"""Ordered key-value table: an attribute of a durable server whose entries are rows, so its size costs nothing.
+"""Ordered key-value table: an attribute of a durable server whose entries are rows in the store, so its size is free.
 
-Type check of the prefix and the bounds of a read of a Table, against the keys that it has.
+A read asks the store, and lays the running handler's own writes over the answer. The *bounds* of a read are its
+``prefix``, ``start`` and ``stop``.
 
-Keys of different types are ordered by their tags, so a bound of another type would select all keys or none. An
-annotation does not say whether times have a zone, and a view has no annotation, so the keys themselves decide: a value
-in a bound is wrong if there are keys to compare it with, and none of them has its type at that place.
+Keys of different types are ordered by the *tag* that begins their encoding, so a bound of another type would select all
+keys or none. The functions at the end of this file detect that. An annotation does not say whether times have a zone,
+and a view in ``zc.states`` has no annotation, so the keys themselves decide: a value in a bound is wrong if there are
+keys to compare it with, and none of them has its type at that place.
 """
 
 from __future__ import annotations
@@ -163,8 +165,10 @@ class Table(Collection, Generic[K, V]):
         return decode_table_key(key), self._decoded(collection, key, value)
 
     def _bounds(self, prefix: object, start: object, stop: object) -> _Bounds:
+        """Return the range of row keys for a read. Raises UsageError for a bound that does not fit the annotation."""
         given = {"prefix": prefix, "start": start, "stop": stop}
-        if (key_type := self._source.key_type(self._name).outer) is not None:
+        key_type = self._source.key_type(self._name).outer
+        if key_type is not None:
             for name, bound in given.items():
                 if bound is not None and not isinstance(bound, key_type):
                     kind = key_type.__name__.removesuffix("s")
@@ -178,8 +182,11 @@ class Table(Collection, Generic[K, V]):
         )
 
     async def _check_types(self, bounds: _Bounds, seen: list[Row]) -> None:
-        keys, is_mixed = [key for key, _ in seen[:1] + seen[-1:]], self._source.key_type(self._name).is_mixed
-        if problem := await find_mismatch(bounds.given, keys, self._first_key, is_mixed=is_mixed):
+        """Raise UsageError if a bound has another type than the stored keys. ``seen`` are rows of the read."""
+        first_and_last = [key for key, _ in seen[:1] + seen[-1:]]
+        is_mixed = self._source.key_type(self._name).is_mixed
+        problem = await find_mismatch(bounds.given, first_and_last, self._first_key, is_mixed=is_mixed)
+        if problem:
             raise UsageError(f"{self!r} cannot compare values of different types: {problem}")
 
     async def _first_key(self, start: bytes, end: bytes) -> bytes | None:
@@ -199,7 +206,8 @@ class Table(Collection, Generic[K, V]):
         return await self._value(self._source.head(self._name)[COLLECTION], key) is not None
 
     async def _value(self, collection: str, key: bytes) -> bytes | None:
-        if (collection, key) in (written := self._source.own_writes()):
+        written = self._source.own_writes()
+        if (collection, key) in written:
             return written[collection, key]
         page = await self._stored(collection, key, key_after(key), 1)
         return page.items[0][1] if page.items else None
@@ -209,12 +217,15 @@ class Table(Collection, Generic[K, V]):
         return {key: value for (of, key), value in written if of == collection and start <= key < end}
 
     async def _count(self, bounds: _Bounds) -> int:
-        if not (count := await self._count_between(bounds.start, bounds.end)):
+        count = await self._count_between(bounds.start, bounds.end)
+        if count == 0:
             await self._check_types(bounds, [])
         return count
 
     async def _count_between(self, start: bytes, end: bytes) -> int:
-        source, collection = self._source, self._source.head(self._name)[COLLECTION]
+        """Return the stored rows of a range, less those that the handler has overwritten, plus those it has set."""
+        source = self._source
+        collection = source.head(self._name)[COLLECTION]
         if not source.has_rows():
             return 0
         own = self._own_writes(collection, start, end)
@@ -258,19 +269,25 @@ class Table(Collection, Generic[K, V]):
 
 
 class _Entries(Iteration[T]):
-    """Returns each entry as it is at its turn: a page is dropped when the state is settled, as it may be outdated."""
+    """Iterates over a range of a Table, and returns each entry as it is at its turn.
+
+    A page that was read ahead may be outdated once the state is settled or the table is cleared, so it is then read
+    again.
+    """
 
     def __init__(self, table: Table[Any, Any], bounds: _Bounds, is_reversed: bool, make: Callable[..., T]) -> None:
         self._table = table
         self._is_reversed = is_reversed
         self._make = make
         self._unchecked: _Bounds | None = bounds
-        self._unseen = self._unread = bounds[:2]  # after the last entry that was returned; after the page
+        self._unseen = bounds[:2]  # the range after the last entry that was returned
+        self._unread = bounds[:2]  # the range after the page in ``_rows``
         self._rows: deque[Row] = deque()
-        self._read_at = ("", 0)
+        self._read_at = ("", 0)  # the collection and the source's ``settled_count`` when that page was read
 
     async def __anext__(self) -> T:
-        source, name = self._table._source, self._table._name
+        source = self._table._source
+        name = self._table._name
         if self._read_at != (source.head(name)[COLLECTION], source.settled_count()):
             self._rows.clear()
             self._unread = self._unseen
@@ -281,12 +298,14 @@ class _Entries(Iteration[T]):
                 await self._check_once(rows)
                 if read_at == (source.head(name)[COLLECTION], source.settled_count()):
                     self._rows.extend(rows)
-                    self._unread, self._read_at = (start, end), read_at
+                    self._unread = start, end
+                    self._read_at = read_at
                 continue
             key, stored = self._rows.popleft()
             self._unseen = (self._unseen[0], key) if self._is_reversed else (key + b"\0", self._unseen[1])
             collection = self._read_at[0]
-            if (value := source.own_writes().get((collection, key), stored)) is not None:
+            value = source.own_writes().get((collection, key), stored)
+            if value is not None:
                 return self._make(collection, key, value)
         await self._check_once([])  # bounds of two types may leave no range to read
         self._unseen = self._unread
@@ -311,14 +330,19 @@ async def find_mismatch(
     """
     known = list(seen)
     for name, bound in bounds.items():
-        for stem, value in () if bound is None else _values_in(bound, b""):
+        if bound is None:
+            continue
+        for stem, value in _values_in(bound, b""):
             tag = encode_table_key(value)[:1]
             start, end = _range_of(stem, INTS if tag in INTS else (tag, tag))
-            if (is_mixed and not isinstance(value, date)) or any(start <= key < end for key in known):
+            is_exempt = is_mixed and not isinstance(value, date)
+            if is_exempt or any(start <= key < end for key in known):
                 continue
-            if (other := await first_key(*_range_of(stem, TIMES if is_mixed else ALL))) is None:
+            other = await first_key(*_range_of(stem, TIMES if is_mixed else ALL))
+            if other is None:  # there is no key to compare this value with
                 break
-            if (fitting := other if start <= other < end else await first_key(start, end)) is None:
+            fitting = other if start <= other < end else await first_key(start, end)
+            if fitting is None:
                 found = TYPE_NAMES[other[len(stem) : len(stem) + 1]]
                 return f"{name} has {TYPE_NAMES[tag]}, {value!r:.80}, where the keys have {found}"
             known.append(fitting)
@@ -336,5 +360,6 @@ def _values_in(bound: object, stem: bytes) -> Iterator[tuple[bytes, object]]:
 
 
 def _range_of(stem: bytes, first_and_last: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+    """Return the range of the keys that continue ``stem`` with one of a group of tags."""
     first, last = first_and_last
     return stem + first, stem + bytes([last[0] + 1])
