@@ -25,8 +25,8 @@ from benchmarks.jobs.limits_tasks import (
 from benchmarks.plan import BACKLOGS, BUSY, QUEUES
 from tests.support.postgres_server import new_database
 from zmqcluster.cluster.limits.backlog import _hash_of
-from zmqcluster.otp.durable.jobs.permits.node_limits import node_limits
-from zmqcluster.otp.durable.jobs.permits.terms import Request
+from zmqcluster.cluster.limits.permits import node_limits
+from zmqcluster.cluster.limits.protocol import Request
 from zmqcluster.otp.durable.jobs.record import WHOLE_JOB
 
 JOBS = [(tasks, job) for tasks in (awake, asleep) for job in ("limited_job", "limited_step")]

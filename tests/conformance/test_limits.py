@@ -198,7 +198,7 @@ def figures() -> dict[str, list[float]]:
         "holders of a": [of("cluster.limits.settings.HOLDERS_MAX"), of("cluster.limits.settings.SHOWN_HOLDERS_MAX")],
         "the backlog of a limit": [of("cluster.limits.backlog.ENTRIES_MAX")],
         "requests of one job": [
-            of(f"cluster.limits.attempt_permits.{name}") for name in ("ASKED_MAX", "ASKED_IN_ALL_MAX")
+            of(f"cluster.limits.permits.{name}") for name in ("ASKED_MAX", "ASKED_IN_ALL_MAX")
         ],
         "the terms of a": [of("cluster.limits.limit.GROUP_LENGTH_MAX"), of("cluster.limits.backlog.PRIORITY_MAX")],
         "priorities that remember": [of("cluster.limits.backlog.CURSORS_MAX")],

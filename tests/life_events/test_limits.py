@@ -9,8 +9,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
+from zmqcluster.cluster.limits.settings import key_of_limit
 from zmqcluster.otp.durable.cleanup.forgetting import delete_state
-from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.testing import SimulatedStore, Simulation
 

@@ -11,8 +11,7 @@ from hypothesis import strategies as st
 
 from zmqcluster.cluster.limits import backlog as backlog_module
 from zmqcluster.cluster.limits.backlog import PRIORITY_MAX, Backlog, CachedTable, _hash_of
-from zmqcluster.cluster.limits.protocol import RateWindow
-from zmqcluster.otp.durable.jobs.permits.terms import Request
+from zmqcluster.cluster.limits.protocol import RateWindow, Request
 from zmqcluster.otp.durable.rows.stored_format import encode_table_key, encode_value
 
 STEPS_COUNT = 200

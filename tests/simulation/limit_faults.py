@@ -23,9 +23,9 @@ import zmqcluster as zc
 from tests.simulation.campaigns import run_command
 from tests.simulation.limited_jobs import KIND, SETTINGS, SHAPES, Provider, jobs, steps, tasks
 from tests.simulation.workload import Workload
-from zmqcluster.cluster.limits.backlog import request_of
+from zmqcluster.cluster.limits.protocol import Request, request_of
 from zmqcluster.cluster.limits.server import LimitServer
-from zmqcluster.otp.durable.jobs.permits.terms import Request, key_of_limit
+from zmqcluster.cluster.limits.settings import key_of_limit
 from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, JobRecord, Permit, records_in
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.jobs.tries import STEP
@@ -42,8 +42,8 @@ ROUNDS_COUNT = 10
 STALLED_S = 45.0  # outlasts a call that gets no reply
 NOTHING = "", Saved(0, 0, None)
 CONSTANTS = {  # so that a sleep ends its attempt, and the steps of a ``gather`` take turns to ask
-    "sequencer.AWAKE_S_MAX": 1.2,
-    "permits.attempt_permits.ASKED_MAX": 2,
+    "otp.durable.jobs.waits.AWAKE_S_MAX": 1.2,
+    "cluster.limits.permits.ASKED_MAX": 2,
 }
 
 
@@ -75,7 +75,7 @@ class Limits(Workload):
         self._progress_s = 0.0
         stack.enter_context(patch.object(Provider, "serve", self._serve, create=True))
         for name, value in CONSTANTS.items():
-            stack.enter_context(patch(f"zmqcluster.otp.durable.jobs.{name}", value))
+            stack.enter_context(patch(f"zmqcluster.{name}", value))
         if self._event != "forget":
             stack.enter_context(patch.object(LimitServer, "handle_info", _ignore_alarm))
 

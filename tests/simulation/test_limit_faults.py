@@ -8,11 +8,10 @@ from typing import Any
 import pytest
 
 from tests.simulation.limit_faults import Limits
-from zmqcluster.cluster.limits.protocol import RateWindow
+from zmqcluster.cluster.limits.permits import ServerPermits
+from zmqcluster.cluster.limits.protocol import Pace, RateWindow
 from zmqcluster.cluster.limits.server import LimitServer
 from zmqcluster.otp.durable.jobs import commands
-from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
-from zmqcluster.otp.durable.jobs.permits.terms import Pace
 
 SEEDS_COUNT = 28
 SEEDS_PER_BUG = 60  # at most
@@ -41,7 +40,7 @@ def cancellation_leaks_a_permit(patch: pytest.MonkeyPatch) -> str:
 
     def cancel_silently(*arguments: Any) -> bool:
         with patch.context() as inside:
-            inside.setattr(ServerPermits, "release_all", lambda *_: None)
+            inside.setattr(ServerPermits, "release", lambda *_: None)
             return cancel(*arguments)
 
     patch.setattr(commands, "cancel", cancel_silently)

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import argparse
 
-from zmqcluster.cluster.limits.recovery import check_not_active, is_limit
+from zmqcluster.cluster.limits.recovery import check_not_active
+from zmqcluster.cluster.limits.settings import is_limit
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, utf_8_text
 from zmqcluster.errors import UsageError

@@ -14,7 +14,7 @@ from dataclasses import asdict
 from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.limits.settings import SHOWN_HOLDERS_MAX, Settings, checked_settings
+from zmqcluster.cluster.limits.settings import SHOWN_HOLDERS_MAX, Settings, checked_settings, key_of_limit
 from zmqcluster.commands.chosen_store import add_store, run_with_store
 from zmqcluster.commands.command import (
     DONE,
@@ -34,7 +34,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.monitoring.text_table import columns, count, duration
-from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.otp.durable.letters.descriptions import describe
 from zmqcluster.stores.row_store import RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms

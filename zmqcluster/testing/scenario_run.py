@@ -12,10 +12,10 @@ from inspect import isawaitable
 from typing import Any
 
 from zmqcluster.cluster.limits.limit import Limit
+from zmqcluster.cluster.limits.settings import key_of_limit
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.workers import Workers
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.otp.durable.jobs.tries import STEP, RunningStep
 from zmqcluster.otp.durable.kept_replies import STEP_KEY
 from zmqcluster.otp.supervisor import Supervisor

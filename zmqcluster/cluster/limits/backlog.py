@@ -21,12 +21,11 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
 
-from zmqcluster.otp.durable.jobs.permits.node_limits import time_of_ticket
-from zmqcluster.otp.durable.jobs.permits.terms import Request
+from zmqcluster.cluster.limits.protocol import Request, request_of, time_of_ticket
 from zmqcluster.otp.durable.rows.stored_format import AFTER_ALL_KEYS, decode_table_key, decode_value, encode_table_key
 from zmqcluster.otp.durable.rows.table import Table
 
-__all__ = ["PRIORITY_MAX", "Backlog", "CachedTable", "request_of"]
+__all__ = ["PRIORITY_MAX", "Backlog", "CachedTable"]
 
 PRIORITY_MAX = 1_000_000
 RANK_LENGTH = 6  # hexadecimal digits
@@ -37,10 +36,6 @@ ENTRIES_MAX = 16_384  # of a cache, including the bounds of its ranges. A full c
 PAGE_ROWS = 128
 AHEAD_ROWS = 2  # of a prefix: its first entry, and the one that is first after that
 END = "~"  # above all keys, which are digits, letters and dots
-
-
-def request_of(fields: Any) -> Request:
-    return Request(*fields[: len(Request._fields)])
 
 
 class Backlog:

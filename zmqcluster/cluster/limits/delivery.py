@@ -26,14 +26,13 @@ from enum import IntEnum
 from functools import partial
 from uuid import uuid4
 
-from zmqcluster.cluster.limits.protocol import STALLED_MS, Answer, JobSide, Phase
+from zmqcluster.cluster.limits.protocol import GRANT, STALLED_MS, Answer, JobSide, Pace, Phase, Request
 from zmqcluster.cluster.workers.job_calls import NotHosted, call_job, stored_jobs
 from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RestartsExceeded, StartFailed
 from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.cleanup.stored_state import StoredState, edit_stored
-from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
 from zmqcluster.otp.durable.jobs.pool import NODE_JOBS
 from zmqcluster.otp.durable.jobs.record import JOBS, Job, JobRecord, Permit, records_in
 from zmqcluster.otp.durable.peer_requests import answers_of_all

@@ -13,10 +13,9 @@ from types import new_class
 from typing import Any, Unpack
 from uuid import UUID
 
-from zmqcluster.cluster.limits.attempt_permits import LimitTerms
 from zmqcluster.cluster.limits.backlog import PRIORITY_MAX
 from zmqcluster.cluster.limits.server import DECLARED, LimitServer
-from zmqcluster.cluster.limits.settings import LimitStatus, Settings, checked_settings, is_amount
+from zmqcluster.cluster.limits.settings import LimitStatus, Settings, checked_settings, is_amount, key_of_limit
 from zmqcluster.cluster.workers import Workers
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
 from zmqcluster.cluster.workers.waker import waker_of
@@ -24,7 +23,6 @@ from zmqcluster.core import Stop, current_scheduler
 from zmqcluster.errors import ConfigError, NotInProcess
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.durable.jobs.attempt import HasTerms, Terms
-from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.row_store import RowStore
 
@@ -59,7 +57,6 @@ class Limit(HasTerms):
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise ConfigError(f"a limit has a name of 1 to 100 letters, digits and _ . : / -, not {name!r:.120}")
         self.name = str.__str__(name)
-        self.terms = LimitTerms(self.name)
         self._declared = checked_settings({"running": running, "running_per_group": running_per_group, "rate": rate})
         self._key = key_of_limit(self.name).name
         self._workers = Workers(_server_class(self.name), start=[self._key])
@@ -82,7 +79,7 @@ class Limit(HasTerms):
                 f"a cost of {cost} is above the {rate[0]} in a period that the code of {self!r} declares: "
                 "lower the cost, or raise rate= there. set() does not raise this bound"
             )
-        return LimitTerms(self.name, _checked_group(group), int(priority), cost)
+        return Terms(self.name, _checked_group(group), int(priority), cost)
 
     async def set(self, **settings: Unpack[Settings]) -> None:
         """Replace settings of the code, through restarts and deploys, until ``reset``. What runs is not stopped."""

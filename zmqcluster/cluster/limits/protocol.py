@@ -33,9 +33,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import Enum, auto
 from math import ceil
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-__all__ = ["STALLED_MS", "TRANSITIONS", "Answer", "JobSide", "LimitSide", "Phase", "RateWindow", "Transition"]
+__all__ = [
+    "GRANT", "STALLED_MS", "TRANSITIONS",
+    "Answer", "JobSide", "LimitSide", "Pace", "Phase", "RateWindow", "Request", "Transition",
+    "new_ticket", "request_of", "time_of_ticket",
+]
 
 # A limit or a worker that has not run for so long is taken to be down. This outlasts a failover and the next scan for
 # alarms and mail.
@@ -111,6 +115,54 @@ TRANSITIONS: Final = {
     Phase.WITHDRAWN: Transition(None, may_have_run=False),
     Phase.RELEASED: Transition(None, may_have_run=True),
 }
+
+
+# --- the messages. Letters and calls carry a Request and a Pace as plain tuples
+
+GRANT = "@job grant"  # the call with which a limit delivers a grant to the job's worker
+
+
+class Request(NamedTuple):
+    """A job's request for a permit. The letters "ask", "ask_again" and "release" carry it, and so does a grant.
+
+    Attributes:
+        ticket: identifies the permit, and sorts by the time of arrival.
+        number: grows when the permit needs another grant, because its try was lost.
+        kind: with ``key``, the job's worker.
+        step: the name of the step, or "" for the whole job.
+    """
+
+    ticket: str
+    number: int
+    kind: str
+    key: str
+    job_id: str
+    step: str
+    group: str
+    priority: int
+    cost: float
+
+
+class Pace(NamedTuple):
+    """The share of a rate's period that a grant takes, and how far grants may be ahead of an even pace."""
+
+    interval_ms: float = 0.0
+    burst_ms: float = 0.0
+
+
+def request_of(fields: Sequence[Any]) -> Request:
+    """Return the request that was sent or stored as ``fields``, to which a later release may have added."""
+    return Request(*fields[: len(Request._fields)])
+
+
+def new_ticket(now_ms: int, arrival: int, job_id: str, attempt: int) -> str:
+    """Return the ticket of a request. ``arrival`` orders those that one node makes within a millisecond."""
+    return f"{now_ms:012x}.{arrival % 2**32:08x}.{job_id}.{attempt}"
+
+
+def time_of_ticket(ticket: str) -> int:
+    """Return the Unix time in ms at which a job has asked."""
+    return int(ticket.partition(".")[0], 16)
 
 
 # --- the rate

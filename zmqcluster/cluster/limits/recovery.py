@@ -22,16 +22,14 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from zmqcluster.cluster.limits.delivery import ANSWER_S, Courier, Presence, Report, permit_of, presence_of, worker_of
-from zmqcluster.cluster.limits.protocol import STALLED_MS, JobSide, Phase
-from zmqcluster.cluster.limits.settings import LimitStatus
+from zmqcluster.cluster.limits.protocol import STALLED_MS, JobSide, Pace, Phase, Request, time_of_ticket
+from zmqcluster.cluster.limits.settings import KIND_PREFIX, LimitStatus, key_of_limit
 from zmqcluster.cluster.workers.job_calls import stored_jobs, wake_job, wakeups_in_flight
 from zmqcluster.cluster.workers.mail.relay import is_connected
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, DecodeError, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.indexes.job_search import JobFilter, find_jobs
-from zmqcluster.otp.durable.jobs.permits.node_limits import time_of_ticket
-from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, Pace, Request, key_of_limit
 from zmqcluster.otp.durable.jobs.record import JobRecord
 from zmqcluster.otp.durable.peer_requests import answers_of_all
 from zmqcluster.otp.durable.saved_state import SavedState
@@ -44,7 +42,7 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange
 from zmqcluster.stores.store import Key, Store
 
-__all__ = ["audit", "check_not_active", "check_unused", "is_limit", "wake_stranded_jobs"]
+__all__ = ["audit", "check_not_active", "check_unused", "wake_stranded_jobs"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -236,11 +234,6 @@ IN_USE = (
     "the limit {!r} is in use, and would lose its holders, backlog and overrides. Nothing was deleted: remove the "
     "Limit from all nodes, and try again a minute later"
 )
-
-
-def is_limit(key: Key) -> bool:
-    """Return whether the key is that of a limit's state."""
-    return key.kind == f"{KIND_PREFIX}{key.name}"
 
 
 async def check_unused(store: Store, key: Key, now_ms: int) -> None:

@@ -17,12 +17,13 @@ from dataclasses import field
 from itertools import islice
 from typing import Any, NamedTuple
 
-from zmqcluster.cluster.limits.backlog import Backlog, request_of
+from zmqcluster.cluster.limits.backlog import Backlog
 from zmqcluster.cluster.limits.delivery import Courier, Report
-from zmqcluster.cluster.limits.protocol import TRANSITIONS, LimitSide, Phase, RateWindow
+from zmqcluster.cluster.limits.protocol import TRANSITIONS, LimitSide, Pace, Phase, RateWindow, Request, request_of
 from zmqcluster.cluster.limits.recovery import audit
 from zmqcluster.cluster.limits.settings import (
     HOLDERS_MAX,
+    KIND_PREFIX,
     SHOWN_HOLDERS_MAX,
     LimitHolder,
     LimitStatus,
@@ -33,7 +34,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.alarms import Alarm, cancel_alarm, get_alarm, set_alarm
-from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, Pace, Request
 from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.rows.table import Table
 from zmqcluster.otp.durable.saved_state import own_state

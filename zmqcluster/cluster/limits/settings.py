@@ -1,4 +1,4 @@
-"""What describes a limit from outside: its settings, and the status that it reports.
+"""What describes a limit from outside: its key in the store, its settings, and the status that it reports.
 
 A setting of None means no bound. The settings in force are those that the code *declares*, with the *overrides* of
 ``Limit.set`` on top of them.
@@ -9,25 +9,45 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, TypedDict
 
 from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.store import Key
 
 __all__ = [
     "HOLDERS_MAX",
+    "KIND_PREFIX",
     "SHOWN_HOLDERS_MAX",
     "LimitHolder",
     "LimitStatus",
     "Settings",
     "checked_settings",
     "is_amount",
+    "is_limit",
+    "key_of_limit",
 ]
 
+KIND_PREFIX = "zmqcluster.limit:"
 HOLDERS_MAX = 100_000  # also without ``running``, because all holders are in the limit's memory
 SHOWN_HOLDERS_MAX = 100  # in a status
 PERIOD_S_MIN = 0.001
 PERIOD_S_MAX = 366 * 86_400
+
+
+# --- the key
+
+
+@lru_cache(maxsize=1024)
+def key_of_limit(name: str) -> Key:
+    """Return the key of a limit's worker. Workers are placed by name, so with one name all would run on one node."""
+    return Key(KIND_PREFIX + name, name)
+
+
+def is_limit(key: Key) -> bool:
+    """Return whether the key is that of a limit's worker."""
+    return key.kind == f"{KIND_PREFIX}{key.name}"
 
 
 # --- settings

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from zmqcluster.cluster.limits.protocol import request_of
+from zmqcluster.cluster.limits.settings import key_of_limit
 from zmqcluster.otp.durable.jobs.listing import info_of
-from zmqcluster.otp.durable.jobs.permits.terms import Request, key_of_limit
 from zmqcluster.otp.durable.jobs.record import records_in
 from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.rows.stored_format import decode_value, saved_heads
@@ -40,7 +41,7 @@ async def read_holders(store: RowStore, name: str, count_max: int) -> list[Saved
 
 async def _holder(store: RowStore, row: bytes) -> SavedHolder:
     fields, since_ms, *_ = decode_value(row)
-    request = Request(*fields[: len(Request._fields)])
+    request = request_of(fields)
     [saved] = await store.load([Key(request.kind, request.key)])
     record = records_in(saved.state).get(request.job_id)
     job = None if record is None else info_of(request.job_id, record)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from zmqcluster.cluster.limits.protocol import STALLED_MS
+from zmqcluster.cluster.limits.settings import KIND_PREFIX, key_of_limit
 from zmqcluster.monitoring.readable_state import is_internal, readable_state
-from zmqcluster.otp.durable.jobs.permits.terms import KIND_PREFIX, key_of_limit
 from zmqcluster.otp.durable.letters.body import time_of
 from zmqcluster.otp.durable.state_format import ALARMS
 from zmqcluster.stores.row_store import InboxRange, RowStore

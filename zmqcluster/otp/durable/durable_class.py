@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, ClassVar, get_origin
 
+from zmqcluster.cluster.limits.permits import GRANT_METHOD
 from zmqcluster.core import new_pair
 from zmqcluster.errors import ConfigError, StateUnreachable
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
@@ -76,6 +77,7 @@ def define_class(cls: type[Any], kind: str | None, base: type[Any], local: Scope
     has_init = hasattr(cls, "initial") or cls.init is not base.init
     durable = DurableClass(cls, kind, hints, has_init, collections)
     add_durable_methods(cls)
+    setattr(cls, GRANT_METHOD.name, GRANT_METHOD)
     keep_s_of(durable)  # raises ConfigError if the setting is invalid
     return durable
 

@@ -105,6 +105,16 @@ class Limits(Protocol):
     Every node has this object, because the store may hold permits of a limit that the program no longer declares.
     """
 
+    def permits_of_job(self, state: SavedState, job: Any, attempt: Any) -> Any:
+        """Return the permits of a job, for a handler of its server. Jobs define the type, ``JobPermits``."""
+
+    def permits_of_attempt(self, attempt: Any, details: dict[str, Any]) -> Any:
+        """Return the permits of an attempt, for its own process. Jobs define the type, ``Permits``."""
+
+    def why_unusable(self, limit: str, kind: str) -> str:
+        """Return why no grant of a limit could reach a job of this kind on this node; "" if one can."""
+        ...
+
     async def check_forgettable(self, key: Key) -> None:
         """Raise UsageError if the key is that of a limit in use."""
 

@@ -6,7 +6,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.cluster.limits.backlog import Backlog
-from zmqcluster.otp.durable.jobs.permits.terms import key_of_limit
+from zmqcluster.cluster.limits.settings import key_of_limit
 from zmqcluster.otp.durable.letters.posting import post
 from zmqcluster.otp.durable.saved_state import own_state
 

@@ -219,7 +219,7 @@ class OpenSteps(dict[str, Step]):
 
 
 class Permits(Protocol):
-    """The permits of one attempt. The limit that the program passes as ``limit=`` supplies the implementation."""
+    """The permits of one attempt. ``writer.limits`` supplies the implementation."""
 
     async def acquire(self, step: Step | None, terms: Terms | None) -> None:
         """Wait until the next try of ``step`` has its permits: its job's, and its own if it has ``terms``.
@@ -236,29 +236,24 @@ class Permits(Protocol):
 
 
 class Terms(NamedTuple):
-    """What a step or a job asks of a limit. ``limit(group=..., priority=..., cost=...)`` returns a subclass."""
+    """What a step or a job asks of a limit. ``limit(group=..., priority=..., cost=...)`` returns it."""
 
     limit: str
     group: str = ""
     priority: int = 0
     cost: float = 1
 
-    def new_permits(self, attempt: Attempt, details: dict[str, Any]) -> Permits:
-        """Return the permits of an attempt, for this limit and all others. ``details`` are those of its record."""
-        raise NotImplementedError
-
 
 class HasTerms:
-    """Base class of ``Limit``. ``terms`` apply where the limit is passed without being called."""
+    """Base class of ``Limit``. The default terms apply where the limit is passed without being called."""
 
     name: str
-    terms: Terms
 
 
 def terms_of(limit: object) -> Terms:
     """Return the terms of the argument ``limit=``. Raises ConfigError."""
     if isinstance(limit, HasTerms):
-        return limit.terms
+        return Terms(limit.name)
     if not isinstance(limit, Terms):
         raise ConfigError(f"limit= is a zc.Limit, or the result of calling one with group=..., not {limit!r:.80}")
     return limit

@@ -25,8 +25,6 @@ from zmqcluster.otp.durable.jobs.attempt import ASK, RELEASE, Terms
 from zmqcluster.otp.durable.jobs.host import HOST_METHODS, ServerJobs, named
 from zmqcluster.otp.durable.jobs.listing import infos_of
 from zmqcluster.otp.durable.jobs.outcomes import TELL_END, discard_failed, find_failed
-from zmqcluster.otp.durable.jobs.permits.grants import take_grant
-from zmqcluster.otp.durable.jobs.permits.terms import GRANT, Pace, Request
 from zmqcluster.otp.durable.jobs.record import (
     WAIT,
     FailedJob,
@@ -227,7 +225,7 @@ def _ended(server: Any, job: JobInfo) -> Any:
 def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...]) -> int:
     jobs: ServerJobs = server._saved.feature(ServerJobs)
     job = jobs.running(job_id, number)
-    recheck_ms = jobs.permits(job).ask(step, Terms(*terms))
+    recheck_ms = jobs.permits(job).acquire(step, Terms(*terms))
     jobs.on_change()
     return recheck_ms
 
@@ -240,10 +238,6 @@ def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
     jobs.on_change()
 
 
-def _grant(server: Any, request: tuple[Any, ...], pace: tuple[float, float], revision_max: int) -> str | int:
-    return take_grant(server._saved, Request(*request), Pace(*pace), revision_max)
-
-
 OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     *HOST_METHODS,
     CallMethod(named(ASK, _ask)),
@@ -252,7 +246,6 @@ OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     CallMethod(named(LIST, _list), read_only=True),
 )
 REPAIR_METHOD: CallMethod[..., Any] = CallMethod(named(REPAIR, _repair), raises=REFUSED)
-GRANT_METHOD: CallMethod[..., Any] = CallMethod(named(GRANT, _grant))
 END_METHOD: CallMethod[..., Any] = CallMethod(named(TELL_END, _ended))
 
 
@@ -267,7 +260,6 @@ def add_durable_methods(cls: type[Any]) -> None:
     A release without ``handle_job_ended`` lacks the method of its letters, and so holds them.
     """
     setattr(cls, REPAIR, REPAIR_METHOD)
-    setattr(cls, GRANT, GRANT_METHOD)
     if cls._handles_job_ends():
         setattr(cls, TELL_END, END_METHOD)
 

@@ -17,17 +17,26 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from zmqcluster.core import CallMethod, CastMethod, current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.feature import Feature
-from zmqcluster.otp.durable.jobs.attempt import CALL, CAST, SAVE, SAVE_ALL, Attempt, Failure, JobFunction, Pause, held
+from zmqcluster.otp.durable.jobs.attempt import (
+    CALL,
+    CAST,
+    SAVE,
+    SAVE_ALL,
+    Attempt,
+    Failure,
+    JobFunction,
+    Pause,
+    Terms,
+    held,
+)
 from zmqcluster.otp.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled
-from zmqcluster.otp.durable.jobs.permits.node_limits import why_unusable
-from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
 from zmqcluster.otp.durable.jobs.pool import QUEUED_MAX, node_jobs
 from zmqcluster.otp.durable.jobs.record import (
     COUNT,
@@ -87,6 +96,24 @@ def check_store(state: SavedState) -> None:
         )
 
 
+class JobPermits(Protocol):
+    """The permits in the record of one job. ``writer.limits`` supplies the implementation."""
+
+    def acquire(self, step: str, terms: Terms) -> int:
+        """Ask a limit for a permit. Return the Unix time at which to ask again if no grant has come."""
+        ...
+
+    def release(self, step: str) -> None:
+        """Give back the permit of a step or of the WHOLE_JOB, or withdraw its request, if there is one."""
+
+    def on_pause(self, pause: Pause) -> bool:
+        """Release what the job does not need until its next attempt. Return whether it would wait in vain."""
+        ...
+
+    def on_resume(self) -> None:
+        """Give a new attempt the permit that the whole job has kept."""
+
+
 class ServerJobs(Feature):
     """The jobs of one running server that has or had a job."""
 
@@ -133,8 +160,12 @@ class ServerJobs(Feature):
     def is_current(self, job_id: str, number: int) -> bool:
         return Job.find_running(self._state.extra_fields, job_id, number) is not None
 
-    def permits(self, job: Job) -> ServerPermits:
-        return ServerPermits(self._state, job, self._attempts.get(job.id))
+    def permits(self, job: Job) -> JobPermits:
+        return self._permits_with(job, self._attempts.get(job.id))
+
+    def _permits_with(self, job: Job, attempt: Attempt | None) -> JobPermits:
+        permits: JobPermits = self._state.writer.limits.permits_of_job(self._state, job, attempt)
+        return permits
 
     def on_change(self, is_awake: bool = True) -> None:
         """Save the earliest due time, so that a sleeping worker is woken then, and update the index of jobs."""
@@ -162,7 +193,7 @@ class ServerJobs(Feature):
         now_ms = state.writer.clock.unix_ms()
         self.check_room()
         terms = None if function.limit is None else function.terms_for(arguments)
-        if terms is not None and why_unusable(terms.limit, state.store_key.kind):
+        if terms is not None and state.writer.limits.why_unusable(terms.limit, state.store_key.kind):
             terms = None  # its attempt finds the same problem, and holds the job
         rows = state.pending_rows()
         rows.reserve(JOB_BYTES + len(arguments), "a start of the job", function.name)
@@ -180,7 +211,7 @@ class ServerJobs(Feature):
         if terms is None:
             self._begin_attempt(function, job, arguments)
         else:
-            recheck_ms = self.permits(job).ask(WHOLE_JOB, terms)
+            recheck_ms = self.permits(job).acquire(WHOLE_JOB, terms)
             job.ask_again_at(recheck_ms)
             state.agenda.plan(recheck_ms)
         self.on_change()
@@ -355,7 +386,7 @@ class ServerJobs(Feature):
     def _pause(self, job: Job, pause: Pause) -> None:
         misses_permit = False
         if pause.permits or job.has_permits:
-            misses_permit = ServerPermits(self._state, job).on_pause(pause)
+            misses_permit = self._permits_with(job, None).on_pause(pause)
         if pause.status == "interrupted":
             job.interrupt(pause.wake_ms)
         elif pause.status == "waiting":
@@ -393,7 +424,8 @@ class ServerJobs(Feature):
         outcome = Outcome(job.name, "failed", ending[:2]) if isinstance(ending, Failure) else ending
         job.finish(state.extra_fields)
         if not job.is_plain:
-            ServerPermits(state, job, attempt).release_all()
+            for step in job.permits:
+                self._permits_with(job, attempt).release(step)
             self._wake_waiters(job)
             self._warn_of_unreceived(job, outcome.status, attempt)
         if isinstance(ending, Failure):

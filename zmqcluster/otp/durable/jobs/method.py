@@ -130,7 +130,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             terms = self.terms_for(encoded)
         except ConfigError as error:
             attempt.pause(held(str(error)))
-        permits = terms.new_permits(attempt, details)
+        permits: Permits = attempt.writer.limits.permits_of_attempt(attempt, details)
         await permits.acquire(None, terms)
         return permits
 

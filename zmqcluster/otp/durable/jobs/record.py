@@ -252,7 +252,7 @@ class JobRecord:
 
     @property
     def awaited_limits(self) -> tuple[str, ...]:
-        return tuple(sorted({permit.limit for permit in self.permits.values() if permit.status == "asked"}))
+        return tuple(sorted({permit.limit for permit in self.permits.values() if permit.is_requested}))
 
     @property
     def shown_status(self) -> Status | Literal["retrying"]:
@@ -273,8 +273,8 @@ class JobRecord:
     def _only_awaits_permits(self) -> bool:
         """Whether it has asked for a permit, and none of its steps holds one."""
         permits = self.permits
-        has_asked = any(permit.status == "asked" for permit in permits.values())
-        return has_asked and all(permit.status == "asked" for step, permit in permits.items() if step != WHOLE_JOB)
+        has_asked = any(permit.is_requested for permit in permits.values())
+        return has_asked and all(permit.is_requested for step, permit in permits.items() if step != WHOLE_JOB)
 
 
 class Job(JobRecord):
@@ -580,9 +580,8 @@ def all_just_run(entries: Mapping[str, Any]) -> bool:
 class Permit(NamedTuple):
     """A job's permit of a limit, or its request for one. It is saved as a list, to which a later release may add.
 
-        "asked" ──> "granted" ──> released, with the end of its try or its job
-           ^           │  ^
-           └── lost ───┘  └──> "kept", by a whole job that sleeps or waits without an attempt
+    Only limits change it. The job has *requested* it ("asked"), has *taken* a grant for a try ("granted"), or has
+    *kept* it for its whole run while it sleeps or waits without an attempt ("kept").
     """
 
     status: Literal["asked", "granted", "kept"]
@@ -593,6 +592,14 @@ class Permit(NamedTuple):
     group: str
     priority: int
     cost: float
+
+    @property
+    def is_requested(self) -> bool:
+        return self.status == "asked"
+
+    @property
+    def is_taken(self) -> bool:
+        return self.status == "granted"
 
     @classmethod
     def of(cls, fields: list[Any]) -> Permit:

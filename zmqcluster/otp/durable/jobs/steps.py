@@ -125,7 +125,7 @@ class Steps:
         """Return the result of a step, or raise its error: the saved one, or else that of its last try."""
         step = self._open_step(_checked(name), fingerprint(call.arguments))
         if call.terms is not None and self._permits is None:
-            self._permits = call.terms.new_permits(self.attempt, self.details)
+            self._permits = self.attempt.writer.limits.permits_of_attempt(self.attempt, self.details)
         traceback = None
         try:
             if step.saved is not None and await self._replay(step, step.saved):

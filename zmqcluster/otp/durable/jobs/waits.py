@@ -295,7 +295,7 @@ class ResultWaits:
         """Return whether a step has a permit. A suspension would give it to another job in the middle of the step."""
         record = self._record()
         permits = {} if record is None else record.permits
-        return any(step != WHOLE_JOB and permit.status == "granted" for step, permit in permits.items())
+        return any(step != WHOLE_JOB and permit.is_taken for step, permit in permits.items())
 
     async def _register_and_suspend(self, jobs: list[AwaitedJob]) -> None:
         attempt = self._attempt

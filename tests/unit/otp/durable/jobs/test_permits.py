@@ -6,8 +6,8 @@ from contextlib import suppress
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.cluster.limits import attempt_permits
-from zmqcluster.otp.durable.jobs.permits.server_permits import ServerPermits
+from zmqcluster.cluster.limits import permits
+from zmqcluster.cluster.limits.permits import ServerPermits
 from zmqcluster.otp.durable.jobs.steps import STEPS
 
 inner, outer = zc.Limit("permits-inner", running=1), zc.Limit("permits-outer", running=1)
@@ -71,7 +71,7 @@ async def test_a_large_job_leaves_memory_in_a_long_wait():
 
 
 async def test_a_job_with_many_groups_has_a_bounded_number_of_requests(monkeypatch):
-    monkeypatch.setattr(attempt_permits, "ASKED_IN_ALL_MAX", 20)
+    monkeypatch.setattr(permits, "ASKED_IN_ALL_MAX", 20)
     await inner.set(running=0)
     await start("a", lambda: asyncio.gather(*(limited(n, group=n) for n in range(50))))
     await asyncio.sleep(15)
@@ -253,7 +253,7 @@ async def test_the_request_of_a_renamed_step_is_withdrawn():
 
 async def test_a_job_does_not_wait_for_a_request_that_its_record_lacks(monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(ServerPermits, "ask", lambda *_: 2**50)  # as if a restore had taken it back
+        patch.setattr(ServerPermits, "acquire", lambda *_: 2**50)  # as if a restore had taken it back
         await start("a", lambda: limited("ask"))
         await asyncio.sleep(0.5)
     await asyncio.sleep(2)
