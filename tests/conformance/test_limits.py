@@ -109,10 +109,10 @@ def figures() -> dict[str, list[float]]:
             of("otp.durable.indexes.index.ATTRIBUTES_MAX"),
             of("otp.durable.indexes.keys.VALUE_BYTES_MAX"),
         ],
-        "hits that `find`": [of("otp.durable.indexes.hits.PAGE_HITS"), of("stores.row_store.PAGE_BYTES_MAX") / MIB],
+        "hits that `find`": [of("otp.durable.indexes.index.PAGE_HITS"), of("stores.row_store.PAGE_BYTES_MAX") / MIB],
         "one `code_change` in": [of("otp.durable.indexes.saved_attributes.CODE_CHANGE_S")],
         "states that the backfill": [
-            of("otp.durable.indexes.scan.PAGE_STATES"),
+            of("otp.durable.indexes.backfill.PAGE_STATES"),
             of("stores.row_store.PAGE_BYTES_MAX") / MIB,
         ],
         "one transaction": [

@@ -29,11 +29,10 @@ KEYS = [f"order {number:02}" for number in range(16)]
 CONSTANTS = {  # a lease that many faults outlast
     "sweeper.CHECK_S": 1.0,
     "indexes.backfill.LEASE_S": 2.0,
-    "indexes.node_indexes.LEASE_S": 2.0,
     "indexes.backfill.MARGIN_S": 0.5,
     "indexes.backfill.STALLED_S": 4.0,
-    "indexes.reader.PATIENCE_S": 0.1,
-    "indexes.scan.PAGE_STATES": 4,
+    "indexes.index.GRACE_S": 0.1,
+    "indexes.backfill.PAGE_STATES": 4,
 }
 COMPLETE_S = 30.0
 NOTHING = "", Saved(0, 0, None)

@@ -14,7 +14,7 @@ import zmqcluster as zc
 from tests.life_events.life import TIMING
 from zmqcluster.cluster.supervisor import child_processes
 from zmqcluster.cluster.workers.waker import waker_of
-from zmqcluster.otp.durable.indexes import scan
+from zmqcluster.otp.durable.indexes import backfill
 from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.otp.durable.indexes.hosts import hosted_classes
 from zmqcluster.otp.durable.state_format import encode_state
@@ -97,7 +97,7 @@ class Shop:
         store = SimulatedStore()
         Base.started.clear()
         simulation = Simulation(nodes=HOSTS, clients=[CLIENT], timing=TIMING, store=store)
-        with patch.object(scan, "PAGE_STATES", PAGE_STATES), releases_by_node(), simulation:
+        with patch.object(backfill, "PAGE_STATES", PAGE_STATES), releases_by_node(), simulation:
             shop = cls(simulation, store)
             shop._start(CLIENT, orders.client_spec(), None)
             yield shop

@@ -10,7 +10,7 @@ import pytest
 
 from tests.simulation.index_faults import Deploys
 from zmqcluster.otp.durable.indexes.catalog import Catalog
-from zmqcluster.otp.durable.indexes.query import Query
+from zmqcluster.otp.durable.indexes.index import Query
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.memory_tables import EntryTable
 from zmqcluster.stores.store import Key

@@ -15,7 +15,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.indexed_orders import CLIENT, INDEXED, KIND, SAVED_COUNT, Base, Shop, keys_of, orders, release
-from zmqcluster.otp.durable.indexes import scan
+from zmqcluster.otp.durable.indexes import backfill
 from zmqcluster.otp.durable.indexes.saved_attributes import DryState
 from zmqcluster.otp.durable.state_format import IMPORTING
 from zmqcluster.stores.store import Key, Saved
@@ -205,6 +205,6 @@ def test_hosts_do_not_take_a_slow_page_from_each_other_forever(shop: Shop) -> No
             await asyncio.sleep(1.5)
 
     cls = release("status", base=Slow)
-    with patch.object(scan, "PAGE_STATES", SAVED_COUNT):
+    with patch.object(backfill, "PAGE_STATES", SAVED_COUNT):
         shop.deploy(cls)
         shop.until_complete(cls, within_s=3 * SAVED_COUNT)

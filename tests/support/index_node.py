@@ -4,6 +4,7 @@ import asyncio
 import json
 import sys
 from contextlib import ExitStack
+from importlib.util import find_spec
 from unittest.mock import patch
 
 import zmqcluster as zc
@@ -11,10 +12,12 @@ import zmqcluster as zc
 QUICK = {
     "sweeper.CHECK_S": 0.1,
     "indexes.backfill.LEASE_S": 0.2,
-    "indexes.node_indexes.LEASE_S": 0.2,
     "indexes.backfill.MARGIN_S": 0.1,
-    "indexes.reader.PATIENCE_S": 0,
 }
+if find_spec("zmqcluster.otp.durable.expiry"):  # release 0.3
+    QUICK |= {"indexes.node_indexes.LEASE_S": 0.2, "indexes.reader.PATIENCE_S": 0}
+else:
+    QUICK |= {"indexes.index.GRACE_S": 0}
 
 
 class Order(zc.GenServer, durable="test upgraded orders"):

@@ -24,8 +24,7 @@ from zmqcluster.commands.command import (
     utf_8_text,
 )
 from zmqcluster.errors import ConfigError, IndexNotReady
-from zmqcluster.otp.durable.indexes.catalog import Catalog, Listed
-from zmqcluster.otp.durable.indexes.withdrawal import change_catalog
+from zmqcluster.otp.durable.indexes.catalog import Catalog, Listed, change_catalog
 from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import row_store_of

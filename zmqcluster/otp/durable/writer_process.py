@@ -19,7 +19,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.durable.cleanup.row_sweep import RowSweep
 from zmqcluster.otp.durable.committer import Wake
-from zmqcluster.otp.durable.indexes.node_indexes import NodeIndexes
+from zmqcluster.otp.durable.indexes.backfill import NodeIndexes
 from zmqcluster.otp.durable.other_stores import NAME, OtherStores
 from zmqcluster.otp.durable.state_writer import LISTENER, StateWriter
 from zmqcluster.otp.durable.store_upgrade import StoreUpgrade

@@ -1,6 +1,9 @@
 """Secondary indexes of durable servers. docs/internals/decisions/indexes.md has the design.
 
-a commit     definition.py, server_entries.py    the entries of a state, written with it
-a query      index.py, query.py, hits.py         reads entries, states and the catalog from one snapshot
-a deploy     node_indexes.py, backfill.py        keep the catalog true, and make an index complete
+    a class    definition.py, keys.py          what an index is, and the bytes of an entry
+    a commit   server_entries.py               the entries of a state, which are written with it
+    a query    index.py, saved_attributes.py   reads entries, states and the catalog from one snapshot
+               job_search.py                   the same for the built-in index of jobs
+    a deploy   catalog.py, hosts.py            which indexes are complete, and which ones each node maintains
+               backfill.py                     keeps the catalog true, and makes an index complete
 """

@@ -2,9 +2,14 @@
 
     {"indexes": {"by_status": {"status": "complete", "definition": {...}}}, "backfill": null, ...}
 
+A *host* is a node that saves states of the kind. The *backfill* is a walk that writes the entries of the states that
+were saved before an index existed. Only a complete index answers queries.
+
     (none) ──> waiting ── all hosts declare it ──> building ── the backfill ends ──> complete
                   ^  └─── no host declares it ───> dropping ── the backfill ends ──> (none)
                   └── from each status: somebody is about to write states without it
+
+The last arrow is a *withdrawal*: whoever writes states without an index first says so in the catalog.
 
 Each change is a compare-and-swap of the whole text. A later release may add fields, which this one ignores.
 """
@@ -12,15 +17,19 @@ Each change is a compare-and-swap of the whole text. A later release may add fie
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
 from functools import lru_cache
 from typing import Any, Literal
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.node_local import NodeKey
+from zmqcluster.stores.index_store import IndexStore
 
-__all__ = ["CATALOGS", "Catalog", "Definition", "Listed", "Progress", "Status", "known_catalogs"]
+__all__ = [
+    "CATALOGS", "Catalog", "Definition", "Listed", "Progress", "Status",
+    "change_catalog", "known_catalogs", "read_catalog",
+]
 
 CATALOGS: NodeKey[dict[str, Catalog]] = NodeKey("durable.catalogs")
 
@@ -31,7 +40,7 @@ Definition = dict[str, Any]
 
 @dataclass(frozen=True)
 class Listed:
-    """One index. ``reason`` says why it is waiting."""
+    """One index in a catalog. ``reason`` says why it is waiting."""
 
     status: Status
     definition: Definition
@@ -52,7 +61,11 @@ class Progress:
 
 @dataclass(frozen=True)
 class Catalog:
-    """``has_outside_writer``: a process that no node can ask, such as an import, may be writing states."""
+    """The indexes of one kind, by name, and their backfill.
+
+    Attributes:
+        has_outside_writer: a process that no node can ask, such as an import, may be writing states.
+    """
 
     indexes: Mapping[str, Listed] = field(default_factory=dict)
     backfill: Progress | None = None
@@ -64,15 +77,15 @@ class Catalog:
         """Return the catalog in a stored text. One that cannot be read lists nothing, so its indexes are rebuilt."""
         try:
             stored = json.loads(text or "")
-            indexes = {name: _known(Listed, each) for name, each in stored["indexes"].items()}
-            backfill = stored["backfill"] and _known(Progress, stored["backfill"])
+            indexes = {name: _from_known_fields(Listed, each) for name, each in stored["indexes"].items()}
+            backfill = stored["backfill"] and _from_known_fields(Progress, stored["backfill"])
             return Catalog(indexes, backfill, stored["has_outside_writer"])
         except (ValueError, LookupError, TypeError, AttributeError):
             return Catalog()
 
     @property
     def text(self) -> str | None:
-        """What to store."""
+        """The text to store. A catalog without indexes is deleted."""
         return json.dumps(asdict(self), sort_keys=True) if self.indexes else None
 
     def is_complete(self, name: str, definition: Definition) -> bool:
@@ -98,7 +111,8 @@ class Catalog:
     def for_writer(self, declared: Mapping[str, Definition], reason: str) -> Catalog:
         """Return the catalog that is true while somebody writes states with only these indexes."""
         trusted = self.definitions_with("building", "complete")
-        catalog = self.withdraw([name for name in trusted if declared.get(name) != trusted[name]], reason)
+        not_maintained = [name for name in trusted if declared.get(name) != trusted[name]]
+        catalog = self.withdraw(not_maintained, reason)
         return catalog.withdraw(declared.keys() & self.names_with("dropping"), "it was being removed")
 
     def describe(self, name: str) -> str:
@@ -123,5 +137,22 @@ def known_catalogs() -> dict[str, Catalog]:
     return current_scheduler().node_local.setdefault(CATALOGS, {})
 
 
-def _known(cls: type[Any], stored: dict[str, Any]) -> Any:
+def _from_known_fields(cls: type[Any], stored: dict[str, Any]) -> Any:
     return cls(**{each.name: stored[each.name] for each in fields(cls)})
+
+
+async def read_catalog(store: IndexStore, kind: str) -> str | None:
+    """Return the stored text of the catalog of a kind, or None."""
+    return (await store.catalogs([kind])).get(kind)
+
+
+async def change_catalog(store: IndexStore, kind: str, change: Callable[[Catalog], Catalog]) -> Catalog:
+    """Apply ``change`` to the stored catalog, and return the result. Nothing is written if it changes nothing."""
+    while True:
+        text = await read_catalog(store, kind)
+        old = Catalog.of(text)
+        new = change(old)
+        if new == old or new.text == text:
+            return new
+        if await store.write_catalog(kind, text, new.text) is not None:  # else somebody else has changed it
+            return new

@@ -1,7 +1,10 @@
 """IndexDefinition: an index of one class, checked against its annotations. It makes the entry of a state.
 
-Two classes with equal ``stored`` definitions give each saved state the same entry. So the definition also covers the
-defaults, and the version of the class if its ``code_change`` may set one of the attributes.
+An *entry* is a key, which is made of the indexed attributes, and a JSON object with the columns. The store keeps the
+``stored`` form of a definition, by which nodes compare theirs during a deploy.
+
+Invariant: two classes with equal stored definitions give each saved state the same entry. The stored form therefore has
+a *fingerprint* of the defaults, and of the version of the class if its ``code_change`` may set one of the attributes.
 """
 
 from __future__ import annotations
@@ -19,8 +22,7 @@ from zmqcluster.errors import ConfigError, StateNotEncodable
 from zmqcluster.native.annotations import Scope, named_by
 from zmqcluster.native.reachable_code import may_change, mentioned_names
 from zmqcluster.otp.durable.indexes.catalog import Definition
-from zmqcluster.otp.durable.indexes.columns import COLUMN_TYPES, json_of
-from zmqcluster.otp.durable.indexes.keys import TYPE_NAMES, encode_value, type_name
+from zmqcluster.otp.durable.indexes.keys import COLUMN_TYPES, TYPE_NAMES, encode_value, json_of, type_name
 
 __all__ = ["Hints", "IndexDefinition"]
 
@@ -35,14 +37,19 @@ STAND_INS: dict[str, type[Any]] = {"EmailStr": str, "Datetime": datetime, "Date"
 
 
 class IndexDefinition:
-    """``fields`` are the DurableFields of the class, and ``names`` those of them that an entry depends on.
+    """One index of one class.
 
+    Attributes:
+        fields: the DurableFields of the class.
+        place: the class and the index, for the texts of errors.
+        names: the fields that an entry depends on, those of the key first.
     Raises:
         ConfigError: an attribute is missing, or has a type or a default that does not fit.
     """
 
     def __init__(self, fields: Any, hints: Hints, name: str, attributes: Sequence[str], columns: Sequence[str]) -> None:
-        self.fields, self.name = fields, name
+        self.fields = fields
+        self.name = name
         self.place = f"{fields.cls.__qualname__}.{name}"
         named = {each: self._field(each) for each in (*attributes, *columns)}
         self.names = tuple(named.values())
@@ -57,7 +64,7 @@ class IndexDefinition:
         }
 
     def key_of(self, attributes: Mapping[str, Any]) -> bytes:
-        """Raises StateNotEncodable."""
+        """Return the key of the entry of a state. Raises StateNotEncodable."""
         key = b""
         for name, types in self._keys:
             try:
@@ -84,6 +91,7 @@ class IndexDefinition:
     # --- when the class is defined
 
     def _field(self, name: str) -> str:
+        """Return the field that the declaration means by ``name``."""
         names: tuple[str, ...] = self.fields.names
         if name in names:
             return name
@@ -91,22 +99,27 @@ class IndexDefinition:
             return MACHINE_STATE
         if name in self.fields.collections:
             raise ConfigError(f"{self.place} names {name!r}, a Log or a Table: index a plain attribute instead")
-        advice = next((f"did you mean {each!r}?" for each in get_close_matches(name, names, 1)), "")
-        advice = advice or f"these are {', '.join(names) or 'none'}"
+        similar = get_close_matches(name, names, 1)
+        advice = f"did you mean {similar[0]!r}?" if similar else f"these are {', '.join(names) or 'none'}"
         raise ConfigError(f"{self.place} names {name!r}, which is no annotated attribute of the class: {advice}")
 
     def _types_of(self, name: str, hints: Hints) -> list[str]:
+        """Return which of TYPE_NAMES the values of an attribute of the key may have, by its annotation."""
         if name == MACHINE_STATE:
             return ["number", "str"]
         found: set[str] = set()
         for cls in self._classes_of(name, hints):
-            for each in [type(member.value) for member in cls] if issubclass(cls, Enum) else [cls]:
-                if (known := type_name(each)) is not None:
+            value_types = [type(member.value) for member in cls] if issubclass(cls, Enum) else [cls]
+            for each in value_types:
+                known = type_name(each)
+                if known is not None:
                     has_unknown_items = known == "tuple" and cls is not tuple  # a NamedTuple, or an enum
                     found.update(TYPE_NAMES.values() if has_unknown_items else [known])
                 elif each not in NO_TYPES:
                     raise ConfigError(f"{self.place} cannot order {name!r} by {each.__qualname__}: it takes {ORDERED}")
-        return sorted(set(TYPE_NAMES.values()) if found == {"tuple"} else found)
+        if found == {"tuple"}:  # the annotation does not name the types of its items
+            found = set(TYPE_NAMES.values())
+        return sorted(found)
 
     def _check_column(self, name: str, hints: Hints) -> None:
         for cls in self._classes_of(name, hints):
@@ -114,6 +127,7 @@ class IndexDefinition:
                 raise ConfigError(f"{self.place} cannot have {name!r} with {cls.__name__} as a column, only {IN_JSON}")
 
     def _classes_of(self, name: str, hints: Hints) -> list[type[Any]]:
+        """Return all classes that the annotation of an attribute names."""
         hint, scope = hints[name]
         found = [each for each in (*named_by(hint, scope), *_literal_types(hint)) if each not in NO_TYPES]
         classes = [_type_of_values(each) for each in found if isinstance(each, type)]
@@ -125,6 +139,7 @@ class IndexDefinition:
         return classes
 
     def _fingerprint(self) -> str:
+        """Return a text that changes with the defaults, and with a version that may change an entry."""
         fields = self.fields
         try:
             self.entries_of(fields.defaults)
@@ -143,6 +158,7 @@ class IndexDefinition:
 
 
 def _type_of_values(cls: type[Any]) -> type[Any]:
+    """Return the class that a stand-in of Pydantic stands for, or ``cls`` itself."""
     if not cls.__module__.startswith("pydantic."):
         return cls
     return next((meant for end, meant in STAND_INS.items() if cls.__name__.endswith(end)), cls)

@@ -17,9 +17,8 @@ from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
 from zmqcluster.errors import DecodeError, IndexNotReady, UsageError
-from zmqcluster.otp.durable.indexes.catalog import Catalog
-from zmqcluster.otp.durable.indexes.hosts import hosted_classes
-from zmqcluster.otp.durable.indexes.reader import ask_any_host
+from zmqcluster.otp.durable.indexes.catalog import Catalog, read_catalog
+from zmqcluster.otp.durable.indexes.hosts import ask_any_host, hosted_classes
 from zmqcluster.otp.durable.indexes.server_entries import (
     HASH_BYTES,
     JOBS_DEFINITION,
@@ -29,7 +28,6 @@ from zmqcluster.otp.durable.indexes.server_entries import (
     surplus_of,
     surplus_prefix,
 )
-from zmqcluster.otp.durable.indexes.withdrawal import read_catalog
 from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed, job_rows, records_in, with_steps
 from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, FailedJob, JobRecord
 from zmqcluster.otp.durable.pending_rows import LIFE

@@ -31,7 +31,7 @@ CODE_CHANGE_S = 15.0  # for one state
 
 
 class DryState(SavedState):
-    """The state of a dry run."""
+    """The state of a server in a dry run. It has no process of its own, and saves nothing."""
 
     __slots__ = ()
 
@@ -63,8 +63,12 @@ async def read_attributes(fields: Any, writer: Committer, states: Sequence[tuple
 
 
 def _plain_states(fields: Any, states: Sequence[tuple[str, Saved]]) -> list[Attributes] | None:
-    """Return None unless all have this version and each attribute, and need no notes, as on nearly every page."""
-    version, names = fields.version, fields.names_set
+    """Decode the states directly, which works on nearly every page.
+
+    Return None if one has an older version, lacks an attribute, or needs the notes on its values' classes.
+    """
+    version = fields.version
+    names = fields.names_set
     try:
         found: list[Any] = [decode(saved.state or b"") for _, saved in states if saved.version >= version]
     except DecodeError:
@@ -76,7 +80,7 @@ def _plain_states(fields: Any, states: Sequence[tuple[str, Saved]]) -> list[Attr
 
 
 def _as_saved(fields: Any, name: str, saved: Saved) -> Attributes | None:
-    """Return None if the state needs code of the program."""
+    """Return the attributes of a state, or None if they need a dry run: a ``code_change`` or a default factory."""
     if saved.version < fields.version:
         return None
     try:
@@ -98,6 +102,7 @@ async def _run_dry(
     states: list[tuple[tuple[str, Saved], Attributes | None]],
     done: asyncio.Future[list[Attributes]],
 ) -> None:
+    """Convert the states whose attributes are not known yet, and give all attributes to ``done``."""
     try:
         found = [await _converted(fields, writer, *state) if known is None else known for state, known in states]
         if not done.done():
@@ -110,8 +115,11 @@ async def _run_dry(
 
 
 async def _converted(fields: Any, writer: Committer, name: str, saved: Saved) -> Attributes:
-    server = dictionary()[DRY_RUN] = object.__new__(fields.cls)
-    state = server._saved = DryState(fields, Key(fields.kind, name), writer)
+    """Load a state into a server that is never started, run its ``code_change``, and return its attributes."""
+    server = object.__new__(fields.cls)
+    dictionary()[DRY_RUN] = server  # the functions that ``code_change`` calls find the server there
+    state = DryState(fields, Key(fields.kind, name), writer)
+    server._saved = state
     attributes = vars(server)
     try:
         state.extra_fields = fields.load(server, saved.state, name)

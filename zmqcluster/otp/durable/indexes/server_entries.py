@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 from zmqcluster.core import CommitTracker
 from zmqcluster.errors import DecodeError
 from zmqcluster.otp.durable.indexes.catalog import Definition
-from zmqcluster.otp.durable.indexes.columns import json_of
+from zmqcluster.otp.durable.indexes.keys import json_of
 from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, all_just_run, encode_name, records_of
 from zmqcluster.otp.durable.state_format import entry_of, split_entries
 from zmqcluster.stores.row_store import IndexedChange

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.otp.durable.indexes import hits
+from zmqcluster.otp.durable.indexes import index as index_module
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 
@@ -114,7 +114,7 @@ async def test_a_range_has_its_start_and_neither_its_stop_nor_none(store):
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("limit", [1, 3, 4, 6])
 async def test_pages_have_each_hit_once_and_the_last_has_no_cursor(store, monkeypatch, reverse, limit):
-    monkeypatch.setattr(hits, "PAGE_HITS", 2)
+    monkeypatch.setattr(index_module, "PAGE_HITS", 2)
     await place(6)
     pages, cursor = [], ""
     while cursor is not None:

@@ -12,8 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import zmqcluster as zc
-from zmqcluster.otp.durable.indexes.columns import json_of
-from zmqcluster.otp.durable.indexes.keys import encode_value
+from zmqcluster.otp.durable.indexes.keys import encode_value, json_of
 
 
 def define(hint=str, index=None, **members):

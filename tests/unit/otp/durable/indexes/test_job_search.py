@@ -8,10 +8,10 @@ import pytest
 import zmqcluster as zc
 from tests.support.checkouts import ERROR, KIND, PLANS, checkouts, listed, run_checkouts, start, world
 from tests.support.running import run
-from zmqcluster.otp.durable.indexes import job_search, scan
+from zmqcluster.otp.durable.indexes import backfill, job_search
+from zmqcluster.otp.durable.indexes.catalog import change_catalog, read_catalog
 from zmqcluster.otp.durable.indexes.job_search import JobIndex
 from zmqcluster.otp.durable.indexes.server_entries import job_entries_in
-from zmqcluster.otp.durable.indexes.withdrawal import change_catalog, read_catalog
 from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.memory import MemoryStore
@@ -105,7 +105,7 @@ def test_old_jobs_are_indexed_quietly_without_the_class(monkeypatch, caplog):
     run_checkouts(store, lambda: start("sleeping"))
     assert run(listed, store=store) == [("sleeping", "sleeping")]  # a script, without the workers
     run(as_release_0_2_leaves_it)
-    monkeypatch.setattr(scan, "read_attributes", None)
+    monkeypatch.setattr(backfill, "read_attributes", None)
     with caplog.at_level(logging.INFO):
         assert run_checkouts(store) == [("sleeping", "sleeping")]
     run(lambda: check_entries(store))
