@@ -72,7 +72,7 @@ NAMES_OF_MODULES = {
     "cluster.supervisor.handle": "ChildState ClusterSupervisor",
     "cluster.limits.limit": "Limit",
     "cluster.limits.settings": "LimitHolder LimitStatus",
-    "cluster.workers": "Workers",
+    "cluster.workers.api": "Workers",
     "discovery.discovery": "Discovery",
     "discovery.dns": "DNS DNSSRV KubernetesDNS KubernetesDNSSRV",
     "discovery.etcd": "EtcdDiscovery",

@@ -26,7 +26,7 @@ from zmqcluster.cluster.supervisor.protocol.placement import (
 )
 from zmqcluster.cluster.supervisor.random_placement import UniformRandom
 from zmqcluster.cluster.supervisor.singleton import Singleton
-from zmqcluster.cluster.workers import Workers
+from zmqcluster.cluster.workers.api import Workers
 from zmqcluster.core import (
     TIMEOUT,
     Call,

@@ -26,7 +26,7 @@ def figures() -> dict[str, list[float]]:
     subscriber, postponed = of("runtime.subscribers.SUBSCRIBER_PERCENT"), of("otp.postponed_events.POSTPONED_PERCENT")
     slow = of("protocol.replication.reader_window.SLOW_BYTES") / MIB
     held = of("native.process.durable_backlog.NODE_HELD_BYTES_MAX") / MIB
-    casts = of("cluster.workers.send_budget.BYTES_MAX") / MIB
+    casts = of("cluster.workers.send_queue.BYTES_MAX") / MIB
     return {
         "one mailbox": [budget / 4, of("constants.SENDER_PAUSE_NS_MAX") / 1e9],
         "all mailboxes": [budget],
@@ -123,20 +123,20 @@ def figures() -> dict[str, list[float]]:
             of("cluster.supervisor.waiting_starts.LATE_MAX"),
             of("cluster.supervisor.waiting_starts.WAITING_MAX"),
         ],
-        "calls to `Workers`": [of("cluster.workers.send_budget.CALLS_BYTES_MAX") / MIB],
+        "calls to `Workers`": [of("cluster.workers.send_queue.CALLS_BYTES_MAX") / MIB],
         "casts to `Workers`": [
-            of("cluster.workers.send_budget.ROUTE_BYTES_MAX") / MIB,
+            of("cluster.workers.send_queue.ROUTE_BYTES_MAX") / MIB,
             casts / 2,
-            of("cluster.workers.send_budget.PAUSE_S"),
+            of("cluster.workers.send_queue.PAUSE_S"),
         ],
         "uncommitted casts": [
             casts,
-            of("cluster.workers.send_budget.SHARED_BYTES_MAX") / MIB,
-            of("cluster.workers.send_budget.BURST_BYTES_MAX") / MIB,
+            of("cluster.workers.send_queue.SHARED_BYTES_MAX") / MIB,
+            of("cluster.workers.send_queue.BURST_BYTES_MAX") / MIB,
         ],
-        "large casts": [of("cluster.workers.route.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
-        "messages of `on_commit` and `enqueue` that are due": [of("cluster.workers.mail.inbox_scan.INBOX_MAX")],
-        "messages of `enqueue.using`": [of("cluster.workers.mail.transactional.outbox.POLLED_MAX")],
+        "large casts": [of("cluster.workers.send_queue.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
+        "messages of `on_commit` and `enqueue` that are due": [of("cluster.workers.waker.INBOX_MAX")],
+        "messages of `enqueue.using`": [of("cluster.workers.mail.transactional.pending_letter.POLLED_MAX")],
         "messages of `enqueue` that wait": [of("cluster.workers.mail.enqueuer.WAITING_BYTES_MAX") / MIB],
         "messages that `forget": [of("otp.durable.letters.inbox_removal.HELD_BYTES_MAX") / MIB],
         "messages that a worker has read": [
@@ -158,17 +158,17 @@ def figures() -> dict[str, list[float]]:
             of("cluster.workers.follow.follower.PUSHED_BYTES_MAX") / MIB,
         ],
         "senders whose first message": [of("otp.durable.letters.inbox.HELD_SENDERS_MAX")],
-        "keys in `start=`": [of("cluster.workers.START_KEYS_MAX")],
+        "keys in `start=`": [of("cluster.workers.api.START_KEYS_MAX")],
         "workers whose failed starts": [
-            of("cluster.workers.start_backoff.FAILING_MAX"),
-            of("cluster.workers.due_scan.SCAN_S"),
+            of("cluster.workers.waker.FAILING_MAX"),
+            of("cluster.workers.waker_server.SCAN_S"),
         ],
         "hints that an inbox": [
             of("cluster.workers.waker.HINTS_MAX"),
-            of("cluster.workers.WOKEN_MAX"),
+            of("cluster.workers.api.WOKEN_MAX"),
             of("cluster.workers.waker.TIMERS_MAX"),
             of("cluster.workers.waker.TIMER_S_MAX"),
-            of("cluster.workers.due_scan.SCAN_S"),
+            of("cluster.workers.waker_server.SCAN_S"),
         ],
         "unfinished [jobs]": [of("otp.durable.jobs.host.JOBS_MAX")],
         "jobs that run": [of("otp.durable.jobs.pool.RUNNING_MAX"), of("otp.durable.jobs.pool.QUEUED_MAX")],
@@ -203,7 +203,7 @@ def figures() -> dict[str, list[float]]:
         "the terms of a": [of("cluster.limits.limit.GROUP_LENGTH_MAX"), of("cluster.limits.backlog.PRIORITY_MAX")],
         "priorities that remember": [of("cluster.limits.backlog.CURSORS_MAX")],
         "outcomes of ended jobs": [of("otp.durable.jobs.outcomes.KEPT_MS") / 1000],
-        "workers with a due alarm": [of("cluster.workers.WOKEN_MAX")],
+        "workers with a due alarm": [of("cluster.workers.api.WOKEN_MAX")],
         "replies that a server keeps": [
             of("otp.durable.reply_rows.WINDOW_S"),
             of("otp.durable.kept_replies.REPLIES_MAX"),

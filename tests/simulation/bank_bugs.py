@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
-from zmqcluster.cluster.workers.waker import Waker
+from zmqcluster.cluster.workers.waker import InboxScan, Waker
 from zmqcluster.core import current_scheduler
 from zmqcluster.otp.durable.cleanup.forgetting import FencedDeletion, delete_state
 from zmqcluster.otp.durable.letters.body import Body, with_body
@@ -98,11 +97,11 @@ def retry_loses_its_place(patch: pytest.MonkeyPatch) -> None:
     def with_later_id(letter: Letter, body: Body, due_ms: int | None = 0) -> Letter:
         return with_body(letter._replace(id=b"\xff" + letter.id[1:]), body, due_ms)
 
-    patch.setattr("zmqcluster.otp.durable.letters.delivery.with_body", with_later_id)
+    patch.setattr("zmqcluster.otp.durable.letters.inbox.with_body", with_later_id)
 
 
 def delay_is_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("zmqcluster.cluster.workers.mail.on_commit.checked_delay", lambda delay_s: 0.0)
+    patch.setattr("zmqcluster.cluster.workers.on_commit.checked_delay", lambda delay_s: 0.0)
 
 
 def rows_of_later_handlers_are_dropped(patch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.cluster.workers.route import WorkerRoute
+from zmqcluster.cluster.workers.send_queue import WorkerRoute
 from zmqcluster.otp.durable.server_state import ServerState
 from zmqcluster.otp.durable.staleness import Staleness
 from zmqcluster.otp.durable.sweeper import Sweeper

@@ -25,7 +25,7 @@ import zmqcluster as zc
 from tests.simulation.durable_campaign import JOIN_MS_MAX, here
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
 from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.switch import former_children
+from zmqcluster.cluster.workers.switch import server
 from zmqcluster.cluster.workers.switch.protocol.agreement import LOST_MS
 from zmqcluster.core import current_scheduler
 from zmqcluster.testing import Conditions, SimulatedStore, Simulation, checkers
@@ -36,7 +36,7 @@ __all__ = ["run_seed"]
 KIND = "test shard deploys"
 KEYS = [f"ledger {number}" for number in range(8)]
 COUNTS = (0, 3, 8)
-ENDING_MAX = (1, 1, former_children.ENDING_MAX)  # with 1, a switch of a few workers takes many steps
+ENDING_MAX = (1, 1, server.ENDING_MAX)  # with 1, a switch of a few workers takes many steps
 WEB = "x"
 PAUSES_MS = (0, 5, 100, 600)
 CUT_MS = (50, 1_500, 4_000)
@@ -271,7 +271,7 @@ def run_seed(seed: int, *, prints: bool = False) -> None:
     chance = random.Random(f"store {seed}")
     names = "abcd"[: chance.randint(2, 4)]
     with (
-        mock.patch.object(former_children, "ENDING_MAX", chance.choice(ENDING_MAX)),
+        mock.patch.object(server, "ENDING_MAX", chance.choice(ENDING_MAX)),
         Simulation(
             seed, names, clients=[WEB], store=SimulatedStore(seed), conditions=chance.choice(CONDITIONS)
         ) as simulation,

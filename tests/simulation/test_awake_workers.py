@@ -64,7 +64,7 @@ def test_bytes_of_a_worker_in_a_shard_and_its_stop(monkeypatch: pytest.MonkeyPat
             tracemalloc.stop()
             monkeypatch.setattr(RegistryServer, "register_now", lambda _, key, *__: named.append(key))
 
-    monkeypatch.setattr("zmqcluster.cluster.workers.shards.local_shards.GRACE_S", 0.0)
+    monkeypatch.setattr("zmqcluster.cluster.workers.shards.shard.GRACE_S", 0.0)
     size_bytes, objects_count = zc.run(main, store=ForgetfulStore())
     assert size_bytes < (1_300 if sys.version_info < (3, 12) else 1_400)  # later Pythons have larger objects
     assert objects_count < 0.1

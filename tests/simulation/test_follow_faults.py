@@ -9,7 +9,7 @@ import pytest
 
 from tests.simulation.campaigns import every
 from tests.simulation.follow_faults import Followers
-from zmqcluster.cluster.workers.follow.feed import Feed
+from zmqcluster.cluster.workers.follow.follower import Feed
 from zmqcluster.cluster.workers.follow.publisher import Publisher
 from zmqcluster.otp.durable.committer import Committer
 

@@ -10,8 +10,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.cluster.workers import due_scan, waker
-from zmqcluster.cluster.workers.mail import enqueuer, inbox_scan
+from zmqcluster.cluster.workers import waker, waker_server
+from zmqcluster.cluster.workers.mail import enqueuer
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
@@ -49,8 +49,8 @@ async def member() -> None:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
     """The nodes a, b and c run the workers, and d does not."""
-    monkeypatch.setattr(due_scan, "SCAN_S", 1e6)
-    monkeypatch.setattr(inbox_scan, "STALE_S", 1e6)
+    monkeypatch.setattr(waker_server, "SCAN_S", 1e6)
+    monkeypatch.setattr(waker, "STALE_S", 1e6)
     handled.clear()
     with Simulation(1, 4, store=MemoryStore(delay_s=0.002)) as simulation:
         for name in simulation.names:

@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.cluster.workers.follow.declared_logs import UNDECLARED_S_MAX
+from zmqcluster.cluster.workers.follow.follower import UNDECLARED_S_MAX
 from zmqcluster.otp.durable import fields
 from zmqcluster.testing import Simulation
 

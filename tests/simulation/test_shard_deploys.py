@@ -15,8 +15,7 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.shard_deploys import WEB, run_seed
 from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.switch import former_children
-from zmqcluster.cluster.workers.switch import server as layout_server
+from zmqcluster.cluster.workers.switch import server
 from zmqcluster.cluster.workers.switch.protocol.agreement import LOST_MS, LayoutReport
 from zmqcluster.cluster.workers.switch.server import LayoutServer
 from zmqcluster.monitoring.metrics import METRICS
@@ -110,7 +109,7 @@ def test_deploys_with_more_seeds(soak_seeds: Iterable[int]) -> None:
 @pytest.mark.usefixtures("quiet")
 def test_a_switch_that_ignores_former_holders_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LayoutServer, "holder_of", lambda self, key: self.agreement.shards)
-    monkeypatch.setattr("zmqcluster.cluster.workers.switch.layout.SwitchingLayout.layout_of", lambda self, _: self._new)
+    monkeypatch.setattr("zmqcluster.cluster.workers.directory.SwitchingLayout.layout_of", lambda self, _: self._new)
     with pytest.raises(AssertionError, match="two live instances"):
         for seed in range(0, 10, 2):
             run_seed(seed)
@@ -203,7 +202,7 @@ def test_a_call_waits_for_its_own_worker_only(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, old: int, new: int, caller: str
 ) -> None:
     """The workers end slowly and one at a time, so that the switch takes longer than a call may."""
-    monkeypatch.setattr(former_children, "ENDING_MAX", 1)
+    monkeypatch.setattr(server, "ENDING_MAX", 1)
     monkeypatch.setattr(Till, "terminate", lambda self, reason: asyncio.sleep(0.04), raising=False)
     shop.deploy(f"ab{WEB}", old)
     shop.deploy("ab", new)
@@ -222,7 +221,7 @@ def test_a_call_waits_for_its_own_worker_only(
 def test_many_workers_without_shards_are_noted_once(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(layout_server, "OUTGROWN_COUNT", len(KEYS))
+    monkeypatch.setattr(server, "OUTGROWN_COUNT", len(KEYS))
     shop.deploy("a", None)
     shop.run_on("a", partial(tills.start_many, KEYS[1:]))
     with caplog.at_level(logging.WARNING):

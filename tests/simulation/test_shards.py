@@ -26,10 +26,10 @@ from tests.simulation.sharded_workers import (
     starts,
 )
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
-from zmqcluster.cluster.workers.call_retries import CallRetries
+from zmqcluster.cluster.workers.call import CallRetries
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.send_queue import current_send_queue
-from zmqcluster.cluster.workers.shards import local_shards
+from zmqcluster.cluster.workers.shards import shard
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout, address_prefix, shard_of
 from zmqcluster.core import STATE_WRITER, encode
 from zmqcluster.protocol.session.handshake import CLIENT
@@ -218,8 +218,8 @@ def test_timeout_names_the_deadlock_of_workers_on_two_nodes(cluster: Simulation)
 
 def test_starts_that_wait_for_the_store_are_bounded(cluster: Simulation, monkeypatch) -> None:
     first, second = key_on(cluster, "a", "x"), key_on(cluster, "a", "y")
-    monkeypatch.setattr(local_shards, "LATE_MAX", 1)
-    monkeypatch.setattr(local_shards, "WAITING_MAX", 1)
+    monkeypatch.setattr(shard, "LATE_MAX", 1)
+    monkeypatch.setattr(shard, "WAITING_MAX", 1)
     cluster.store.away.add("a")
     cluster.run_on("b", lambda: meters[first].note(1))
     cluster.run_ms(100)

@@ -14,9 +14,9 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from zmqcluster import _core
 from zmqcluster.cluster.supervisor import waiting_starts
-from zmqcluster.cluster.workers import route, send_budget
+from zmqcluster.cluster.workers import send_queue
 from zmqcluster.cluster.workers.send_queue import current_send_queue
-from zmqcluster.cluster.workers.shards import local_shards
+from zmqcluster.cluster.workers.shards import shard
 from zmqcluster.otp.durable import staleness
 from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.testing import SimulatedStore, Simulation
@@ -206,7 +206,7 @@ def test_a_worker_pauses_above_its_bound_until_a_slow_store_commits(world: World
 
 
 def limit_late_starts(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
-    for module in (waiting_starts, local_shards):
+    for module in (waiting_starts, shard):
         monkeypatch.setattr(module, "LATE_MAX", count)
 
 
@@ -242,8 +242,8 @@ def test_casts_outlast_refused_starts(world: World, monkeypatch) -> None:
 
 @only_without_shards
 def test_few_routes_ask_for_a_start_at_a_time(world: World, monkeypatch) -> None:
-    monkeypatch.setattr(route, "FIRST_STARTS_MAX", 20)
-    monkeypatch.setattr(route, "RETRIED_STARTS_MAX", 5)
+    monkeypatch.setattr(send_queue, "FIRST_STARTS_MAX", 20)
+    monkeypatch.setattr(send_queue, "RETRIED_STARTS_MAX", 5)
     start, asking, counts = carts._starter.start, set(), []
 
     async def counted_start(key: str, *, lazily: bool = False) -> None:
@@ -276,7 +276,7 @@ def test_a_process_that_casts_to_a_slow_worker_is_paused(world: World, home: str
             await asyncio.sleep(0)
         return peak_bytes
 
-    assert world.cluster.run_on("b", send) < send_budget.ROUTE_BYTES_MAX + MIB
+    assert world.cluster.run_on("b", send) < send_queue.ROUTE_BYTES_MAX + MIB
     world.recover()
     assert noted == list(range(400)) and world.reports("b", "sender_paused")
 
@@ -346,7 +346,7 @@ def test_the_casts_of_one_turn_may_pass_the_budget(world: World) -> None:
 
 
 def test_workers_that_cast_to_each_other_do_not_lock(world: World, monkeypatch) -> None:
-    monkeypatch.setattr(send_budget, "ROUTE_BYTES_MAX", 10_000)
+    monkeypatch.setattr(send_queue, "ROUTE_BYTES_MAX", 10_000)
     world.cluster.at("a", current_send_queue).budget.free_bytes = 0
     one, other = world.keys_on("a", 2)
     world.cluster.at("b", lambda: [carts[one].bounce(other, 9, bytes(10_000)) for _ in range(50)])

@@ -23,7 +23,7 @@ from zmqcluster.otp.durable.indexes.job_search import SavedJob
 from zmqcluster.otp.durable.jobs.host import JOBS_MAX
 from zmqcluster.otp.durable.jobs.record import records_in
 from zmqcluster.otp.durable.jobs.retry import plan_retry
-from zmqcluster.otp.durable.letters.descriptions import describe
+from zmqcluster.otp.durable.letters.body import describe
 from zmqcluster.otp.durable.reply_rows import WINDOW_S
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.sql_rows import now_ms

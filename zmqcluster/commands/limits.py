@@ -34,7 +34,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.monitoring.text_table import columns, count, duration
-from zmqcluster.otp.durable.letters.descriptions import describe
+from zmqcluster.otp.durable.letters.body import describe
 from zmqcluster.stores.row_store import RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store

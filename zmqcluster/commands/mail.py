@@ -21,9 +21,7 @@ from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_re
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.selection import check_selection
 from zmqcluster.errors import ConfigError, DecodeError
-from zmqcluster.otp.durable.letters.body import body_of
-from zmqcluster.otp.durable.letters.descriptions import describe, retried, short_id
-from zmqcluster.otp.durable.letters.returns import is_returnable, returned
+from zmqcluster.otp.durable.letters.body import body_of, describe, is_returnable, retried, returned, short_id
 from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store

@@ -8,8 +8,7 @@ from typing import Any
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import readable_value, shown
 from zmqcluster.otp.durable.alarm_schedule import time_of
-from zmqcluster.otp.durable.letters.body import body_of
-from zmqcluster.otp.durable.letters.descriptions import describe, short_id
+from zmqcluster.otp.durable.letters.body import body_of, describe, short_id
 from zmqcluster.stores.row_store import Letter
 
 __all__ = ["readable_letter", "values_of_letter"]

@@ -11,7 +11,7 @@ from typing import Any
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from zmqcluster.cluster.workers.mail.transactional.django_hooks import after_commit, has_writes, waiting_callbacks
+from zmqcluster.cluster.workers.mail.transactional.django_adapter import after_commit, has_writes, waiting_callbacks
 from zmqcluster.cluster.workers.mail.transactional.pending_letter import OtherDatabase
 from zmqcluster.core import DEFAULT_TIMEOUT_S
 from zmqcluster.django.framework import TaskResult, signals

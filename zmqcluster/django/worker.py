@@ -7,7 +7,7 @@ from functools import cache
 from typing import Any, ClassVar
 
 from zmqcluster.cluster.limits.limit import Limit
-from zmqcluster.cluster.workers import Workers
+from zmqcluster.cluster.workers.api import Workers
 from zmqcluster.django.execution import execute, failure
 from zmqcluster.django.framework import InvalidTask
 from zmqcluster.django.records import Record, check_arguments, result_of, with_attempt

@@ -22,8 +22,7 @@ from zmqcluster.native.codec import split_parts
 from zmqcluster.otp.durable.indexes.job_search import ALL_IDS
 from zmqcluster.otp.durable.jobs.listing import info_of_failed, job_rows, jobs_in
 from zmqcluster.otp.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, records_in, step_name
-from zmqcluster.otp.durable.letters.body import body_of
-from zmqcluster.otp.durable.letters.descriptions import describe, short_id
+from zmqcluster.otp.durable.letters.body import body_of, describe, short_id
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of

@@ -22,10 +22,10 @@ from typing import Any
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.workers.call import WorkerCall
+from zmqcluster.cluster.workers.directory import SwitchingLayout
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.shards.layout import ShardedLayout
 from zmqcluster.cluster.workers.starter import WorkerStarter
-from zmqcluster.cluster.workers.switch.layout import SwitchingLayout
 from zmqcluster.cluster.workers.via import Layout, WorkerVia
 from zmqcluster.cluster.workers.waker import WAKERS
 from zmqcluster.core import STATE_WRITER, CallMethod, CastMethod, current_scheduler

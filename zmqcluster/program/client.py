@@ -4,7 +4,7 @@
     client.run(...) without either ───────────────> it runs in a thread of its own, as ``Background``
 
 Its node has the registries of the workers, so calls go straight to them. Other nodes start workers for it: see
-cluster/workers/remote_start.py.
+cluster/workers/starter.py.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.pubsub import PubSub
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
+from zmqcluster.cluster.workers.api import Workers
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
@@ -34,7 +35,7 @@ from zmqcluster.runtime.node_options import NodeOptions
 
 if TYPE_CHECKING:
     from zmqcluster.cluster.limits.limit import Limit
-    from zmqcluster.cluster.workers import Workers
+    from zmqcluster.cluster.workers.api import Workers
 
 __all__ = ["Client", "client"]
 
@@ -167,7 +168,7 @@ def _is_durable(part: object) -> TypeGuard[Workers[Any] | Limit]:
     if isinstance(part, BUS_PARTS):
         return False
     from zmqcluster.cluster.limits.limit import Limit
-    from zmqcluster.cluster.workers import Workers
+    from zmqcluster.cluster.workers.api import Workers
 
     return isinstance(part, Workers | Limit)
 
@@ -175,7 +176,7 @@ def _is_durable(part: object) -> TypeGuard[Workers[Any] | Limit]:
 def _is_workers(part: object) -> TypeGuard[Workers[Any]]:
     if isinstance(part, BUS_PARTS):
         return False
-    from zmqcluster.cluster.workers import Workers
+    from zmqcluster.cluster.workers.api import Workers
 
     return isinstance(part, Workers)
 

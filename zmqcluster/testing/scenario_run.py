@@ -14,7 +14,7 @@ from typing import Any
 from zmqcluster.cluster.limits.limit import Limit
 from zmqcluster.cluster.limits.settings import key_of_limit
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
-from zmqcluster.cluster.workers import Workers
+from zmqcluster.cluster.workers.api import Workers
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.durable.jobs.tries import STEP, RunningStep
 from zmqcluster.otp.durable.kept_replies import STEP_KEY

@@ -16,7 +16,7 @@ from uuid import UUID
 from zmqcluster.cluster.limits.backlog import PRIORITY_MAX
 from zmqcluster.cluster.limits.server import DECLARED, LimitServer
 from zmqcluster.cluster.limits.settings import LimitStatus, Settings, checked_settings, is_amount, key_of_limit
-from zmqcluster.cluster.workers import Workers
+from zmqcluster.cluster.workers.api import Workers
 from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
 from zmqcluster.cluster.workers.waker import waker_of
 from zmqcluster.core import Stop, current_scheduler

@@ -25,13 +25,12 @@ from zmqcluster.cluster.limits.delivery import ANSWER_S, Courier, Presence, Repo
 from zmqcluster.cluster.limits.protocol import STALLED_MS, JobSide, Pace, Phase, Request, time_of_ticket
 from zmqcluster.cluster.limits.settings import KIND_PREFIX, LimitStatus, key_of_limit
 from zmqcluster.cluster.workers.job_calls import stored_jobs, wake_job, wakeups_in_flight
-from zmqcluster.cluster.workers.mail.relay import is_connected
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, DecodeError, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.durable.indexes.job_search import JobFilter, find_jobs
 from zmqcluster.otp.durable.jobs.record import JobRecord
-from zmqcluster.otp.durable.peer_requests import answers_of_all
+from zmqcluster.otp.durable.peer_requests import answers_of_all, is_connected
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.state_format import ALARMS, NEVER_MS, entry_of
 from zmqcluster.otp.durable.state_writer import AWAKE, current_writer

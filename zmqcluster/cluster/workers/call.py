@@ -2,22 +2,69 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextvars
+import math
+from asyncio import CancelledError
+from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.workers.call_retries import CallRetries
-from zmqcluster.cluster.workers.mail.on_commit import OnCommit
-from zmqcluster.cluster.workers.mail.sends import Enqueue
-from zmqcluster.cluster.workers.starter import WorkerStarter
-from zmqcluster.cluster.workers.via import WorkerVia
-from zmqcluster.core import BoundCall, WorkerRequest, new_pair, request_of, speed_up_calls
-from zmqcluster.errors import ClusterError, DecodeError, NoSuchMethod, Overloaded
+from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.replica_keys import SUPERVISORS
+from zmqcluster.cluster.workers.enqueue import Enqueue
+from zmqcluster.cluster.workers.on_commit import OnCommit
+from zmqcluster.cluster.workers.send_queue import (
+    CALL_BYTES,
+    MAYBE_DONE,
+    NOT_DONE,
+    PAUSES_S,
+    Outgoing,
+    bytes_of,
+    current_send_queue,
+)
+from zmqcluster.cluster.workers.start_queue import StartQueue, Ticket
+from zmqcluster.cluster.workers.starter import WorkerStarter, start_remotely
+from zmqcluster.cluster.workers.via import LayoutChanged, Place, WorkerVia, node_at
+from zmqcluster.core import (
+    SLOW_STARTS_CAUSE,
+    STATE_WRITER,
+    BoundCall,
+    Scheduler,
+    WorkerRequest,
+    current_scheduler,
+    new_pair,
+    request_of,
+    speed_up_calls,
+    with_this_sender,
+)
+from zmqcluster.errors import (
+    CallTimeout,
+    ClusterError,
+    DecodeError,
+    NoConnectionError,
+    NoProcessError,
+    NoSuchMethod,
+    NotSaved,
+    Overloaded,
+    ServerExited,
+    StartFailed,
+)
+from zmqcluster.exits import Crashed
+from zmqcluster.ids import Pid
 from zmqcluster.native.error_copies import RefusedCopy
-from zmqcluster.otp.durable.agenda import is_misfit_error, misfit
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.agenda import is_misfit_error, misfit, spread_backoff_ms
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.otp.durable.jobs.tries import STEP
+from zmqcluster.otp.durable.once import STEP_RETRY, TOO_LATE, TRY
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import let_others_run
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.store import Key
 
-__all__ = ["WorkerCall"]
+__all__ = ["CallRetries", "WorkerCall", "start_for_call"]
+
 
 OTHER_RELEASE = (
     "The arguments fit the method of this program, but the worker runs on {}, whose program is another release. "
@@ -94,3 +141,275 @@ def _is_other_release(request: WorkerRequest, error: Exception) -> bool:
 
 call_worker.__qualname__ = "WorkerCall.__call__"  # in warnings, and see jobs/tries.py
 speed_up_calls(WorkerCall, call_worker, WorkerVia, STEP)
+
+
+ENDED_PAUSE_S = 0.05
+REFUSAL_DELAY_S = 0.001  # a caller that retries without a pause must not hold the loop
+LAST_REFUSED: NodeKey[int] = NodeKey("workers.last_refused")  # the id of a task or process
+NOT_REPEATED = "It was not retried, because the worker no longer stores replies that old: it could count twice."
+
+
+class CallRetries:
+    """It continues after the first try of ``request``, if the core has made that."""
+
+    __slots__ = (
+        *("_arguments", "_began_s", "_ended", "_is_called", "_keywords", "_method", "_number", "_place", "_stamp"),
+        *("_losses_count", "_overloads_count", "_step", "_refused_behind_count", "_starter", "_tries_count", "_unsure"),
+    )
+
+    def __init__(self, request: WorkerRequest) -> None:
+        method, keywords, queue, began_s = request.method, request.keywords or {}, current_send_queue(), request.began_s
+        step = self._step = STEP.get()
+        if began_s is None and step is not None:
+            method = step.counted(method, request.arguments, keywords)
+        self._starter: WorkerStarter = request.starter
+        self._method = method
+        self._arguments = request.arguments
+        self._keywords = keywords
+        self._number = next(queue.numbers) if request.number is None else request.number
+        self._began_s = current_scheduler().loop.time() if began_s is None else began_s
+        self._stamp = 0 if method.once_key is None else queue.next_stamp()
+        self._place: Place | None = request.place  # of the last try
+        self._is_called = request.place is not None  # the last try got as far as sending
+        self._refused_behind_count = request.refused_behind_count
+        self._tries_count = 0  # that have failed
+        self._losses_count = 0  # of these, the ones that were sent to a node which was then lost
+        self._overloads_count = 0  # the ones that were refused as Overloaded
+        self._ended: Place | None = None  # the instance that did not run the last try
+        self._unsure: ClusterError | None = None  # the error of the first try that may have run
+
+    @property
+    def node(self) -> str | None:
+        """The node of the last try."""
+        return None if self._place is None else node_at(self._place)
+
+    async def send(self) -> Any:
+        """Send the call when the worker runs and its turn has come. Return what the caller awaits for the reply."""
+        if self._tries_count:
+            await self._pause()
+        via, queue, self._is_called = self._method.dest, current_send_queue(), False
+        if not self._tries_count and current_scheduler().long_start_queues_count:
+            self._admit_start()
+        place = self._place = via.whereis()
+        if self._tries_count or (queue.routes and via in queue.routes and not queue.routes[via].is_open(place)):
+            with queue.budget.waiting_call(via, self._size_bytes(), is_in_route=True):
+                self._place, call = await self._send_in_turn()
+            self._is_called = True
+            return call
+        if place is None:
+            with queue.budget.waiting_call(via, self._size_bytes(), is_in_route=False):
+                await start_for_call(self._starter, via.key, self._method.timeout_s)
+            place = self._place = via.whereis()
+        self._is_called = True
+        return self._send_to(place)
+
+    async def may_retry(self, error: ClusterError) -> bool:
+        """Take the error of a try. False: the caller gets it. Raises another one if this one would mislead."""
+        via, timeout_s, scheduler, unsure = self._method.dest, self._method.timeout_s, current_scheduler(), self._unsure
+        if isinstance(error, StartFailed) and error.server == self._starter.server.__name__:
+            self._is_called = False  # with shards, the call has waited in the mailbox of the failed instance
+        is_ours = not self._is_called or _is_about(error, via, self._place)
+        if isinstance(error, Overloaded) and await self._waits_out(error, is_ours):
+            return True
+        is_not_done = not self._is_called or isinstance(error, NOT_DONE)
+        is_late = timeout_s is not None and scheduler.loop.time() >= self._began_s + timeout_s
+        if is_ours and not is_late and self._may_repeat(error):
+            self._unsure = unsure or (None if is_not_done else error)
+            self._ended = self._place if self._is_called and is_not_done else None
+            self._tries_count += 1
+            if timeout_s is None and self._is_called and isinstance(error, NoConnectionError):
+                self._losses_count += 1
+                if self._losses_count > 2:  # it may be what kills them, and nothing else would end that
+                    await asyncio.sleep(spread_backoff_ms(self._losses_count - 1, via.key) / 1000)
+            return True
+        if not isinstance(error, Overloaded) or self._is_called:
+            await let_others_run(scheduler)
+        elif _is_refused_again(scheduler):
+            await asyncio.sleep(REFUSAL_DELAY_S)
+        if unsure is not None and isinstance(error, CallTimeout) and error.server == TOO_LATE:
+            unsure.add_note(NOT_REPEATED)
+            raise unsure from None
+        if unsure is not None and isinstance(error, Overloaded):
+            raise CallTimeout(via, timeout_s) from error  # an earlier try may have run
+        if unsure is not None and is_ours and is_not_done and not isinstance(error, CallTimeout):
+            raise unsure from error  # the last error would say that nothing was done
+        if is_ours and isinstance(error, NoProcessError):  # there is no time for the retry
+            raise CallTimeout(via, timeout_s) from error
+        return False
+
+    async def _waits_out(self, error: Overloaded, is_ours: bool) -> bool:
+        """A handler that has run may pass on the refusal of another server. That of a shard names only its kind."""
+        if self._step is None or not (is_ours or error.server == self._starter.kind):
+            return False
+        self._overloads_count += 1
+        self._tries_count, self._ended = self._tries_count + 1, None
+        return await self._step.waits_out_overload(self._method.timeout_s, self._overloads_count, self._number)
+
+    def _admit_start(self) -> None:
+        """Raise Overloaded if the call would start a worker too late in a shard of this node."""
+        via, timeout_s = self._method.dest, self._method.timeout_s
+        directory = current_scheduler().node_local.get(self._starter.directory_key)
+        if directory is not None and (count := self._refused_behind_count or directory.refuses(via.key, timeout_s)):
+            raise Overloaded(via, timeout_s, count, SLOW_STARTS_CAUSE)
+
+    def _may_repeat(self, error: ClusterError) -> bool:
+        """Whether a retry may succeed, and is safe."""
+        if isinstance(error, Overloaded):
+            return False
+        is_harmless = self._method.once_key is not None or self._method.read_only or not self._is_called
+        if isinstance(error, ServerExited):
+            return is_harmless and not isinstance(error.reason, Crashed)
+        return isinstance(error, NOT_DONE) or (is_harmless and isinstance(error, MAYBE_DONE))
+
+    async def _pause(self) -> None:
+        if self._ended is None:
+            await asyncio.sleep(PAUSES_S[min(self._tries_count, len(PAUSES_S)) - 1])
+        elif self._tries_count > len(PAUSES_S):  # its instances keep ending; until then it keeps its turn
+            await asyncio.sleep(ENDED_PAUSE_S)
+
+    def _size_bytes(self) -> int:
+        return CALL_BYTES + bytes_of(self._arguments, self._keywords)
+
+    def _send_to(self, place: Place | None) -> Any:
+        """Send the call, with its stamp if it has an idempotency key: see otp/durable/once.py."""
+        keywords = self._keywords
+        if self._stamp and place is not None:
+            first_try = STEP_RETRY if self._step is not None and self._step.retry else False
+            keywords = {**keywords, TRY: (self._stamp, self._unsure is not None or first_try)}
+        return self._method(*self._arguments, **keywords)
+
+    async def _send_in_turn(self) -> tuple[Place, Any]:
+        """Have the route send the call behind the earlier messages. Return the instance that got it, and the call."""
+        via, scheduler = self._method.dest, current_scheduler()
+        limit_s = self._starter.limit_of_wait(self._method.timeout_s)
+        left_s = None if limit_s is None else max(0.0, self._began_s + limit_s - scheduler.loop.time())
+        turn = scheduler.promise(via, left_s)
+        sent: list[tuple[Place, Any]] = []
+        as_caller = with_this_sender(lambda place: sent.append((place, self._send_to(place))))
+        route = current_send_queue().route(via, self._starter)
+        try:
+            await route.wait_for_turn(Outgoing(self._number, as_caller, contextvars.copy_context(), turn), self._ended)
+        except BaseException as error:
+            for _, call in sent:
+                call.cancel()  # the caller was cancelled in this very turn
+            if isinstance(error, CallTimeout) and limit_s is not None:
+                error.timeout_s = limit_s
+            raise
+        return sent[0]
+
+
+def _is_refused_again(scheduler: Scheduler) -> bool:
+    """Whether the last call that this node has refused before sending it was also one of the running task."""
+    last, scheduler.node_local[LAST_REFUSED] = scheduler.node_local.get(LAST_REFUSED), id(asyncio.current_task())
+    return last == scheduler.node_local[LAST_REFUSED]
+
+
+def _is_about(error: ClusterError, via: WorkerVia, place: Place | None) -> bool:
+    """Whether ``error`` is about the worker that was called. If not, its method has run, and raised it as a Refusal."""
+    match error:
+        case NoProcessError(dest=server) | ServerExited(server=server) | CallTimeout(server=server):
+            return server in (via, place)
+        case NoConnectionError():
+            return place is not None and error.node == node_at(place)
+        case NotSaved():
+            return (error.kind, error.name) == (via.scope, via.key)
+    return False
+
+
+QUEUES: NodeKey[dict[tuple[str, str | None], StartQueue]] = NodeKey("workers.start_queues")  # by kind and host
+WATCHED_QUEUE_MIN = 8  # in a shorter queue a start is late for a reason of its own
+WATCHES_MAX = 3  # requests for a start whose call has timed out
+TIMER_ERROR_S = 0.005  # a timeout may come so much earlier than the clock of the loop says
+
+
+class CallTicket(Ticket):
+    """Its call may wait for ``limit_s``."""
+
+    __slots__ = ("_limit_s",)
+
+    def __init__(self, limit_s: float) -> None:
+        self._limit_s = limit_s
+
+    def shed(self, wait_s: float, now_s: float, queue_length: int) -> int:
+        """A request that was sent cannot be withdrawn, so its call may as well wait."""
+        if self.turn is not None and self.came_s + self._limit_s - now_s < min(wait_s, self._limit_s / 2):
+            self.is_abandoned = True
+        return self.is_abandoned
+
+
+async def start_for_call(starter: WorkerStarter, key: str, timeout_s: float | None) -> Pid | None:
+    """As ``starter.start``, for a call with this timeout. Raises Overloaded if too many starts are ahead of it."""
+    limit_s = starter.limit_of_wait(timeout_s)
+    if not limit_s or limit_s == math.inf or starter.layout.shards:
+        return await starter.start(key, timeout_s, lazily=True)
+    scheduler, is_client = current_scheduler(), node().is_client()
+    supervisor: Any = scheduler.node_local.get(SUPERVISORS[starter.supervisor.scope])
+    host = None if supervisor is None else supervisor.selection.chosen(key)
+    queues, name = scheduler.node_local.setdefault(QUEUES, {}), (starter.kind, host)
+    if (queue := queues.get(name)) is None:
+        queue = queues[name] = StartQueue(starter.kind, on_idle=partial(queues.pop, name))
+    elif ahead_count := queue.refuses(limit_s):
+        raise Overloaded(WorkerVia(starter.kind, key), timeout_s, ahead_count, SLOW_STARTS_CAUSE)
+    ticket, left_s = CallTicket(limit_s), limit_s
+    queue.add(ticket)
+    try:
+        if ticket.turn is not None:
+            left_s = await _wait_for_turn(queue, ticket, WorkerVia(starter.kind, key), limit_s)
+        pid = await (_ask_host(starter, key, left_s) if is_client else starter.start(key, left_s, lazily=True))
+        now_s = scheduler.loop.time()
+        if pid is None and now_s >= ticket.came_s + limit_s:  # this node does not know its name yet
+            raise CallTimeout(WorkerVia(starter.kind, key), timeout_s)
+    except BaseException as error:
+        may_still_start = type(error) in (CallTimeout, CancelledError) and ticket.turn is None
+        if may_still_start and len(queue) >= WATCHED_QUEUE_MIN and not is_stopping():
+            ticket.is_abandoned = True
+            scheduler.spawn(_watch(starter, key, queue, ticket))
+        else:
+            queue.discard(ticket)
+        is_late = type(error) is CallTimeout and scheduler.loop.time() + TIMER_ERROR_S >= ticket.came_s + limit_s
+        if is_late and queue.is_slow_for(limit_s):
+            report_overload(scheduler, "call_refused", starter.kind)
+            raise Overloaded(WorkerVia(starter.kind, key), timeout_s, len(queue), SLOW_STARTS_CAUSE) from None
+        raise
+    queue.complete(ticket, now_s)
+    return pid
+
+
+async def _wait_for_turn(queue: StartQueue, ticket: Ticket, via: WorkerVia, limit_s: float) -> float:
+    """Return the time that is left."""
+    scheduler, turn = current_scheduler(), ticket.turn
+    assert turn is not None
+    timer = scheduler.loop.call_later(limit_s, lambda: None if turn.done() else turn.set_result(None))
+    try:
+        await turn
+    finally:
+        timer.cancel()
+    if ticket.is_abandoned:
+        raise Overloaded(via, limit_s, len(queue), SLOW_STARTS_CAUSE)
+    left_s: float = ticket.came_s + limit_s - scheduler.loop.time()
+    if ticket.turn is not None or left_s <= 0:
+        error, writer = CallTimeout(via, limit_s), scheduler.node_local.get(STATE_WRITER)
+        error.store_problem = "" if writer is None else writer.problem()
+        raise error
+    return left_s
+
+
+async def _watch(starter: WorkerStarter, key: str, queue: StartQueue, ticket: Ticket) -> None:
+    """Keep a start in the queue until it has completed: its node still works on it, though the call has left."""
+    for _ in range(WATCHES_MAX):
+        try:
+            await starter.start(key)
+        except ClusterError as error:
+            if type(error) is not CallTimeout:
+                break
+        else:
+            return queue.complete(ticket, current_scheduler().loop.time())
+    return queue.discard(ticket)
+
+
+async def _ask_host(starter: WorkerStarter, key: str, left_s: float) -> Pid | None:
+    try:
+        await start_remotely(RegistryVia(starter.kind, key), key, left_s, is_for_call=True)
+    except LayoutChanged:
+        return await starter.start(key, left_s, lazily=True)
+    return starter.named.find(key)

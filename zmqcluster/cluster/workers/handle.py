@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from zmqcluster.cluster.workers.call import WorkerCall
+from zmqcluster.cluster.workers.enqueue import Enqueue
 from zmqcluster.cluster.workers.follow.reader import log_properties
-from zmqcluster.cluster.workers.mail.on_commit import OnCommit
-from zmqcluster.cluster.workers.mail.sends import Enqueue
+from zmqcluster.cluster.workers.on_commit import OnCommit
 from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from zmqcluster.cluster.workers.call import WorkerCall
-from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE
+from zmqcluster.cluster.workers.send_queue import MAYBE_DONE, NOT_DONE
 from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.cluster.workers.waker import WAKERS
 from zmqcluster.core import at_end, current_scheduler

@@ -24,13 +24,12 @@ from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.supervisor import server as supervisor_server
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.server import SupervisorServer
-from zmqcluster.cluster.workers.call_starts import start_for_call
+from zmqcluster.cluster.workers.call import start_for_call
 from zmqcluster.cluster.workers.directory import Directory, directory_of
 from zmqcluster.cluster.workers.job_calls import wake_job, wakeups_in_flight
 from zmqcluster.cluster.workers.mail.transactional.node_lookup import SCHEDULERS
-from zmqcluster.cluster.workers.remote_start import START_FOR_CALL, START_FOR_CLIENT
 from zmqcluster.cluster.workers.send_queue import current_send_queue
-from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.cluster.workers.starter import START_FOR_CALL, START_FOR_CLIENT, WorkerStarter
 from zmqcluster.cluster.workers.waker import WAKERS, waker_of
 from zmqcluster.core import STATE_WRITER, Stop, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
@@ -38,9 +37,9 @@ from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, O
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
-from zmqcluster.otp.durable.jobs.host import WAKE_JOB
 from zmqcluster.otp.durable.jobs.pool import node_jobs
 from zmqcluster.otp.durable.sweeper import AwakeLimit
+from zmqcluster.otp.durable.workers_interface import NODE_WORKERS
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
@@ -58,6 +57,16 @@ RUNNING: NodeKey[dict[str, WorkersSupervisor]] = NodeKey("workers.running")
 STAND_INS: NodeKey[dict[str, Callable[[], Awaitable[None]]]] = NodeKey("workers.stand_ins")
 LIMITS_MAX = 4  # overall deadline, as a multiple of ``shutdown_s``: 20 s by default; Kubernetes kills after 30 s
 PAUSE_S_MIN, PAUSE_S_MAX = 0.001, 0.05
+
+
+class RunningWorkers:
+    """What jobs and ``forget`` ask of the ``Workers`` of the running node. It implements ``NodeWorkers``."""
+
+    def wake_job(self, kind: str, key: str, job_id: str) -> None:
+        wake_job(kind, key, job_id)
+
+    async def wait_for_casts(self, kind: str, key: str) -> None:
+        await current_send_queue().wait_for_casts(kind, key)
 
 
 class WorkersSupervisor(Supervisor):
@@ -80,7 +89,7 @@ class WorkersSupervisor(Supervisor):
         waker_of(kind).has_workers = True  # before the first worker starts
         SCHEDULERS[kind] = current_scheduler()
         node_jobs().drain.open(kind, starter.shutdown_s)
-        current_scheduler().node_local[WAKE_JOB] = wake_job
+        current_scheduler().node_local[NODE_WORKERS] = RunningWorkers()
         stop = await super().init(children)
         if stop is None:
             queue.closed.discard(kind)

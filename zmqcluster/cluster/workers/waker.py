@@ -14,29 +14,30 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from zmqcluster.cluster.workers.mail.inbox_scan import InboxScan
-from zmqcluster.cluster.workers.mail.relay import PREFIX, Relay, is_connected
-from zmqcluster.cluster.workers.route import MAYBE_DONE, NOT_DONE, PAUSES_S
-from zmqcluster.cluster.workers.start_backoff import StartBackoff
+from zmqcluster.cluster.workers.send_queue import MAYBE_DONE, NOT_DONE, PAUSES_S
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.core import at_end, current_scheduler, hash64
-from zmqcluster.errors import NoQuorum, Overloaded, StartFailed, UsageError
+from zmqcluster.errors import InboxFull, NoQuorum, Overloaded, StartFailed, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.durable.agenda import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.otp.durable.letters.inbox import AT_EXIT, Inbox, MailHint
+from zmqcluster.otp.durable.peer_requests import ask_hosts, is_connected
 from zmqcluster.otp.durable.state_writer import awake_servers, current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.process import send
+from zmqcluster.runtime.overload import report_overload
+from zmqcluster.runtime.process import register, send
 from zmqcluster.runtime.wall_clock import wall_clock
-from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange
+from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowStore, Stage
 from zmqcluster.stores.store import Key
 
-__all__ = ["WAKERS", "Waker", "on_mail", "waker_of"]
+__all__ = ["PREFIX", "WAKERS", "InboxScan", "NodeWakers", "Waker", "on_mail", "waker_of"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -76,6 +77,20 @@ def on_mail(changes: list[RowChange]) -> None:
                     waker.hint(to.name, due_ms)
                 else:
                     inbox.on_letter()
+
+
+class NodeWakers:
+    """The wakers of all kinds on the running node, for the code that commits letters. It implements ``Wakers``."""
+
+    def admit(self, to: Key) -> None:
+        waker_of(to.kind).inboxes.admit(to.name)
+
+    on_mail = staticmethod(on_mail)
+
+    def on_inserted(self, letter: Letter) -> None:
+        waker = waker_of(letter.to.kind)
+        waker.sent_count += 1
+        waker.hint(letter.to.name, letter.due_ms or 0)
 
 
 class Waker:
@@ -331,3 +346,133 @@ class Waker:
 def _add(hints: dict[str, int], name: str, due_ms: int) -> None:
     if len(hints) < HINTS_MAX or name in hints:
         hints[name] = max(due_ms, hints.get(name, NO_HINT))
+
+
+INBOX_MAX = 100_000  # letters that are due
+SCANS_PER_INBOX = 10  # while a node sends INBOX_MAX letters
+STALE_S = 10.0  # a send starts a scan if the last one is older
+REPEAT_S = 1.0  # interval of scans while an inbox is full, or the store is unreachable
+
+
+class InboxScan:
+    """``on_scanned`` gets the names that have due letters; ``waiting_count`` is the number of these letters."""
+
+    def __init__(self, kind: str, on_scanned: Callable[[list[str]], None]) -> None:
+        self.waiting_count = 0
+        self._kind = kind
+        self._on_scanned = on_scanned
+        self._scheduler = current_scheduler()
+        self._full: frozenset[str] = frozenset()
+        self._started_s = -math.inf
+        self._admitted_count = 0  # since then
+        self._is_wanted = self._is_running = self._has_failed = False
+
+    def admit(self, name: str) -> None:
+        """Count a letter that is about to be sent. Raises InboxFull."""
+        if name in self._full:
+            report_overload(self._scheduler, "inbox_full", self._kind)
+            raise InboxFull(self._kind, name, INBOX_MAX)
+        self._admitted_count += 1
+        is_stale = self._scheduler.loop.time() - self._started_s > STALE_S
+        if is_stale or self._admitted_count * SCANS_PER_INBOX >= INBOX_MAX:
+            self.start()
+
+    def start(self) -> None:
+        """Scan now, or after the scan that is running."""
+        self._started_s, self._admitted_count = self._scheduler.loop.time(), 0
+        self._is_wanted = True
+        if not self._is_running and node().store is not None and current_writer().stages.may_have_rows:
+            self._is_running = True
+            self._scheduler.spawn(self._run(current_writer().row_store))
+
+    async def _run(self, store: RowStore) -> None:
+        register(f"zmqcluster.inbox_scan:{self._kind}")
+        try:
+            while self._is_wanted:
+                self._is_wanted = False
+                if not await self._scan(store) or self._full:
+                    self._is_wanted = True
+                    await asyncio.sleep(REPEAT_S)
+        finally:
+            self._is_running = False
+
+    async def _scan(self, store: RowStore) -> bool:
+        """Return False if the store is unreachable, which the state writer and the DueScan report."""
+        writer = current_writer()
+        try:
+            if writer.stage is Stage.NO_ROWS and await store.stage() is Stage.NO_ROWS:
+                return True
+            counts = {name: count async for name, count in store.inboxes(self._kind, writer.clock.unix_ms())}
+        except (OSError, TimeoutError):
+            return False
+        except Exception as problem:
+            if not self._has_failed:
+                log.warning("Workers of %r: letters may be handled late: %s", self._kind, problem)
+            self._has_failed = True
+            return True
+        self._has_failed = False
+        self.waiting_count = sum(counts.values())
+        self._full = frozenset(name for name, count in counts.items() if count >= INBOX_MAX)
+        self._on_scanned(list(counts))
+        return True
+
+
+FAILING_MAX = 100_000  # further workers are tried at each scan
+
+
+class StartBackoff:
+    """The failed starts of one kind on one node. ``now_s`` is a monotonic clock."""
+
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        self._now_s = now_s
+        self._failures: dict[str, tuple[int, float]] = {}  # by key: their number, and the end of the pause
+
+    def allows(self, key: str) -> bool:
+        return key not in self._failures or self._failures[key][1] <= self._now_s()
+
+    def on_failed(self, key: str) -> None:
+        if key in self._failures or len(self._failures) < FAILING_MAX:
+            count = self._failures.get(key, (0, 0.0))[0] + 1
+            self._failures[key] = count, self._now_s() + backoff_ms(count) / 1000
+
+    def on_started(self, key: str) -> None:
+        self._failures.pop(key, None)
+
+    def prune(self, is_running: Callable[[str], object]) -> None:
+        """Drop the workers that a call has started, and those that are no longer tried."""
+        oldest_s = self._now_s() - BACKOFF_MS_MAX / 1000
+        self._failures = {
+            key: failure for key, failure in self._failures.items() if failure[1] > oldest_s and not is_running(key)
+        }
+
+    def clear(self) -> None:
+        self._failures.clear()
+
+
+PREFIX = "zmqcluster.bell:"  # of the name of a WakerServer: part of the wire format
+ANSWER_S_MAX = 1.0
+
+
+class Relay:
+    """``hints`` wait for the next request; the caller adds to them, and calls ``start``."""
+
+    def __init__(self, kind: str) -> None:
+        self.hints: dict[str, int] = {}
+        self._kind = kind
+        self._peer = ""  # that has accepted the last request
+        self._is_running = False
+
+    def start(self) -> None:
+        if self.hints and not self._is_running:
+            self._is_running = True
+            current_scheduler().spawn(self._run())
+
+    async def _run(self) -> None:
+        register(f"zmqcluster.relay:{self._kind}")
+        try:
+            while self.hints:
+                hints, self.hints = self.hints, {}
+                peers = node().nodes("connected")  # if none accepts, the hints are left to the scan
+                self._peer, _ = await ask_hosts(PREFIX + self._kind, peers, self._peer, hints, ANSWER_S_MAX)
+        finally:
+            self._is_running = False

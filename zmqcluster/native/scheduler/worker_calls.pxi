@@ -2,7 +2,7 @@
 #
 #    handle ── WorkerMethod ──> WorkerCall ──> WorkerRequest, in a coroutine of cluster/workers/call.py
 #                                                  ├─> its worker or shard is known, and nothing waits for it ──> Call
-#                                                  └─> else, and after any failure: cluster/workers/call_retries.py
+#                                                  └─> else, and after any failure: cluster/workers/call.py
 #
 # No place is remembered between two calls, so a worker that moves, or another layout, needs no invalidation.
 

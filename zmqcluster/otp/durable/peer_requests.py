@@ -10,10 +10,12 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
+from zmqcluster.core import current_scheduler, hash64
+from zmqcluster.errors import ClusterError
 from zmqcluster.otp import erpc
 from zmqcluster.runtime.current_node import node
 
-__all__ = ["HostAnswer", "answers_of_all", "ask_all", "ask_any"]
+__all__ = ["HostAnswer", "answers_of_all", "ask_all", "ask_any", "ask_hosts", "is_connected"]
 
 T = TypeVar("T")
 
@@ -68,3 +70,26 @@ async def ask_any(
         if value is not None:
             return HostAnswer(peer, value, last_error)
     return HostAnswer("", None, last_error)
+
+
+def is_connected(peer: str) -> bool:
+    """Return whether this node has a connection to ``peer``."""
+    links = node().links
+    return links is not None and peer in links.up
+
+
+async def ask_hosts(name: str, hosts: list[str], first: str, request: object, timeout_s: float) -> tuple[str, Any]:
+    """Call ``name`` on one host after another until a reply is true. Return that host and its reply, or "" and None.
+
+    After ``first``, each node has its own order, which spreads the load.
+    """
+    scheduler = current_scheduler()
+
+    async def ask(host: str) -> Any:
+        if not is_connected(host):
+            return None
+        return await scheduler.call((name, host), request, timeout_s) or None
+
+    in_order = sorted(hosts, key=lambda host: (host != first, hash64(f"{scheduler.node} {host}".encode())))
+    answer = await ask_any(in_order, ask, skip_on=(ClusterError,))  # that node, or its store, is lost
+    return answer.host, answer.value

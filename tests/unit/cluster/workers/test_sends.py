@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, only_without_shards
 from zmqcluster.cluster.workers import waker
-from zmqcluster.cluster.workers.mail import enqueuer, inbox_scan
+from zmqcluster.cluster.workers.mail import enqueuer
 from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.otp.durable.store_requests import RETRY_S_MAX
 from zmqcluster.stores.memory import MemoryStore
@@ -227,7 +227,7 @@ async def test_enqueue_refuses_when_too_much_waits_for_the_store(node: zc.Node, 
 
 
 async def test_a_full_inbox_refuses_until_its_worker_starts(node: zc.Node, monkeypatch: Any, caplog: Any) -> None:
-    monkeypatch.setattr(inbox_scan, "INBOX_MAX", 50)
+    monkeypatch.setattr(waker, "INBOX_MAX", 50)
     await start(node)
     await zc.Supervisor.start_link([gates])
     with pytest.raises(zc.InboxFull, match="test gates 'x'"):
@@ -248,7 +248,7 @@ async def test_a_full_inbox_refuses_until_its_worker_starts(node: zc.Node, monke
 async def test_the_scan_makes_up_for_hints_beyond_the_bound(node: zc.Node, monkeypatch: Any) -> None:
     monkeypatch.setattr(waker, "HINTS_MAX", 4)
     monkeypatch.setattr(waker, "HINTS_AT_ONCE", 3)
-    monkeypatch.setattr("zmqcluster.cluster.workers.WOKEN_MAX", 2)
+    monkeypatch.setattr("zmqcluster.cluster.workers.api.WOKEN_MAX", 2)
     store = await start(node)
     await asyncio.gather(*(purses[str(number)].put.enqueue(1) for number in range(7)))
     await asyncio.sleep(1)

@@ -20,8 +20,8 @@ import zmqcluster as zc
 from tests.support.loops import eventually
 from tests.support.postgres_server import Server, new_database, new_role, pgbouncer, sql
 from tests.support.signups.workers import KIND, mailers
-from zmqcluster.cluster.workers.mail import inbox_scan
-from zmqcluster.cluster.workers.mail.transactional import node_lookup, outbox
+from zmqcluster.cluster.workers import waker
+from zmqcluster.cluster.workers.mail.transactional import node_lookup, pending_letter
 from zmqcluster.cluster.workers.waker import Waker
 from zmqcluster.otp.durable.state_writer import awake_servers
 from zmqcluster.stores.open_store import open_store
@@ -45,7 +45,7 @@ class Refused(Model):
 @pytest.fixture(autouse=True)
 def no_scan(monkeypatch):
     monkeypatch.setattr(Waker, "_on_inboxes", lambda *_: None)
-    monkeypatch.setattr(outbox, "POLL_PAUSES_S", outbox.POLL_PAUSES_S * 5)  # for a slow machine
+    monkeypatch.setattr(pending_letter, "POLL_PAUSES_S", pending_letter.POLL_PAUSES_S * 5)  # for a slow machine
 
 
 @pytest.fixture
@@ -175,7 +175,7 @@ async def test_a_long_transaction_holds_up_nothing_and_is_not_skipped(url):
 
 @on_node
 async def test_a_rollback_starts_no_worker(url, monkeypatch):
-    monkeypatch.setattr(outbox, "POLL_PAUSES_S", (0, 0))
+    monkeypatch.setattr(pending_letter, "POLL_PAUSES_S", (0, 0))
     for connect in SYNC.values():
         with closing(connect(url)) as connection:
             mailers["bob"].welcome.enqueue.using(connection)(1)
@@ -280,7 +280,7 @@ def test_behind_a_pooler_with_one_connection(url):
     async def body():
         with pytest.raises(zc.CallTimeout):  # the first one needs a second connection
             await asyncio.to_thread(view, "first", 0.2)
-        await eventually(lambda: outbox.current_outbox()._table)
+        await eventually(lambda: pending_letter.current_outbox(waker.NodeWakers())._table)
         for number in range(7):
             await asyncio.to_thread(view, number, 5)
         await expect(list(range(7)))
@@ -308,8 +308,8 @@ async def test_errors_of_the_database_are_kept_and_show_no_arguments(url, driver
 
 @on_node
 async def test_a_full_inbox_is_refused(url, monkeypatch):
-    monkeypatch.setattr(inbox_scan, "INBOX_MAX", 2)
-    monkeypatch.setattr(outbox, "POLLED_MAX", 0)
+    monkeypatch.setattr(waker, "INBOX_MAX", 2)
+    monkeypatch.setattr(pending_letter, "POLLED_MAX", 0)
     with pytest.raises(zc.InboxFull):
         await eventually(lambda: send(url))
 

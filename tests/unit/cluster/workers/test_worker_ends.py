@@ -10,7 +10,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.unit.otp.durable.slow_store import SlowStore, saved_fields
-from zmqcluster.cluster.workers import send_budget, send_queue
+from zmqcluster.cluster.workers import send_queue
 from zmqcluster.otp.durable.lost_casts import report_lost_casts
 from zmqcluster.otp.state_machine import Keep, Postpone
 from zmqcluster.stores.store import Change, Key
@@ -250,8 +250,8 @@ async def test_casts_to_a_worker_that_cannot_start_are_counted_and_logged(node, 
 
 async def test_unconfirmed_casts_have_a_bound(tree, monkeypatch) -> None:
     send_queue.current_send_queue().budget.free_bytes = 0
-    monkeypatch.setattr(send_budget, "BYTES_MAX", 2 * send_budget.ROUTE_BYTES)
-    monkeypatch.setattr(send_budget, "BURST_BYTES_MAX", 2 * send_budget.ROUTE_BYTES)
+    monkeypatch.setattr(send_queue, "BYTES_MAX", 2 * send_queue.ROUTE_BYTES)
+    monkeypatch.setattr(send_queue, "BURST_BYTES_MAX", 2 * send_queue.ROUTE_BYTES)
     diaries["x"].note(1)
     diaries["y"].note(2)
     with pytest.raises(zc.MailboxFull):

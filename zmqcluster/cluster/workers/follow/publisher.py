@@ -16,12 +16,12 @@ from contextlib import suppress
 from typing import Any
 
 from zmqcluster.cluster.workers.follow.log_pages import Address, Cursor, life_of, read_pages
-from zmqcluster.cluster.workers.mail.relay import is_connected
 from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import Call, Down, NoReply, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import MailboxOverloaded, NotRegistered
 from zmqcluster.ids import Pid
+from zmqcluster.otp.durable.peer_requests import is_connected
 from zmqcluster.otp.durable.pending_rows import ROW_BYTES, WriteSet
 from zmqcluster.otp.durable.rows.log import Log
 from zmqcluster.otp.durable.rows.stored_format import heads_of

@@ -9,8 +9,7 @@ import asyncio
 from typing import Any, NoReturn
 from zlib import crc32
 
-from zmqcluster.cluster.workers.follow.feed import UNCHECKED, Place, Waiter
-from zmqcluster.cluster.workers.follow.follower import STOPPED, follower_of
+from zmqcluster.cluster.workers.follow.follower import STOPPED, UNCHECKED, Place, Waiter, follower_of
 from zmqcluster.cluster.workers.follow.log_pages import CORRUPT, REPLACED, TRIMMED, Cursor, LogPage
 from zmqcluster.cluster.workers.follow.publisher import names_of_logs
 from zmqcluster.core import is_in_durable

@@ -11,7 +11,6 @@ from collections import deque
 from contextlib import suppress
 from typing import NamedTuple
 
-from zmqcluster.cluster.workers.waker import on_mail
 from zmqcluster.core import Call, current_scheduler, encode, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, Overloaded
@@ -20,6 +19,7 @@ from zmqcluster.otp.durable.letters.body import Body
 from zmqcluster.otp.durable.letters.posting import new_letter
 from zmqcluster.otp.durable.pending_rows import ROW_BYTES
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.durable.workers_interface import Wakers
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import register
@@ -40,10 +40,10 @@ UNSURE = "The letter may be committed, and then it is delivered. To retry safely
 REFUSED = "{!r} has refused the letter, as after the restore of a backup. " + UNSURE
 
 
-def current_enqueuer() -> Enqueuer:
+def current_enqueuer(wakers: Wakers) -> Enqueuer:
     node_local = current_scheduler().node_local
     if ENQUEUER not in node_local:
-        node_local[ENQUEUER] = Enqueuer()
+        node_local[ENQUEUER] = Enqueuer(wakers)
     return node_local[ENQUEUER]
 
 
@@ -61,9 +61,9 @@ class Waiting(NamedTuple):
 class Enqueuer:
     """The letters of one node that wait for their commit. Its process runs only while there are any."""
 
-    def __init__(self) -> None:
+    def __init__(self, wakers: Wakers) -> None:
         self._writer = current_writer()
-        self._writer.subscribe_to_mail(on_mail)
+        self._writer.subscribe_to_mail(wakers.on_mail)
         pid = self._writer.pid
         self._sender = Key(SENDER_KIND, pid.node)
         self._life = hash64(f"{pid!r} {pid.incarnation}".encode())  # makes the ids of its letters unique

@@ -7,25 +7,26 @@ after a refused message, for several casts, and by ``Workers.start``.
 from __future__ import annotations
 
 import asyncio
+import math
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
+from zmqcluster.cluster.supervisor.handle import CALLS_MAX
 from zmqcluster.cluster.supervisor.make_spec import checked_id
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX, shard_id
-from zmqcluster.cluster.workers.remote_start import start_remotely
-from zmqcluster.cluster.workers.route import PAUSES_S
-from zmqcluster.cluster.workers.shards.local_shards import LocalShards
-from zmqcluster.cluster.workers.shards.shard import Shard
-from zmqcluster.cluster.workers.shards.warm_up import WarmUp
-from zmqcluster.cluster.workers.starter import WorkerStarter, check_reachable
+from zmqcluster.cluster.workers.send_queue import PAUSES_S
+from zmqcluster.cluster.workers.shards.shard import LocalShards, Shard
+from zmqcluster.cluster.workers.starter import START_S_MAX, WorkerStarter, check_reachable, start_remotely
 from zmqcluster.cluster.workers.via import Place
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import (
     WORKER_PREFIX,
     CallTimeout,
+    ClusterError,
     ConfigError,
     NameTimeout,
     NoConnectionError,
@@ -39,6 +40,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 
 __all__ = ["ShardedLayout", "address_prefix", "shard_of"]
+
 
 SHARD_SHUTDOWN_S = 60.0  # a shard limits the time of its workers itself, but it may have very many to stop
 PAUSE_S_MAX = 0.05  # between two tries while a shard moves, or an earlier instance drains
@@ -181,3 +183,40 @@ class ShardedLayout:
             shutdown_s=SHARD_SHUTDOWN_S,
             timeout_s=timeout_s,
         )
+
+
+BURST_COUNT, BURST_S = 8, 0.1  # so many shards that first start here within that time begin it
+
+
+class WarmUp:
+    """It happens at most once for a layout. ``start`` starts the shard with a number, within a timeout."""
+
+    def __init__(self, scope: str, ids: list[str], start: Callable[[int, float], Awaitable[None]]) -> None:
+        self._key = SUPERVISORS[scope]
+        self._ids = ids
+        self._start = start
+        self._scheduler = current_scheduler()
+        self._started_count, self._since_s = 0, -math.inf
+
+    def on_first_start(self) -> None:
+        """A shard that has never run starts on this node."""
+        now_s = self._scheduler.loop.time()
+        if self._started_count < BURST_COUNT and now_s - self._since_s > BURST_S:
+            self._started_count, self._since_s = 0, now_s
+        self._started_count += 1
+        if self._started_count == BURST_COUNT:
+            self._scheduler.spawn(self._start_own())
+
+    async def _start_own(self) -> None:
+        waiting = iter(enumerate(self._ids))
+
+        async def start_next() -> None:
+            with suppress(ClusterError):  # the first call to such a shard tries again, and gets the error
+                for number, child_id in waiting:
+                    supervisor = replica_core(self._key)
+                    is_new = child_id not in supervisor.table.children
+                    if is_new and supervisor.selection.chosen(child_id) == self._scheduler.node:
+                        await self._start(number, START_S_MAX)
+                    await let_others_run(self._scheduler)
+
+        await asyncio.gather(*(start_next() for _ in self._ids[:CALLS_MAX]))

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
+from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.cluster.replica import BatchedCore, Flush
@@ -20,15 +21,19 @@ from zmqcluster.cluster.supervisor.child_processes import SpawnFailed
 from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, ReplicatedChildSpec, is_spec
-from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, is_first_start, spec_of
+from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase, is_first_start, spec_of
 from zmqcluster.cluster.supervisor.protocol.placement import Placement
-from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
+from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS, ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
-from zmqcluster.cluster.supervisor.protocol.supervisor_messages import RetryLater, StartProcess, SupervisorHello
+from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
+    RetryLater,
+    StartProcess,
+    StopWhenIdle,
+    SupervisorHello,
+)
 from zmqcluster.cluster.supervisor.server import NO_REPLY, Ensure, HostOptions, SupervisorServer
 from zmqcluster.cluster.workers.directory import directory_of
 from zmqcluster.cluster.workers.shards.layout import shard_of
-from zmqcluster.cluster.workers.switch.former_children import FormerChildren
 from zmqcluster.cluster.workers.switch.protocol.agreement import LayoutAgreement, LayoutReport
 from zmqcluster.cluster.workers.via import LayoutChanged
 from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_scheduler
@@ -36,7 +41,7 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.durable.server_state import NO_QUORUM
-from zmqcluster.protocol.effects import Effect, ReplicaJoined
+from zmqcluster.protocol.effects import Effect, Emit, ReplicaJoined
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send, send_after
 
@@ -244,3 +249,64 @@ class LayoutServer(SupervisorServer):
 
 def _setting(shards: int) -> str:
     return f"shards={shards or None}"
+
+
+ENDING_MAX = 50  # children that drain concurrently
+
+
+class NoCaller:
+    """Stands for the caller of ``terminate``."""
+
+    def reply(self, _: object) -> None:
+        """The end of the child is seen in the supervisor's runs."""
+
+
+class FormerChildren:
+    """``layout_of`` returns the number of shards that a child belongs to; None if it is neither worker nor shard."""
+
+    def __init__(
+        self, supervisor: ReplicatedSupervisor, layout_of: Callable[[str, ReplicatedChildSpec], int | None]
+    ) -> None:
+        self._reconciler = supervisor.reconciler
+        self._moves = supervisor.moves
+        self._runs = supervisor.reconciler.runs.by_id
+        self._layout_of = layout_of
+        self._waiting: deque[ChildRun] = deque()
+        self._ending: list[ChildRun] = []
+        self._busy: list[ChildRun] = []
+
+    @property
+    def have_ended(self) -> bool:
+        return not self._waiting and not any(map(self._is_here, (*self._ending, *self._busy)))
+
+    def begin(self, shards: int, now_ms: int) -> list[Effect]:
+        """Begin to terminate all children that do not belong to ``shards``.
+
+        A child that is still starting is terminated at once, which writes a record: the other members may have none.
+        """
+        self._waiting, self._ending, self._busy = deque(), [], []
+        for child_id, run in self._runs.items():
+            if not run.record.has_ended and self._layout_of(child_id, spec_of(run.record)) not in (None, shards):
+                (self._ending if run.phase is not RunPhase.RUNNING else self._waiting).append(run)
+        return [*(effect for run in self._ending for effect in self.terminate(run, now_ms)), *self.step(now_ms)]
+
+    def step(self, now_ms: int) -> list[Effect]:
+        """Terminate the next children, in place of those that have ended. Call it once per batch of exits."""
+        effects: list[Effect] = []
+        self._ending = list(filter(self._is_here, self._ending))
+        while self._waiting and len(self._ending) < ENDING_MAX:
+            if not self._is_here(run := self._waiting.popleft()):
+                continue
+            if run.phase is RunPhase.RUNNING and self._moves.is_busy(run.number):
+                effects.append(Emit(StopWhenIdle(run.number)))
+                self._busy.append(run)
+            else:
+                effects += self.terminate(run, now_ms)
+                self._ending += filter(self._is_here, [run])
+        return effects
+
+    def terminate(self, run: ChildRun, now_ms: int) -> list[Effect]:
+        return self._reconciler.terminate(run, NoCaller(), now_ms, MOVED)
+
+    def _is_here(self, run: ChildRun) -> bool:
+        return self._runs.get(run.record.id) is run

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -25,7 +24,6 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ClusterError, NotInProcess, ProcessExit, UsageError
 from zmqcluster.exits import Kill, Superseded
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable.after_commit import start_after_deletion
 from zmqcluster.otp.durable.cleanup.row_sweep import names_a_life, remove_ended_lives
 from zmqcluster.otp.durable.jobs.steps import STEPS
@@ -34,17 +32,17 @@ from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
 from zmqcluster.otp.durable.peer_requests import ask_all
 from zmqcluster.otp.durable.saved_state import OWN_KEY, SavedState
 from zmqcluster.otp.durable.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
+from zmqcluster.otp.durable.workers_interface import NODE_WORKERS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.stores.row_store import RowChange, RowWrites, Stage, row_store_of
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
-__all__ = ["BEFORE_FORGET", "FencedDeletion", "delete_state", "forget", "remove_rows"]
+__all__ = ["FencedDeletion", "delete_state", "forget", "remove_rows"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-BEFORE_FORGET: NodeKey[Callable[[str, str], Awaitable[None]]] = NodeKey("durable.before_forget")  # of ``Workers``
 PAUSE_ANSWER_S = 1.0
 IN_LETTER = (
     "a worker cannot forget itself while it handles a message of on_commit() or enqueue(), which would then arrive "
@@ -87,8 +85,9 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
     own = caller.own
     if own is not None and _is_handling_letter(own):
         raise UsageError(IN_LETTER)
-    if own is None and (wait_for_casts := current_scheduler().node_local.get(BEFORE_FORGET)) is not None:
-        await wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
+    workers = current_scheduler().node_local.get(NODE_WORKERS)
+    if own is None and workers is not None:
+        await workers.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
 
     removal = await _begin_removal(writer, key) if mail else None
     deleted = await _delete(writer, key, caller, removal)

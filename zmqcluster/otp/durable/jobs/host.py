@@ -21,7 +21,6 @@ from typing import Any, Protocol
 
 from zmqcluster.core import CallMethod, CastMethod, current_scheduler, hash64
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.feature import Feature
 from zmqcluster.otp.durable.jobs.attempt import (
@@ -59,10 +58,11 @@ from zmqcluster.otp.durable.jobs.signals import signal_of
 from zmqcluster.otp.durable.once import call_once, refuse_misfit
 from zmqcluster.otp.durable.saved_state import ASLEEP, SavedState
 from zmqcluster.otp.durable.state_format import JOBS, NEVER_MS, TIMEOUTS
+from zmqcluster.otp.durable.workers_interface import NODE_WORKERS
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Stage
 
-__all__ = ["HOST_METHODS", "JOBS_MAX", "RESULT", "WAKE", "WAKE_JOB", "WATCH", "ServerJobs", "check_store", "named"]
+__all__ = ["HOST_METHODS", "JOBS_MAX", "RESULT", "WAKE", "WATCH", "ServerJobs", "check_store", "named"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -73,9 +73,6 @@ JOB_BYTES = 896  # memory of a record and an attempt; with the bytes that any ro
 RESULT = "@job wait"  # a caller waits for the outcome of a job
 WATCH = "@job watch"  # a job that is about to be suspended asks to be woken at the end of a job of this host
 WAKE = "@job wake"  # that job has ended, and the waiter is a job of this host
-
-# ``Workers`` set this function, which sends WAKE. It takes the kind and the key of a waiter's worker, and its id.
-WAKE_JOB: NodeKey[Callable[[str, str, str], None]] = NodeKey("durable.wake_job")
 
 HELD = "%s %r: the job %s (%s) waits for a release that can run it: %s"
 LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
@@ -440,10 +437,10 @@ class ServerJobs(Feature):
 
     def _wake_waiters(self, job: Job) -> None:
         """Wake the suspended jobs that await this one's result, when its end is committed."""
-        wake = current_scheduler().node_local.get(WAKE_JOB)
-        if wake is not None:
+        workers = current_scheduler().node_local.get(NODE_WORKERS)
+        if workers is not None:
             writes = self._state.pending_rows().writes()
-            writes.callbacks.extend(partial(wake, *waiter) for waiter in job.pop_waiters())
+            writes.callbacks.extend(partial(workers.wake_job, *waiter) for waiter in job.pop_waiters())
 
     def _warn_of_unreceived(self, job: Job, status: str, attempt: Attempt | None) -> None:
         """Log each signal that an ending job has taken but not received. It may stand for a payment."""
@@ -554,7 +551,7 @@ def _watch(server: Any, job_id: str, waiter: list[str]) -> int | None:
     """Return the age of a job in ms, if it is unfinished and will wake the waiter."""
     state: SavedState = server._saved
     job = Job.find(state.extra_fields, job_id)
-    can_wake = current_scheduler().node_local.get(WAKE_JOB) is not None
+    can_wake = current_scheduler().node_local.get(NODE_WORKERS) is not None
     if job is None or not job.add_waiter(waiter, can_wake=can_wake):
         return None
     return state.writer.clock.unix_ms() - job.started_ms

@@ -13,15 +13,32 @@ Compiled as a part of the path of a letter: see docs/internals/decisions/compile
 from __future__ import annotations
 
 import struct
-from typing import Any
+from hashlib import blake2b
+from typing import Any, NamedTuple
 
 from zmqcluster.constants import STATE_BYTES_MAX
-from zmqcluster.core import decode, encode
-from zmqcluster.errors import DecodeError, EncodeError
+from zmqcluster.core import decode, encode, failure_code
+from zmqcluster.errors import CallRefused, DecodeError, EncodeError
+from zmqcluster.native.brief_text import brief_call
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["FORMAT", "Body", "body_of", "encode_arguments", "letter_id", "time_of", "with_body"]
+__all__ = [
+    "FORMAT",
+    "Body",
+    "Description",
+    "body_of",
+    "describe",
+    "encode_arguments",
+    "is_returnable",
+    "letter_id",
+    "retried",
+    "returned",
+    "short_id",
+    "time_of",
+    "with_body",
+]
+
 
 FORMAT = 1
 ID = struct.Struct(">QQQ")
@@ -116,3 +133,61 @@ def letter_id(time_ms: int, sequence: int, life: int) -> bytes:
 def time_of(letter: Letter) -> int:
     """Return the Unix time in ms at which a letter was sent or became due, by its sender's clock."""
     return int.from_bytes(letter.id[:8])
+
+
+def is_returnable(letter: Letter, body: Body) -> bool:
+    """Whether a worker has sent the letter, and it is not itself an Undelivered."""
+    return not (body.error or letter.sender.kind.startswith("zc."))
+
+
+def returned(letter: Letter, body: Body, kind: str, text: str) -> Letter:
+    """Return the Undelivered for a letter. It keeps the id, which is unique among all letters of the sender."""
+    error = encode(failure_code(CallRefused(letter.to.name, kind, text), True))
+    plain = Body(body.method, body.arguments, body.life)
+    undelivered = plain.replace(error=error, format=body.format, trace=body.trace)
+    return Letter(letter.sender, letter.id, letter.to, 0, undelivered.encoded())
+
+
+class Description(NamedTuple):
+    """``method`` and ``call`` are empty if the body is malformed. The texts are the user's, and are not escaped."""
+
+    status: str  # "parked", "retrying", "waiting" (for a release that can handle it), or "pending" until ``due_ms``
+    method: str
+    call: str  # such as "credit(5)"; "credit(...)" if this program lacks the class of an argument
+    is_undelivered: bool  # it returns that call to the worker that has sent it
+    sent_ms: int  # of a delayed letter: when it is due
+    attempts: int
+    retry_ms: int  # 0: no retry is scheduled
+    problem: str
+
+
+def describe(letter: Letter) -> Description:
+    """Return what a letter asks for, and why it has not been handled. Never raises."""
+    is_parked = letter.due_ms is None
+    try:
+        body = body_of(letter)
+    except DecodeError as error:
+        return Description("parked" if is_parked else "waiting", "", "", False, time_of(letter), 0, 0, str(error))
+    try:
+        call = brief_call(body.method, *body.decoded_arguments())
+    except DecodeError:
+        call = f"{body.method}(...)"
+    status = "parked" if is_parked else "retrying" if body.retry_ms else "waiting" if body.problem else "pending"
+    return Description(
+        status, body.method, call, bool(body.error), time_of(letter), body.attempts, body.retry_ms, body.problem
+    )
+
+
+def short_id(letter: Letter) -> str:
+    """Return the name of a letter on the command line. It is the same in each store."""
+    return blake2b(encode([*letter.to, letter.id]), digest_size=6).hexdigest()
+
+
+def retried(letter: Letter) -> Letter:
+    """Return the replacement that is due now, with all its attempts. An ``Undelivered`` then reaches any life."""
+    try:
+        body = body_of(letter)
+    except DecodeError:
+        return letter._replace(due_ms=0)
+    life = 0 if body.error else body.life
+    return with_body(letter, body.replace(life=life, attempts=0, is_running=False, retry_ms=0, problem=""))

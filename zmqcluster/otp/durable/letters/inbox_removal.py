@@ -16,8 +16,7 @@ from collections.abc import Awaitable, Callable
 from uuid import uuid4
 
 from zmqcluster.errors import DecodeError
-from zmqcluster.otp.durable.letters.body import body_of
-from zmqcluster.otp.durable.letters.returns import is_returnable, returned
+from zmqcluster.otp.durable.letters.body import body_of, is_returnable, returned
 from zmqcluster.otp.durable.pending_rows import LIFE, ROW_BYTES
 from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowStore, RowWrites

@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.cluster.workers import send_budget
+from zmqcluster.cluster.workers import send_queue
 from zmqcluster.cluster.workers.mail import enqueuer
 from zmqcluster.otp.durable.state_writer import current_writer
 
@@ -100,9 +100,9 @@ def retried(key, send, replies):
 
 async def test_a_call_waits_out_overload_unless_it_has_a_timeout(run, monkeypatch):
     async def body(_):
-        monkeypatch.setattr(send_budget, "CALLS_BYTES_MAX", -1)
+        monkeypatch.setattr(send_queue, "CALLS_BYTES_MAX", -1)
         monkeypatch.setattr(type(current_writer()), "problem", lambda _: "it is down")
-        asyncio.get_running_loop().call_later(30, setattr, send_budget, "CALLS_BYTES_MAX", 10**6)
+        asyncio.get_running_loop().call_later(30, setattr, send_queue, "CALLS_BYTES_MAX", 10**6)
         with pytest.raises(zc.Overloaded):
             await zc.step("hurried", tills["other"].add.within(1))
         return await zc.step("patient", tills["other"].add)

@@ -7,10 +7,8 @@ from contextlib import suppress
 from typing import Any, ClassVar
 
 import zmqcluster as zc
-from zmqcluster.otp.durable.letters.body import body_of
-from zmqcluster.otp.durable.letters.delivery import Undelivered
-from zmqcluster.otp.durable.letters.descriptions import Description, describe
-from zmqcluster.otp.durable.letters.inbox import MailHint
+from zmqcluster.otp.durable.letters.body import Description, body_of, describe
+from zmqcluster.otp.durable.letters.inbox import MailHint, Undelivered
 from zmqcluster.otp.durable.letters.posting import post
 from zmqcluster.otp.durable.state_format import decode_state
 from zmqcluster.otp.durable.state_writer import current_writer

@@ -12,8 +12,7 @@ import pytest
 import zmqcluster as zc
 from tests.unit.otp.durable.letters.post_office import KIND, Account, PostOffice
 from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.letters.body import Body, body_of, with_body
-from zmqcluster.otp.durable.letters.descriptions import describe, retried
+from zmqcluster.otp.durable.letters.body import Body, body_of, describe, retried, with_body
 from zmqcluster.otp.durable.letters.inbox import PAGE_LETTERS_MAX
 from zmqcluster.otp.durable.letters.posting import new_body, new_letter, post
 from zmqcluster.otp.durable.state_writer import current_writer

@@ -9,11 +9,10 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.cluster.workers.mail.enqueuer import current_enqueuer
-from zmqcluster.cluster.workers.mail.on_commit import MISFIT, checked_delay, checked_key
-from zmqcluster.cluster.workers.mail.transactional.adapters import transaction_of
-from zmqcluster.cluster.workers.mail.transactional.send import Send
+from zmqcluster.cluster.workers.mail.transactional.pending_letter import Send, transaction_of
 from zmqcluster.cluster.workers.mail.transactional.transaction import SyncTransaction
-from zmqcluster.cluster.workers.waker import waker_of
+from zmqcluster.cluster.workers.on_commit import MISFIT, checked_delay, checked_key
+from zmqcluster.cluster.workers.waker import NodeWakers
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
 from zmqcluster.errors import ConfigError, Overloaded, UsageError
 from zmqcluster.otp.durable.agenda import misfit
@@ -87,13 +86,14 @@ class Enqueue:
             raise UsageError(INSIDE.format(name))
         if problem := misfit(self._method.function, len(arguments), *keywords):
             raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
-        enqueuer = current_enqueuer()
+        wakers = NodeWakers()
+        enqueuer = current_enqueuer(wakers)
         once_key, timeout_s = self._once_key, self._timeout_s
         if (step := STEP.get()) is not None and step.is_running:  # see ``RunningStep.counted``
             once_key = step.key_by_order(to, name, arguments, keywords) if once_key is None else once_key
             timeout_s = None if timeout_s is DEFAULT_TIMEOUT_S else timeout_s
         body = new_body(name, arguments, keywords, once_key, to=to)
-        waker_of(to.kind).inboxes.admit(to.name)
+        wakers.admit(to)
         for refusals_count in itertools.count(1):
             try:
                 await enqueuer.commit(to, body, self._delay_s, timeout_s)
@@ -134,7 +134,7 @@ class EnqueueUsing:
         if problem := misfit(method.function, len(arguments), *keywords):
             raise UsageError(MISFIT.format(method.function.__qualname__, problem))
         body = partial(new_body, method.name, arguments, keywords, enqueue._once_key, to=enqueue._to)
-        send = Send(checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s)
+        send = Send(checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s, NodeWakers())
         transaction = transaction_of(self._connection, name)
         if isinstance(transaction, SyncTransaction):
             if is_awaited(sys._getframe(1)):

@@ -1,0 +1,44 @@
+"""What the features of a durable server ask of ``Workers``, which are a higher layer.
+
+A *worker* is a durable server that is started on demand. Only ``Workers`` know where one runs and how to start it, so
+mail, jobs and ``forget`` reach them through the two interfaces of this file, without importing them.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from zmqcluster.node_local import NodeKey
+from zmqcluster.stores.row_store import Letter, RowChange
+from zmqcluster.stores.store import Key
+
+__all__ = ["NODE_WORKERS", "NodeWorkers", "Wakers"]
+
+
+class NodeWorkers(Protocol):
+    """The ``Workers`` of all kinds on one node. A node has it under NODE_WORKERS once any of them has started there."""
+
+    def wake_job(self, kind: str, key: str, job_id: str) -> None:
+        """Resume a suspended job of a worker, in the background. The wake-up may be lost."""
+
+    async def wait_for_casts(self, kind: str, key: str) -> None:
+        """Wait, for a limited time, until a worker has confirmed the casts that this node has sent to it."""
+
+
+NODE_WORKERS: NodeKey[NodeWorkers] = NodeKey("durable.node_workers")
+
+
+class Wakers(Protocol):
+    """Tells the receivers of new letters to read their inboxes, and starts those that sleep.
+
+    The code that commits letters gets it as an argument, because a node may send letters without running ``Workers``.
+    """
+
+    def admit(self, to: Key) -> None:
+        """Count a letter that is about to be sent. Raises InboxFull if its receiver is too far behind."""
+
+    def on_mail(self, changes: list[RowChange]) -> None:
+        """Notify the receivers of the letters that this node has committed in one transaction."""
+
+    def on_inserted(self, letter: Letter) -> None:
+        """Notify the receiver of a letter that a transaction of the user has committed."""
