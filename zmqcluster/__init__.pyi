@@ -80,8 +80,7 @@ from zmqcluster.otp.durable.after_commit import after_commit
 from zmqcluster.otp.durable.alarms import cancel_alarm, get_alarm, set_alarm
 from zmqcluster.otp.durable.cleanup.forgetting import forget
 from zmqcluster.otp.durable.indexes.index import Index
-from zmqcluster.otp.durable.jobs.functions import current_job, sleep, step, step_key, wait
-from zmqcluster.otp.durable.jobs.method import job
+from zmqcluster.otp.durable.jobs.api import current_job, job, sleep, step, step_key, wait
 from zmqcluster.otp.durable.rows.log import Log, Position
 from zmqcluster.otp.durable.rows.saved_rows import states
 from zmqcluster.otp.durable.rows.table import Table

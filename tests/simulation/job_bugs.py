@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from tests.simulation.job_workers import BUILDERS
-from zmqcluster.otp.durable.jobs import handle, method, steps
+from zmqcluster.otp.durable.jobs import api, handles, steps
 from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.bound_job import BoundJob
+from zmqcluster.otp.durable.jobs.handles import BoundJob
 from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.otp.durable.jobs.record import JobRecord, StepRecord
 from zmqcluster.otp.durable.jobs.steps import Steps
@@ -23,7 +23,7 @@ def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
             if not name:
                 yield name, row
 
-    patch.setattr(method, "job_rows", only_arguments)
+    patch.setattr(api, "job_rows", only_arguments)
 
 
 def inline_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
@@ -33,7 +33,7 @@ def inline_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
         rows = inline_rows(record).items()
         return {name: row for name, row in rows if not name or StepRecord.of(row).status == "sleep"}
 
-    patch.setattr(method, "inline_rows", without_steps)
+    patch.setattr(api, "inline_rows", without_steps)
 
 
 def calls_of_steps_have_no_key(patch: pytest.MonkeyPatch) -> None:
@@ -62,7 +62,7 @@ def stale_attempt_reaches_the_live_worker(patch: pytest.MonkeyPatch) -> None:
         attempt.check()
         getattr(BUILDERS[attempt.key.name], name)(*arguments, **keywords)
 
-    patch.setattr(handle, "_cast", cast)
+    patch.setattr(handles, "_cast", cast)
 
 
 def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
@@ -73,7 +73,7 @@ def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
             if name not in self.history.steps:
                 await super().sleep(name, delay_s)
 
-    patch.setattr(method, "Steps", SleeplessSteps)
+    patch.setattr(api, "Steps", SleeplessSteps)
 
 
 def steps_are_not_deleted(patch: pytest.MonkeyPatch) -> None:

@@ -12,8 +12,7 @@ from zmqcluster.django.execution import execute, failure
 from zmqcluster.django.framework import InvalidTask
 from zmqcluster.django.records import Record, check_arguments, result_of, with_attempt
 from zmqcluster.errors import JobCancelled, JobFailed
-from zmqcluster.otp.durable.jobs.functions import current_steps, step
-from zmqcluster.otp.durable.jobs.method import job
+from zmqcluster.otp.durable.jobs.api import current_steps, job, step
 from zmqcluster.otp.durable.saved_state import own_key
 from zmqcluster.otp.gen_server import GenServer, call
 from zmqcluster.otp.server.job_info import JobInfo

@@ -16,8 +16,8 @@ from pydantic_ai.tools import AgentDepsT
 
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.jobs.api import check_tries, sleep
 from zmqcluster.otp.durable.jobs.attempt import HasTerms, Terms, terms_of
-from zmqcluster.otp.durable.jobs.functions import check_tries, sleep
 from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.operation import StepBackend

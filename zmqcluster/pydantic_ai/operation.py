@@ -14,8 +14,8 @@ from pydantic_ai import durable_exec as durable
 from pydantic_ai.exceptions import FallbackExceptionGroup, ModelHTTPError
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.otp.durable.jobs.api import current_job, current_steps, step
 from zmqcluster.otp.durable.jobs.attempt import HasTerms
-from zmqcluster.otp.durable.jobs.functions import current_job, current_steps, step
 from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
 

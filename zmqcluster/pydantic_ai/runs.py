@@ -24,10 +24,9 @@ from pydantic_ai import RunContext, UserPromptPart
 
 from zmqcluster.core import encode
 from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.jobs.api import current_steps, step
 from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.functions import current_steps, step
 from zmqcluster.otp.durable.jobs.history import fingerprint
-from zmqcluster.otp.durable.jobs.record import ACCEPTED
 from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.pydantic_ai.idle_runs import IdleRuns
 
@@ -118,7 +117,7 @@ def _find_run(agent: str, prompts: int, deps: bytes) -> str:
 async def _hold_if_renamed(agent: str) -> None:
     """Under a new name it would repeat its tools. It cannot take the saved steps, which may be another agent's."""
     steps = current_steps()
-    saved, accepted = steps.history.steps, steps.details.get(ACCEPTED, 0)
+    saved, accepted = steps.history.steps, steps.accepted_number
     for run, former in (found.groups() for name in saved if (found := PAID_STEP.fullmatch(name))):
         if run in saved and saved[run].number > accepted:
             await steps.hold(RENAMED.format(agent, former))

@@ -33,10 +33,10 @@ from zmqcluster.cluster.limits.protocol import GRANT, Answer, JobSide, Pace, Req
 from zmqcluster.cluster.limits.settings import is_limit, key_of_limit
 from zmqcluster.core import CallMethod, current_scheduler, hash64
 from zmqcluster.errors import UsageError
+from zmqcluster.otp.durable.jobs.api import current_steps
 from zmqcluster.otp.durable.jobs.attempt import ASK, RELEASE, Attempt, Grant, Pause, Step, Terms, held
-from zmqcluster.otp.durable.jobs.functions import current_steps
 from zmqcluster.otp.durable.jobs.host import ServerJobs, named
-from zmqcluster.otp.durable.jobs.record import JOBS, PERMITS, WHOLE_JOB, Job, Permit
+from zmqcluster.otp.durable.jobs.record import JOBS, WHOLE_JOB, Job, JobRecord, Permit
 from zmqcluster.otp.durable.jobs.replay import awaits_only_steps
 from zmqcluster.otp.durable.jobs.steps import Steps
 from zmqcluster.otp.durable.letters.posting import CLOCK, new_body, new_letter
@@ -86,8 +86,8 @@ class NodeLimits:
     def permits_of_job(self, state: SavedState, job: Job, attempt: Attempt | None) -> ServerPermits:
         return ServerPermits(state, job, attempt)
 
-    def permits_of_attempt(self, attempt: Attempt, details: dict[str, Any]) -> AttemptPermits:
-        return AttemptPermits(attempt, details)
+    def permits_of_attempt(self, attempt: Attempt, record: JobRecord | None) -> AttemptPermits:
+        return AttemptPermits(attempt, record)
 
     def why_unusable(self, limit: str, kind: str) -> str:
         if not awake_servers(key_of_limit(limit).kind).has_workers:
@@ -303,17 +303,18 @@ class AttemptPermits:
     """The permits of one attempt. It only calls its own server, never a limit.
 
     Args:
-        details: those of the job's record, which name the permits that the attempt inherits.
+        record: that of its job, which names the permits that the attempt inherits; None for a new job.
     """
 
-    def __init__(self, attempt: Attempt, details: dict[str, Any]) -> None:
+    def __init__(self, attempt: Attempt, record: JobRecord | None) -> None:
         self._attempt = attempt
         self._job_terms: Terms | None = None  # if the whole job runs under a permit
         self._lacks_job_permit = False  # it has given that permit back
         self._releasing = asyncio.Lock()  # a request must not overtake a release that is being repeated
         self._retrying: dict[str, None] = {}  # the steps that wait for a retry
         self._lines: dict[tuple[Any, ...], dict[str, None]] = {}  # the names of steps, by a part of their terms
-        self._inherited = {*details.get(PERMITS, ())} - {WHOLE_JOB}  # and not yet asked for by this attempt
+        saved = () if record is None else record.permits
+        self._inherited = {*saved} - {WHOLE_JOB}  # and not yet asked for by this attempt
 
     @cached_property
     def _steps(self) -> Steps:

@@ -16,7 +16,7 @@ from zmqcluster.cluster.workers.waker import NodeWakers
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
 from zmqcluster.errors import ConfigError, Overloaded, UsageError
 from zmqcluster.otp.durable.agenda import misfit
-from zmqcluster.otp.durable.jobs.handle_command import check_awaited, is_result_dropped
+from zmqcluster.otp.durable.jobs.handles import check_awaited, is_result_dropped
 from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.otp.durable.letters.posting import new_body
 from zmqcluster.runtime.introspection import is_awaited

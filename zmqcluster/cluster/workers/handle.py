@@ -14,8 +14,8 @@ from zmqcluster.cluster.workers.send_queue import current_send_queue
 from zmqcluster.cluster.workers.starter import WorkerStarter
 from zmqcluster.cluster.workers.via import WorkerVia
 from zmqcluster.core import CallMethod, CastMethod, SlotTemplate, WorkerMethod, new_pair
-from zmqcluster.otp.durable.jobs.bound_job import BoundJob
-from zmqcluster.otp.durable.jobs.method import JobMethod
+from zmqcluster.otp.durable.jobs.api import JobMethod
+from zmqcluster.otp.durable.jobs.handles import BoundJob
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
 from zmqcluster.stores.store import Key
 

@@ -1,7 +1,7 @@
 """Static types of ``start``, ``signal`` and the other commands of a BoundJob.
 
 A handle has the static type of its server. So a command's result has both types: the value that a handler gets, and
-the coroutine that a caller awaits. handle_command.py finds the missing ``await`` that a type checker cannot.
+the coroutine that a caller awaits. handles.py finds the missing ``await`` that a type checker cannot.
 """
 
 from collections.abc import Awaitable, Coroutine

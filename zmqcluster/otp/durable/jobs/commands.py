@@ -15,7 +15,7 @@ from __future__ import annotations
 import inspect
 import logging
 from collections.abc import Callable
-from functools import partial, wraps
+from functools import partial
 from typing import Any
 
 from zmqcluster.core import CallMethod, CastMethod, encode
@@ -38,13 +38,12 @@ from zmqcluster.otp.durable.jobs.record import (
 )
 from zmqcluster.otp.durable.jobs.retry import reopen_failed
 from zmqcluster.otp.durable.jobs.signals import EARLY_MAX, checked_signal
-from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.server.job_info import JobInfo
 
 __all__ = [
-    "CANCEL", "LIST", "OWN_METHODS", "REPAIR",
-    "accept", "add_durable_methods", "cancel", "check_id", "discard", "is_repair", "methods_of", "retry", "signal",
+    "CANCEL", "LIST", "OWN_METHODS", "REFUSED", "REPAIR",
+    "accept", "add_durable_methods", "cancel", "check_id", "discard", "is_repair", "retry", "signal",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -56,7 +55,6 @@ REPAIR = "@job repair"
 
 REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
 TOO_EARLY = "%s %r: the job %s (%s) keeps %d signals for which it has not waited yet, and does not take %r"
-NOT_TAKEN = "no job {0} has taken the signal {1!r}: it has ended, or that wait has had its signal or its timeout"
 
 
 def check_id(job_id: object) -> None:
@@ -262,40 +260,3 @@ def add_durable_methods(cls: type[Any]) -> None:
     setattr(cls, REPAIR, REPAIR_METHOD)
     if cls._handles_job_ends():
         setattr(cls, TELL_END, END_METHOD)
-
-
-def methods_of(job: Any, name: str) -> list[CallMethod[..., Any]]:
-    """Return the calls that a handle has as ``name.start`` and so on. ``job`` is a JobMethod."""
-
-    @wraps(job.function)  # for its signature, and so that the classes in its annotations are declared
-    def start_call(server: Any, /, *arguments: Any, **keywords: Any) -> str:
-        return str(server._saved.feature(ServerJobs).start(job, job.encode_arguments(arguments, keywords)))
-
-    def signal_call(server: Any, name: str, value: Any = None, *, job_id: str | None = None) -> bool:
-        is_taken = signal(server._saved, job.name, name, value, job_id)
-        inbox = server._saved.find(Inbox)
-        if not is_taken and inbox is not None and inbox.running is not None:  # nobody reads the reply to a letter
-            raise UsageError(NOT_TAKEN.format(job.name, name))
-        return is_taken
-
-    def cancel_call(server: Any, job_id: str | None = None) -> None:
-        cancel(server._saved, job.name, job_id)
-
-    def accept_call(server: Any, job_id: str | None = None) -> bool:
-        return accept(server._saved, job.name, job_id)
-
-    async def retry_call(server: Any, job_id: str, *, from_step: str | None = None, force: bool = False) -> bool:
-        return await retry(server._saved, job.name, job_id, from_step, force)
-
-    async def discard_call(server: Any, job_id: str) -> bool:
-        return await discard(server._saved, job.name, job_id)
-
-    calls: dict[str, Callable[..., Any]] = {
-        "start": start_call,
-        "signal": signal_call,
-        "cancel": cancel_call,
-        "accept": accept_call,
-        "retry": retry_call,
-        "discard": discard_call,
-    }
-    return [CallMethod(named(f"{name}.{command}", call), raises=REFUSED) for command, call in calls.items()]

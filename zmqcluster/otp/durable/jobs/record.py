@@ -52,12 +52,12 @@ from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.otp.durable.agenda import backoff_ms, spread_backoff_ms
-from zmqcluster.otp.durable.jobs.signals import Signals
+from zmqcluster.otp.durable.jobs.signals import SIGNALS, Signals
 from zmqcluster.otp.durable.state_format import JOBS, NEVER_MS, entry_of
 
 __all__ = [
-    "ACCEPTED", "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",
-    "PERMITS", "REPEATS", "SLEEP", "VALUE_BYTES_MAX", "WAIT", "WAITERS_MAX", "WHOLE_JOB",
+    "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",
+    "SLEEP", "VALUE_BYTES_MAX", "WAIT", "WAITERS_MAX", "WHOLE_JOB",
     "FailedJob", "Job", "JobRecord", "Outcome", "Permit", "RetryPlan", "Status", "StepRecord", "Tries",
     "all_just_run", "decode_name", "encode_bounded", "encode_name", "first_due_ms", "is_job_id", "record_of",
     "records_in", "records_of", "row_key", "row_name", "row_range", "step_name",
@@ -84,11 +84,11 @@ _NAME, _STATUS, _ATTEMPT, _STARTED_MS, _WAKE_MS, _LOSSES, _PROBLEM, _INLINE, _RO
 _DEFAULTS = (None, None, None, None, None, 0, "", None, -1, 0, None)
 
 # The keys of the dict at _DETAILS. ``Signals`` keeps two more there.
-PERMITS = "permits"  # {step or WHOLE_JOB: Permit}
+_PERMITS = "permits"  # {step or WHOLE_JOB: Permit}
 _RETRYING = "retrying"  # [the step that has failed last, *its Tries]
 _HELD_AT = "held_at"  # the highest number of its steps when it was held, until it makes progress
-ACCEPTED = "accepted"  # up to this number, saved steps need not fit the code
-REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated it on purpose}
+_ACCEPTED = "accepted"  # up to this number, saved steps need not fit the code
+_REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated it on purpose}
 _FIRST_RUNS = "first_runs"  # {encoded name of a step that a retry has removed: Unix time in ms of its first try}
 _WAITERS = "waiters"  # [[kind, key, id]] of the suspended jobs that wait for its result
 _ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a retry
@@ -116,7 +116,7 @@ class JobRecord:
         return [*self._fields[: len(_DEFAULTS)], *_DEFAULTS[len(self._fields) :]]
 
     @property
-    def details(self) -> dict[str, Any]:
+    def _details(self) -> dict[str, Any]:
         fields = self._fields
         return (fields[_DETAILS] or {}) if len(fields) > _DETAILS else {}
 
@@ -180,74 +180,76 @@ class JobRecord:
 
     @property
     def trace(self) -> str:
-        trace = self.details.get(_TRACE)
+        trace = self._details.get(_TRACE)
         return trace if isinstance(trace, str) else ""
 
     @property
     def was_held(self) -> bool:
         """Whether it has made no progress since it was held. It may be making another try."""
-        return _HELD_AT in self.details
+        return _HELD_AT in self._details
 
     @property
     def accepted_number(self) -> int:
         """The number up to which an operator has accepted its saved steps, whatever their arguments were."""
-        return int(self.details.get(ACCEPTED, 0))
+        return int(self._details.get(_ACCEPTED, 0))
 
     @property
     def repeats(self) -> Mapping[bytes, int]:
         """How often a retry has repeated a finished step on purpose, by the step's encoded name."""
-        return self.details.get(REPEATS) or {}
+        return self._details.get(_REPEATS) or {}
 
     @property
     def first_runs(self) -> Mapping[bytes, int]:
         """When each step that a retry has removed first ran, by its encoded name."""
-        return self.details.get(_FIRST_RUNS) or {}
+        return self._details.get(_FIRST_RUNS) or {}
 
     @property
     def earlier_errors(self) -> tuple[tuple[int, str, str], ...]:
         """The time, the class and the text of its failures before a retry."""
-        return tuple(map(tuple, self.details.get(_ERRORS, ())))
+        return tuple(map(tuple, self._details.get(_ERRORS, ())))
 
     @property
     def retrying(self) -> tuple[str, Tries] | None:
         """The step that has failed last and will be tried again, and its tries."""
-        if _RETRYING not in self.details:
+        if _RETRYING not in self._details:
             return None
-        step, *tries = self.details[_RETRYING]
+        step, *tries = self._details[_RETRYING]
         return step, Tries(*tries[: len(Tries._fields)])
 
     @property
     def awaited_signals(self) -> list[str]:
-        return Signals(self.details).awaited()
+        details = self._details
+        return Signals(details).awaited() if SIGNALS in details else []
 
     @property
     def unreceived_waits(self) -> list[str]:
         """The waits that have a signal, and whose end is not saved."""
-        return Signals(self.details).unreceived()
+        details = self._details
+        return Signals(details).unreceived() if SIGNALS in details else []
 
     def last_wait(self, signal: str) -> int:
         """Return the number of its last wait for a signal, or 0."""
-        return Signals(self.details).last_number(signal)
+        return Signals(self._details).last_number(signal)
 
     def takes_signal(self, signal: str, now_ms: int) -> bool:
-        return Signals(self.details).takes(signal, now_ms)
+        return Signals(self._details).takes(signal, now_ms)
 
     def has_no_room_for(self, signal: str) -> bool:
         """Whether it keeps too many signals for which it has not waited yet."""
-        return Signals(self.details).is_full_for(signal)
+        return Signals(self._details).is_full_for(signal)
 
     @property
     def has_permits(self) -> bool:
         """Whether it holds a permit of a limit, or has asked for one."""
-        return len(self._fields) > _DETAILS and PERMITS in (self._fields[_DETAILS] or ())
+        return len(self._fields) > _DETAILS and _PERMITS in (self._fields[_DETAILS] or ())
 
     @property
     def permits(self) -> dict[str, Permit]:
         """Its permits and requests, by the name of a step or WHOLE_JOB."""
-        return {step: Permit.of(fields) for step, fields in self.details.get(PERMITS, {}).items()}
+        return {step: Permit.of(fields) for step, fields in self._details.get(_PERMITS, {}).items()}
 
     def permit(self, step: str) -> Permit | None:
-        fields = self.details.get(PERMITS, {}).get(step)
+        fields = self._details.get(_PERMITS, {}).get(step)
         return None if fields is None else Permit.of(fields)
 
     @property
@@ -258,15 +260,14 @@ class JobRecord:
     def shown_status(self) -> Status | Literal["retrying"]:
         """The status in listings. The saved one only says whether the job has an attempt, which may be waiting."""
         status = self.status
-        details = self.details
-        if not details:
+        if not self._details:
             return status
         retrying = self.retrying
         if retrying is not None and status != "waiting":
             # Release 0.2 leaves the detail behind when the step succeeds. The job then sleeps past the retry.
             is_left_over = status == "sleeping" and self.wake_ms > retrying[1].retry_ms
             return status if is_left_over else "retrying"
-        if status == "running" and (Signals(details).awaited() or self._only_awaits_permits()):
+        if status == "running" and (self.awaited_signals or self._only_awaits_permits()):
             return "suspended"
         return status
 
@@ -418,12 +419,12 @@ class Job(JobRecord):
     def _note_retry(self, failed: FailedJob, plan: RetryPlan) -> None:
         details = self._own_details()
         for name in map(encode_name, plan.repeated):
-            repeats = details.setdefault(REPEATS, {})
+            repeats = details.setdefault(_REPEATS, {})
             repeats[name] = repeats.get(name, 0) + 1
         for step in plan.waits:
             Signals(details).reset(step)
-        if ACCEPTED in details:  # the numbers of the removed steps are used again
-            details[ACCEPTED] = min(details[ACCEPTED], plan.last_number)
+        if _ACCEPTED in details:  # the numbers of the removed steps are used again
+            details[_ACCEPTED] = min(details[_ACCEPTED], plan.last_number)
         details[_FIRST_RUNS] = plan.first_runs
         details.pop(_HELD_AT, None)
         errors = details.setdefault(_ERRORS, [])
@@ -475,7 +476,7 @@ class Job(JobRecord):
     def accept_steps(self) -> None:
         """Let a job that ``was_held`` use the steps that it had then, whatever their arguments were."""
         details = self._own_details()
-        details[ACCEPTED] = max(details[_HELD_AT], self.accepted_number)
+        details[_ACCEPTED] = max(details[_HELD_AT], self.accepted_number)
 
     def set_trace(self, trace: str) -> None:
         self._own_details()[_TRACE] = trace
@@ -508,22 +509,22 @@ class Job(JobRecord):
         return waiter in waiters
 
     def pop_waiters(self) -> Iterable[list[str]]:
-        waiters: Iterable[list[str]] = self.details.pop(_WAITERS, ())
+        waiters: Iterable[list[str]] = self._details.pop(_WAITERS, ())
         return waiters
 
     # --- permits
 
     def put_permit(self, step: str, permit: Permit) -> None:
-        self._own_details().setdefault(PERMITS, {})[step] = list(permit)
+        self._own_details().setdefault(_PERMITS, {})[step] = list(permit)
 
     def pop_permit(self, step: str) -> Permit | None:
         """Remove a permit or a request, and return it."""
         details = self._own_details()
-        if step not in details.get(PERMITS, ()):
+        if step not in details.get(_PERMITS, ()):
             return None
-        permit = Permit.of(details[PERMITS].pop(step))
-        if not details[PERMITS]:
-            del details[PERMITS]
+        permit = Permit.of(details[_PERMITS].pop(step))
+        if not details[_PERMITS]:
+            del details[_PERMITS]
         return permit
 
     def ask_again_at(self, wake_ms: int) -> None:
@@ -535,7 +536,7 @@ class Job(JobRecord):
         must_ask = self.status in ("sleeping", "suspended") and bool(self.awaited_limits)
         if must_ask:
             self.wake(now_ms)
-        self.details.pop(PERMITS, None)
+        self._details.pop(_PERMITS, None)
         return must_ask
 
 

@@ -16,14 +16,14 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError
 
-__all__ = ["EARLY_MAX", "NAME_LENGTH_MAX", "Signals", "checked_signal", "signal_of", "wait_name"]
+__all__ = ["EARLY_MAX", "NAME_LENGTH_MAX", "SIGNALS", "Signals", "checked_signal", "signal_of", "wait_name"]
 
 NAME_LENGTH_MAX = 200  # of a signal, and of a step
 EARLY_MAX = 64  # signals of one job whose waits have not begun
 EARLY = -1  # in place of a deadline: the signal has come before the first wait
 ENDED = 0  # in place of a deadline: the wait has had its signal or its timeout
 
-_SIGNALS = "signals"
+SIGNALS = "signals"
 _UNRECEIVED = "unreceived"
 
 
@@ -52,7 +52,7 @@ class Signals:
 
     def __init__(self, details: dict[str, Any]) -> None:
         self._details = details
-        self._last: dict[str, list[int]] = details.get(_SIGNALS, {})
+        self._last: dict[str, list[int]] = details.get(SIGNALS, {})
 
     def awaited(self) -> list[str]:
         """Return the names that have an open wait."""
@@ -114,4 +114,4 @@ class Signals:
 
     def _set(self, name: str, number: int, deadline_ms: int) -> None:
         self._last[name] = [number, deadline_ms]
-        self._details[_SIGNALS] = self._last
+        self._details[SIGNALS] = self._last

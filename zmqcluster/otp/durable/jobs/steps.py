@@ -35,10 +35,9 @@ from zmqcluster.otp.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permi
 from zmqcluster.otp.durable.jobs.awaited_tasks import timers_around
 from zmqcluster.otp.durable.jobs.history import History, fingerprint
 from zmqcluster.otp.durable.jobs.record import (
-    ACCEPTED,
-    REPEATS,
     SLEEP,
     WAIT,
+    JobRecord,
     StepRecord,
     Tries,
     encode_bounded,
@@ -75,7 +74,6 @@ class Steps:
     """The steps of one attempt. Create it in the attempt's process, just before the job's code runs.
 
     Attributes:
-        details: those of the job's record.
         open: the steps that the job has asked for, and whose ends it does not have yet.
         unawaited: the coroutines of the job's commands to other jobs, which it may have forgotten to await.
     """
@@ -84,18 +82,23 @@ class Steps:
     _waits: Waits | None = None
     _on_closed: Callable[[], None] | None = None
 
-    def __init__(self, attempt: Attempt, history: History, details: dict[str, Any], permits: Permits | None) -> None:
+    def __init__(self, attempt: Attempt, history: History, record: JobRecord | None, permits: Permits | None) -> None:
         """``permits`` are given if the whole job runs under a permit."""
         attempt.on_code_begins(self)
         self.attempt = attempt
         self.history = history
-        self.details = details
+        self._record = record  # of a job that resumes; None for a new one
         self.open = OpenSteps(asyncio.current_task(attempt.loop))
         self.order = DeliveryOrder(attempt, self.open, history)
         self._permits = permits
         self._has_job_permit = permits is not None
         self._waits_counts: dict[str, int] = {}  # by signal
         self.unawaited: dict[Any, str] = {}
+
+    @property
+    def accepted_number(self) -> int:
+        """The number up to which an operator has accepted the saved steps, whatever their arguments were."""
+        return 0 if self._record is None else self._record.accepted_number
 
     @property
     def waits(self) -> Waits:
@@ -125,7 +128,7 @@ class Steps:
         """Return the result of a step, or raise its error: the saved one, or else that of its last try."""
         step = self._open_step(_checked(name), fingerprint(call.arguments))
         if call.terms is not None and self._permits is None:
-            self._permits = self.attempt.writer.limits.permits_of_attempt(self.attempt, self.details)
+            self._permits = self.attempt.writer.limits.permits_of_attempt(self.attempt, self._record)
         traceback = None
         try:
             if step.saved is not None and await self._replay(step, step.saved):
@@ -232,7 +235,7 @@ class Steps:
     def _begin_try(self, step: Step, tries: Tries | None) -> RunningStep:
         self.open.start_work(step)
         retry = 0 if tries is None else tries.failed_count
-        repeat = self.details[REPEATS].get(encode_name(step.name), 0) if REPEATS in self.details else 0
+        repeat = 0 if self._record is None else self._record.repeats.get(encode_name(step.name), 0)
         return RunningStep(self.attempt.key, self.attempt.id, step.name, retry, repeat)
 
     def _count_failed_try(self, step: Step, call: StepFunction, earlier: Tries | None, error: Exception) -> Tries:
@@ -400,7 +403,7 @@ class Steps:
 
         The job is held if the record does not fit the code, unless an operator has accepted that.
         """
-        is_accepted = saved.number <= self.details.get(ACCEPTED, 0)
+        is_accepted = saved.number <= self.accepted_number
         was_cancelled = saved.status == "cancelled"
         both_have_functions = saved.fingerprint >= 0 and step.fingerprint >= 0
         may_differ = was_cancelled or (is_accepted and both_have_functions)
