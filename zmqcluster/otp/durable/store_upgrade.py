@@ -1,17 +1,18 @@
-"""StoreUpgrade: what a node does to an older store when it has opened it, before its first load.
+"""StoreUpgrade: migrates and repairs an older store when a node has opened it, before the node's first load.
 
     last used by 0.1 or 0.2? ──> a node of these? ── no ──> migrate ──> repair the alarms that 0.1.0 has stalled
                                    └── yes: the program fails   └── not allowed: a warning
 
-Such nodes cannot join this one, so both sides would run the same workers. With ``store="copies"`` the program fails
-too: the states are in the memory of the old nodes, and a rolling upgrade that went on would lose them.
+Nodes of 0.1 and 0.2 cannot join this one, so both sides would run the same workers. With ``store="copies"`` the program
+fails too: the states are in the memory of the old nodes, and a rolling upgrade that went on would lose them.
 
 The node serves after START_S at the latest, with the schema that the store has then. Clients and the hidden nodes of
-commands change nothing.
+commands change nothing. The *stage* of a store says which releases may write to it; UPGRADED locks out release 0.1.0.
 
-Release 0.1.0 keeps the schedule of a repeating alarm, but removes the alarm when it has rung, so the worker is never
-due. The repair makes it due, and it resumes its schedule when it starts. Release 0.2 left a marker for each kind with
-repeating alarms. The marker also records a finished search, so one that was killed is repeated by the next node.
+A repeating alarm is *stalled* if release 0.1.0 has rung it. That release keeps the schedule but removes the alarm, so
+the worker is never due again. The repair makes the worker due, and the worker resumes its schedule when it starts.
+Release 0.2 left a *marker*, a state of its own, for each kind with repeating alarms. The repair searches these kinds,
+and records in the marker that it has finished. So a search that was killed is repeated by the next node.
 """
 
 from __future__ import annotations
@@ -51,10 +52,12 @@ LATER_RELEASE = "%r has %d migrations, of a later release of zmqcluster. This on
 
 
 class StoreUpgrade:
-    """Of the store of one node. ``begin`` runs in the process of its state writer."""
+    """Migrates the store when a node starts. ``begin`` runs in the process of the node's state writer."""
 
     def __init__(self, writer: Committer) -> None:
-        self._store, self._stages, self._requests = writer.store, writer.stages, writer.requests
+        self._store = writer.store
+        self._stages = writer.stages
+        self._requests = writer.requests
         self._writer = writer
         self._refusal = ""
 
@@ -64,8 +67,9 @@ class StoreUpgrade:
             raise ConfigError(self._refusal)
 
     async def begin(self) -> None:
-        """Call it once, when the stage has been read."""
-        store, stages = self._store, self._stages
+        """Migrate the store, and begin the repair. Call it once, when the stage has been read."""
+        store = self._store
+        stages = self._stages
         if {CLIENT, HIDDEN} & set(node().capabilities):
             return
         if getattr(store, "is_in_cluster", False):
@@ -90,13 +94,15 @@ class StoreUpgrade:
 
     async def _refuse_old_nodes(self, advice: str) -> bool:
         """Fail the program if the node finds one that is too old to join it; return whether it has."""
-        if old := await find_old_nodes(node()):
+        old = await find_old_nodes(node())
+        if old:
             self._refusal = BESIDE_OLD_NODES.format(store=self._store, old=", ".join(old), too_old=TOO_OLD) + advice
             log.error("%s", self._refusal)
             fail_program(ConfigError(self._refusal))
         return bool(old)
 
     async def _migrate(self, store: SqlStore, migrated: asyncio.Future[None]) -> None:
+        """Apply the missing migrations, set ``migrated``, and repair the alarms."""
         try:
             schema = await store.migrate()
             if schema.applied_count > schema.known_count:
@@ -109,6 +115,7 @@ class StoreUpgrade:
         await self._repair()
 
     async def _repair(self) -> None:
+        """Repair the stalled alarms. An outage of the store only delays that."""
         while True:
             is_final = not self._stages.may_have_rows or self._stages.present is Stage.UPGRADED
             try:
@@ -126,21 +133,27 @@ async def is_of_old_release(store: Store) -> bool:
 
 
 async def _read_ages(stores: list[Store]) -> list[bool]:
-    """``is_of_old_release`` as a request, which is retried during an outage."""
+    """Run ``is_of_old_release`` as a request to the store, which is retried during an outage."""
     return [await is_of_old_release(each) for each in stores]
 
 
 async def change_to_upgraded(stores: list[RowStore]) -> list[Stage]:
-    """Take a store to UPGRADED, as a request."""
+    """Change the stage of a store to UPGRADED. The lists make this a request to the store."""
     (store,) = stores
-    if (stage := await store.change_stage(Stage.NEW, Stage.UPGRADED)) is Stage.SHARED:
+    stage = await store.change_stage(Stage.NEW, Stage.UPGRADED)
+    if stage is Stage.SHARED:
         stage = await store.change_stage(Stage.SHARED, Stage.UPGRADED)
     return [stage]
 
 
 async def repair_stalled_alarms(writer: Committer, *, is_final: bool) -> None:
-    """``is_final``: release 0.1.0 is locked out, so no later search is needed."""
-    store, me = writer.store, f"repair {current_pid()!r} {current_pid().incarnation}"
+    """Make the workers with a stalled alarm due at once.
+
+    Args:
+        is_final: release 0.1.0 is locked out, so no later search is needed.
+    """
+    store = writer.store
+    me = f"repair {current_pid()!r} {current_pid().incarnation}"
     for kind, marker in [each async for each in store.states(MARKER) if each[1].state != SEARCHED]:
         async for name, saved in store.states(kind):
             if _is_stalled(saved.state):  # the change is refused if the worker has started meanwhile
