@@ -21,7 +21,7 @@ from zmqcluster.cluster.limits.limit import _server_class
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.child_spec import child_spec
-from zmqcluster.otp.durable.jobs.saved_errors.copies import find_class
+from zmqcluster.otp.durable.jobs.saved_errors.reader import find_class
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.remote.exported_functions import _exported, exported_function, function_name
 from zmqcluster.testing import SimulatedStore, Simulation

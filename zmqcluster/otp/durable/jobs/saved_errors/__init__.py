@@ -3,8 +3,7 @@
     (the names of its classes, its text, {attribute: encoded value}, the members of a group)
 
 Release 0.3 unpacks exactly these four fields, so all else is in the attribute DETAILS. writer.py chooses what is
-stored, secrets.py masks it, reader.py reads it, and copies.py builds the exception. Nothing is unpickled or imported,
-and no ``__init__`` of an exception runs.
+stored, secrets.py masks it, and reader.py builds the copy.
 """
 
 from zmqcluster.otp.durable.jobs.saved_errors.reader import decode_error

@@ -1,7 +1,22 @@
-"""Encoding of an exception. Each value becomes a Part: a tag, and what reader.py needs to build it again."""
+"""Encodes the exception of a step, without its secrets, so that the job can get a copy on each attempt.
+
+Each attribute becomes a *part*: a tuple of a tag and what is needed to build the value again. An attribute that cannot
+be stored becomes the part ("lost", reason).
+
+Rules:
+
+- An exception of the program's own classes may carry a value for the job, such as the URL of a payment. The job would
+  use a masked value without noticing. So its attributes are stored like a result, except for credentials.
+- All other values are masked.
+- A library's object, such as a response, is recognised by its attributes, and some of these are stored. So one rule
+  serves all HTTP clients, and the SDKs that are built on them.
+"""
 
 from __future__ import annotations
 
+import logging
+import re
+import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
@@ -12,7 +27,6 @@ from typing import Any
 from zmqcluster.core import encode
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.otp.durable.jobs.saved_errors.own_errors import is_data, is_of_program
 from zmqcluster.otp.durable.jobs.saved_errors.secrets import (
     TEXT_LENGTH_MAX,
     has_secret,
@@ -22,17 +36,20 @@ from zmqcluster.otp.durable.jobs.saved_errors.secrets import (
     masked_message,
     text_of,
 )
-from zmqcluster.otp.durable.jobs.saved_errors.stand_ins import readable_fields
 from zmqcluster.otp.durable.rows.stored_format import encode_value
+from zmqcluster.private_names import changed_in
 from zmqcluster.shown_text import MASK
 
 __all__ = ["DETAILS", "LINE_ERRORS", "Part", "encode_error"]
+
+log = logging.getLogger("zmqcluster.durable")
 
 DETAILS = "_zc_details"  # ({attribute: encoded Part},); a later release may append fields
 LINE_ERRORS = "_zc_line_errors"  # the title and the errors of pydantic's ValidationError
 ATTRIBUTES_BYTES_MAX = 64 * 1024
 MEMBERS_MAX = 100  # of an ExceptionGroup, and as many again of other classes
 DEPTH_MAX = 32
+# Attributes that lose more than other text when they are masked, because libraries put URLs into them.
 MESSAGES = ("args", "message", "_message", "msg", "url", "real_url", "filename", "cmd", "__notes__")
 
 Part = tuple[Any, ...]
@@ -40,9 +57,37 @@ Part = tuple[Any, ...]
 SECRET: Part = ("lost", "it may hold a secret")
 TOO_LARGE: Part = ("lost", f"the attributes of an exception have at most {ATTRIBUTES_BYTES_MAX} bytes")
 
+# For the program's own exceptions.
+INSTALLED = re.compile(r"/(?:site|dist)-packages/")
+CREDENTIAL = re.compile(  # in ``name=repr``
+    r"(?:pass(?:word|wd|phrase)|(?:api|access|private|secret|signing)[-_]?key|(?:api|access|refresh|auth)[-_]?token"
+    r"""|\b_*(?:auth|pwd|secret)|credential|cookie|header)s?["']?[=:,]|\bauthorization["':]"""
+    r"|\b(?:Bearer|Basic) \S{8}|\b[sr]k[-_][\w-]{16}|://[^\s/?]{1,700}@|\bSecret(?:Str|Bytes)?\(",
+    re.IGNORECASE,
+)
+OWN_MESSAGES = ("args", "message", "_message", "msg", "__notes__")
+SCANNED_BYTES_MAX = 64 * 1024
+
+# For the objects of libraries.
+RESPONSE = (
+    "status_code status reason reason_phrase ok is_success is_error is_client_error is_server_error is_redirect "
+    "http_version encoding elapsed url request headers"
+)
+DIAGNOSTIC = (
+    "sqlstate severity severity_nonlocalized message_primary message_detail message_hint statement_position context "
+    "schema_name table_name column_name datatype_name constraint_name"
+)
+SHAPES = (  # the attributes by which an object is recognised, and those that are saved
+    ("status_code headers", RESPONSE),
+    ("status headers", RESPONSE),
+    ("method url", "method url real_url"),
+    ("sqlstate message_primary", DIAGNOSTIC),
+    ("host port", "scheme host port is_ssl"),
+)
+
 
 def encode_error(error: Exception, server: type | None = None) -> bytes:
-    """Never raises: an attribute that cannot be stored is recorded as lost. ``server`` is the class with the job."""
+    """Return the stored form of an exception. It never raises. ``server`` is the class that has the job."""
     return ErrorWriter([id(error)], server).error(error)
 
 
@@ -50,23 +95,30 @@ class ErrorWriter:
     """Encodes one exception. ``path`` has the ids of the values that contain the current one."""
 
     def __init__(self, path: list[int], server: type | None = None) -> None:
-        self._path, self._server = path, server
+        self._path = path
+        self._server = server
         self._left_count = ATTRIBUTES_BYTES_MAX  # of values and characters: it bounds the work for one attribute
 
     def error(self, error: Exception, *, is_nested: bool = False) -> bytes:
+        """Return the stored form of an exception. A nested one shares the budget of the attribute that contains it."""
         encoded: list[tuple[str, bool, bytes]] = []
-        is_own = self._server is not None and is_of_program(type(error), self._server)
+        is_own = self._server is not None and _is_of_program(type(error), self._server)
         for name, value in _attributes_of(error).items():
             if not is_nested:
                 self._left_count = ATTRIBUTES_BYTES_MAX
-            part = ("value", value) if is_own and is_data(name, value) else self.part(name, value)
+            part = ("value", value) if is_own and _is_data(name, value) else self.part(name, value)
             encoded.append((name, *_encoded(part)))
         plain: dict[str, bytes] = {}
         parts: dict[str, bytes] = {}
         left_bytes = ATTRIBUTES_BYTES_MAX
         for name, is_plain, stored in sorted(encoded, key=lambda each: len(each[2])):
             left_bytes -= len(stored)
-            (plain if is_plain and left_bytes >= 0 else parts)[name] = stored if left_bytes >= 0 else encode(TOO_LARGE)
+            if left_bytes < 0:  # the largest attributes are lost
+                parts[name] = encode(TOO_LARGE)
+            elif is_plain:
+                plain[name] = stored
+            else:
+                parts[name] = stored
         classes = type(error).__mro__
         plain[DETAILS] = encode((parts,))
         members = _sample(error.exceptions) if isinstance(error, ExceptionGroup) else []
@@ -74,6 +126,7 @@ class ErrorWriter:
         return encode(([*map(wire_name, classes)], text_of(error), plain, saved))
 
     def part(self, name: object, value: Any) -> Part:
+        """Return the part for a value. ``name`` is that of its attribute or key, which may say that it is a secret."""
         size = 1 + len(value) if isinstance(value, str | bytes) else 1
         if size > self._left_count or len(self._path) > DEPTH_MAX:
             return TOO_LARGE
@@ -105,7 +158,9 @@ class ErrorWriter:
             size_bytes = len(encode_value(value))
         except EncodeError:
             return self._object(name, value)
-        return TOO_LARGE if size_bytes > ATTRIBUTES_BYTES_MAX else SECRET if has_secret(value) else ("value", value)
+        if size_bytes > ATTRIBUTES_BYTES_MAX:
+            return TOO_LARGE
+        return SECRET if has_secret(value) else ("value", value)
 
     def _container(self, name: object, value: Any) -> Part:
         if len(value) > self._left_count:
@@ -135,7 +190,8 @@ class ErrorWriter:
         if (name == "error" or dict in type(value).__mro__) and hasattr(value, "to_dict"):  # the parsed body of an SDK
             body = self._container(name, dict(value.to_dict()))
             return body if body is TOO_LARGE else ("record", body)
-        if not (fields := readable_fields(value)):
+        fields = _readable_fields(value)
+        if not fields:
             return _unknown(value)
         if len(fields.get("content") or "") > ATTRIBUTES_BYTES_MAX // 2:  # it must not displace the status
             del fields["content"]
@@ -155,7 +211,7 @@ def _encoded(part: Part) -> tuple[bool, bytes]:
 
 
 def _name_of_item(name: object, items: Sequence[object], index: int) -> object:
-    """The value of a header's pair, or of a command's option, is named by the item before it."""
+    """Return the name of an item. In a header's pair, or after a command's option, that is the item before it."""
     before = items[index - 1] if index else None
     is_pair = type(items) is tuple and len(items) == 2 and name != "args" and name != "loc"
     is_option = isinstance(before, str) and before.startswith("--")
@@ -173,10 +229,13 @@ def _attributes_of(error: Exception) -> dict[str, Any]:
     """Return its arguments, attributes, slots and cause, and the fields of builtins, such as ``errno``."""
     found: dict[str, Any] = {"args": error.args, **vars(error)}
     for cls in type(error).__mro__:
-        for name, member in vars(cls).items() if cls not in (BaseException, BaseExceptionGroup, AttributeError) else ():
+        if cls in (BaseException, BaseExceptionGroup, AttributeError):
+            continue
+        for name, member in vars(cls).items():
             if isinstance(member, MemberDescriptorType) or name in ("diag", "characters_written"):
                 with suppress(Exception):  # it is not set
-                    if (value := getattr(error, name)) is not None or cls.__module__ != "builtins":
+                    value = getattr(error, name)
+                    if value is not None or cls.__module__ != "builtins":
                         found[name] = value
     if isinstance(error, ExceptionGroup):
         found["args"] = (error.message[:TEXT_LENGTH_MAX].encode(errors="replace").decode(),)
@@ -189,14 +248,20 @@ def _attributes_of(error: Exception) -> dict[str, Any]:
 
 
 def _line_errors(error: Any) -> list[Any]:
-    """Each error may have the whole input. Large inputs are dropped first, then the last errors."""
-    lines, left_bytes = [], ATTRIBUTES_BYTES_MAX * 3 // 4
+    """Return the title and the errors of a ValidationError of pydantic.
+
+    Each error may have the whole input. To fit, large inputs are dropped first, and then the last errors.
+    """
+    lines = []
+    left_bytes = ATTRIBUTES_BYTES_MAX * 3 // 4
     for line in error.errors(include_url=False):
         if any(is_secret(each, "") for each in line["loc"]):
             line["input"] = MASK
         elif len(ascii(line["input"])) > ATTRIBUTES_BYTES_MAX // 4 // error.error_count():
             line["input"] = "<not saved: it is too large>"
-        if (left_bytes := left_bytes - len(_encoded(ErrorWriter([]).part("", line))[1])) < 0:
+        _, stored = _encoded(ErrorWriter([]).part("", line))
+        left_bytes -= len(stored)
+        if left_bytes < 0:
             break
         lines.append(line)
     return [error.title, lines]
@@ -207,3 +272,57 @@ def _sample(members: Sequence[Exception]) -> list[Exception]:
     seen = {type(each) for each in members[:MEMBERS_MAX]}
     others = {type(each): each for each in members[MEMBERS_MAX:] if type(each) not in seen}
     return [*members[:MEMBERS_MAX], *others.values()][: 2 * MEMBERS_MAX]
+
+
+# --- the program's own exceptions
+
+
+def _is_of_program(cls: type, server: type) -> bool:
+    """Whether a class is in the package of the job's server, or in a file that is no installed library."""
+    package = str(cls.__module__).partition(".")[0]
+    if package == server.__module__.partition(".")[0]:
+        return True
+    file = getattr(sys.modules.get(cls.__module__), "__file__", "")
+    return bool(file) and package not in (*sys.stdlib_module_names, "zmqcluster") and not INSTALLED.search(file)
+
+
+def _is_data(name: str, value: object) -> bool:
+    """Whether an attribute is stored as it is. A sentence is not, which may quote the error of a library."""
+    items = value if isinstance(value, tuple | list) else [value]
+    if any(isinstance(each, Exception) or (name in OWN_MESSAGES and _is_sentence_with_secret(each)) for each in items):
+        return False
+    try:
+        return len(encode_value(value)) <= SCANNED_BYTES_MAX and not CREDENTIAL.search(f"{name}={value!r}")
+    except Exception:  # it cannot be encoded, or its ``__repr__`` raises
+        return False
+
+
+def _is_sentence_with_secret(value: object) -> bool:
+    return isinstance(value, str) and " " in value and masked_message(value[:SCANNED_BYTES_MAX]) != value
+
+
+# --- the objects of libraries
+
+
+def _readable_fields(value: Any) -> dict[str, Any]:
+    """Return what is saved of an object; nothing if its shape is unknown. It never reads from a socket."""
+    names = next((names for marks, names in SHAPES if all(hasattr(value, each) for each in marks.split())), "")
+    found = {}
+    for name in names.split():
+        with suppress(Exception):  # it lacks this one, or its property raises
+            found[name] = getattr(value, name)
+    if names is RESPONSE and isinstance(content := _received_body(value), bytes):
+        found["content"] = content
+    return found
+
+
+def _received_body(response: Any) -> object:
+    """Return the body of a response if it has been received already, and otherwise something that is not bytes."""
+    if hasattr(response, "is_stream_consumed"):  # httpx raises instead of reading
+        with suppress(RuntimeError):
+            return response.content
+        return None
+    # The ``content`` of requests, and of the libraries that imitate it, would read from the socket.
+    if type(response).__module__.startswith("requests.") and not hasattr(response, "_content"):
+        log.error("the body of a response is not saved: %s", changed_in("requests", "Response._content"))
+    return getattr(response, "_content", None)
