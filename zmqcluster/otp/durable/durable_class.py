@@ -3,6 +3,8 @@
 Servers, supervisors and streams reach durability only through this object. Its interface is ``Durability``, in
 otp/server/durability.py, which documents each method. Here each method is passed on to the feature that implements it.
 The *kind* of a class is its argument ``durable=``: its name in the store.
+
+This is the only durable module that the bus imports, so it also passes on ``start_writer``, which assembles a node.
 """
 
 from __future__ import annotations
@@ -39,12 +41,13 @@ from zmqcluster.otp.durable.server_state import (
 )
 from zmqcluster.otp.durable.settled_state import SettledState
 from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
+from zmqcluster.otp.durable.writer_process import start_writer
 from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.otp.server.durability import Handlers, StateReceiver
 from zmqcluster.otp.server.near_misses import DURABLE_SETTINGS, SETTINGS
 from zmqcluster.stores.store import Key, Saved
 
-__all__ = ["DurableClass", "LoadingChild", "define_class"]
+__all__ = ["DurableClass", "LoadingChild", "define_class", "start_writer"]
 
 CLASS_VARIABLE = re.compile(r"(\w+\.)?ClassVar\b")  # in an annotation that is text
 

@@ -22,6 +22,7 @@ from zmqcluster.otp.durable.orphans import Orphans
 from zmqcluster.otp.durable.saved_state import SavedState
 from zmqcluster.otp.durable.start_gate import StartGate
 from zmqcluster.otp.durable.store_requests import Lease
+from zmqcluster.otp.server.durability import start_state_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.index_store import IndexStore
@@ -59,11 +60,10 @@ def current_writer() -> StateWriter:
     node_local = current_scheduler().node_local
     if STATE_WRITER in node_local:
         return node_local[STATE_WRITER]  # type: ignore[no-any-return]
-    # This is the one import that points upward. Any feature may be the first to use the store, such as a query of an
-    # index on a node without workers, and the node must then run all of its background work.
-    from zmqcluster.otp.durable.writer_process import start_writer
-
-    return start_writer()
+    # Any feature may be the first to use the store, such as a query of an index on a node without workers. The node
+    # must then run the background work of all features, which stand above this file, so the bus loads them.
+    writer: StateWriter = start_state_writer()
+    return writer
 
 
 class JobIndexEntries(Protocol):

@@ -4,8 +4,8 @@ A class that is defined with ``durable=`` gets one ``Durability`` object, as its
 have None there. The object loads a server's state, wraps its handlers, and tells a supervisor when the server's work
 is finished.
 
-``durability_of`` has the only import of the durable code in this layer and those around it. So a program without a
-durable class never imports that code.
+``durability_of`` and ``start_state_writer`` have the only imports of the durable code in this layer and those around
+it. So a program that has no durable class, and never uses its store, never imports that code.
 """
 
 from __future__ import annotations
@@ -23,7 +23,16 @@ if TYPE_CHECKING:
     from zmqcluster.otp.server.callback_arguments import Alarm
     from zmqcluster.otp.state_machine_events import StateTimers
 
-__all__ = ["OF_HANDLES", "Durability", "Handlers", "LoadedState", "StateReceiver", "StreamState", "durability_of"]
+__all__ = [
+    "OF_HANDLES",
+    "Durability",
+    "Handlers",
+    "LoadedState",
+    "StateReceiver",
+    "StreamState",
+    "durability_of",
+    "start_state_writer",
+]
 
 # Only handles use these attributes of GenServer, so a durable state may have attributes of the same names.
 OF_HANDLES = ("dest", "pid", "whereis")
@@ -198,6 +207,17 @@ def durability_of(cls: type[Any], kind: str | None, base: type[Any], local: Scop
     from zmqcluster.otp.durable.durable_class import define_class
 
     return define_class(cls, kind, base, local)
+
+
+def start_state_writer() -> Any:
+    """Start the process through which the running node uses its store, with all durable features; return its writer.
+
+    Raises:
+        ConfigError: the node has no store.
+    """
+    from zmqcluster.otp.durable.durable_class import start_writer
+
+    return start_writer()
 
 
 def _may_lack_durable(cls: type[Any], base: type[Any], local: Scope) -> bool:
