@@ -2,10 +2,10 @@
 
     donors = zc.Workers(Donor)                 # a durable class; in the children of a supervisor on each node
     await donors["aisha"].give(10)             # starts the worker on its node, unless it is running
-    donors["aisha"].give.on_commit(10)         # in a handler of a worker: exactly once, see mail/
+    donors["aisha"].give.on_commit(10)         # in a handler of a worker: exactly once
 
 A worker stops after it has been idle for ``sleep_after_s`` of its class, and the next message starts it again from its
-committed state. Messages that did not reach it are retried: see call_retries.py and route.py.
+committed state. Messages that did not reach it are retried: see call.py and send_queue.py.
 Source: the virtual actors of Orleans.
 """
 
@@ -86,7 +86,8 @@ class Workers(HandleSource, Generic[S]):
                 f"{server.__name__}.init takes arguments, and a worker is started without any, because that may happen "
                 "at any time, on any node. Its key is zc.own_key()"
             )
-        if unknown := options.keys() - ManyOptions.__annotations__.keys():
+        unknown = options.keys() - ManyOptions.__annotations__.keys()
+        if unknown:
             raise ConfigError(_unknown_option(server, server._durable.kind, min(unknown)))
         if max_awake is not None and (type(max_awake) is not int or max_awake < 1):
             raise ConfigError(f"max_awake is None, or an int of at least 1, not {max_awake!r}")

@@ -1,4 +1,24 @@
-"""Call to a worker. The core makes its first try if nothing is in the way; call_retries.py has all else."""
+"""A call to a worker: its first try, its retries, and the start of the worker that it may need.
+
+A *try* is one sending of the call. The compiled core makes the first try if the worker runs and no earlier message
+waits for it. ``CallRetries`` makes all other tries:
+
+    it did not run: the worker has ended, or was stale ─────────────────> repeated
+    it may have run: its node is lost, or ended the worker ──┬─> repeated, if it counts once or is read-only
+                                                             └─> else the error is raised
+
+No retry starts after the timeout of the call, or after Overloaded, because it would add to the load. Only a job's step
+waits out Overloaded, which would be saved as its failure. Retries go through the *route* of the worker, this node's
+queue for it, which keeps their order.
+
+Without shards, a call that needs a start waits in a start queue of the caller's node, which refuses it if the start
+would come too late. A *host* is a node that runs the workers; a *client* runs none.
+
+    a call on a host ─────────────────────────────────> the queue for the worker's node ──> ``ensure``
+    a call on a client ──> its one queue ──> a host ──┘
+
+The call is sent after the start, so it has not run if the start is refused, or late.
+"""
 
 from __future__ import annotations
 
@@ -110,7 +130,11 @@ class WorkerCall:
 
 
 async def call_worker(request: WorkerRequest) -> Any:
-    """What a call returns. It is a real coroutine, so that tasks, warnings and debuggers treat it as any other."""
+    """Make the tries of a call until it has a reply, or an error that is final.
+
+    Calling a worker's method returns this coroutine. It is a real one, so that tasks, warnings and debuggers treat it
+    as any other.
+    """
     retries = None if request.find_worker() else CallRetries(request)
     while True:
         try:
@@ -118,7 +142,8 @@ async def call_worker(request: WorkerRequest) -> Any:
         except (ClusterError, TypeError) as error:
             if retries is None and type(error) is Overloaded:  # in a flood, as little as possible is done for it
                 raise
-            if (steps := STEPS.get()) is not None and not steps.attempt.is_over and _is_other_release(request, error):
+            steps = STEPS.get()
+            if steps is not None and not steps.attempt.is_over and _is_other_release(request, error):
                 await steps.hold(f"it calls {request.starter.kind} {request.method.dest.key!r}: {str(error)!r:.300}")
             retries = retries or CallRetries(request)
             if isinstance(error, RefusedCopy) and isinstance(error, TypeError) and _is_other_release(request, error):
@@ -150,7 +175,7 @@ NOT_REPEATED = "It was not retried, because the worker no longer stores replies 
 
 
 class CallRetries:
-    """It continues after the first try of ``request``, if the core has made that."""
+    """The tries of one call. They continue after the first try of ``request``, if the core has made that."""
 
     __slots__ = (
         *("_arguments", "_began_s", "_ended", "_is_called", "_keywords", "_method", "_number", "_place", "_stamp"),
@@ -158,7 +183,10 @@ class CallRetries:
     )
 
     def __init__(self, request: WorkerRequest) -> None:
-        method, keywords, queue, began_s = request.method, request.keywords or {}, current_send_queue(), request.began_s
+        method = request.method
+        keywords = request.keywords or {}
+        queue = current_send_queue()
+        began_s = request.began_s
         step = self._step = STEP.get()
         if began_s is None and step is not None:
             method = step.counted(method, request.arguments, keywords)
@@ -187,11 +215,14 @@ class CallRetries:
         """Send the call when the worker runs and its turn has come. Return what the caller awaits for the reply."""
         if self._tries_count:
             await self._pause()
-        via, queue, self._is_called = self._method.dest, current_send_queue(), False
+        via = self._method.dest
+        queue = current_send_queue()
+        self._is_called = False
         if not self._tries_count and current_scheduler().long_start_queues_count:
             self._admit_start()
         place = self._place = via.whereis()
-        if self._tries_count or (queue.routes and via in queue.routes and not queue.routes[via].is_open(place)):
+        is_behind_others = queue.routes and via in queue.routes and not queue.routes[via].is_open(place)
+        if self._tries_count or is_behind_others:
             with queue.budget.waiting_call(via, self._size_bytes(), is_in_route=True):
                 self._place, call = await self._send_in_turn()
             self._is_called = True
@@ -204,10 +235,17 @@ class CallRetries:
         return self._send_to(place)
 
     async def may_retry(self, error: ClusterError) -> bool:
-        """Take the error of a try. False: the caller gets it. Raises another one if this one would mislead."""
-        via, timeout_s, scheduler, unsure = self._method.dest, self._method.timeout_s, current_scheduler(), self._unsure
+        """Return whether to try again after ``error``; if not, the caller gets the error.
+
+        Raises another error in its place if this one would mislead, for example by saying that nothing was done.
+        """
+        via = self._method.dest
+        timeout_s = self._method.timeout_s
+        scheduler = current_scheduler()
+        unsure = self._unsure
         if isinstance(error, StartFailed) and error.server == self._starter.server.__name__:
             self._is_called = False  # with shards, the call has waited in the mailbox of the failed instance
+        # The error is ours if it is about this call, and was not passed on by the worker's handler.
         is_ours = not self._is_called or _is_about(error, via, self._place)
         if isinstance(error, Overloaded) and await self._waits_out(error, is_ours):
             return True
@@ -219,7 +257,7 @@ class CallRetries:
             self._tries_count += 1
             if timeout_s is None and self._is_called and isinstance(error, NoConnectionError):
                 self._losses_count += 1
-                if self._losses_count > 2:  # it may be what kills them, and nothing else would end that
+                if self._losses_count > 2:  # the call itself may be killing the nodes, and it has no timeout
                     await asyncio.sleep(spread_backoff_ms(self._losses_count - 1, via.key) / 1000)
             return True
         if not isinstance(error, Overloaded) or self._is_called:
@@ -238,16 +276,22 @@ class CallRetries:
         return False
 
     async def _waits_out(self, error: Overloaded, is_ours: bool) -> bool:
-        """A handler that has run may pass on the refusal of another server. That of a shard names only its kind."""
+        """In a job's step, pause after Overloaded. Return whether to try again.
+
+        A handler that has run may pass on the refusal of another server, which is not retried. The refusal of a shard
+        names only the kind of its workers.
+        """
         if self._step is None or not (is_ours or error.server == self._starter.kind):
             return False
         self._overloads_count += 1
-        self._tries_count, self._ended = self._tries_count + 1, None
+        self._tries_count = self._tries_count + 1
+        self._ended = None
         return await self._step.waits_out_overload(self._method.timeout_s, self._overloads_count, self._number)
 
     def _admit_start(self) -> None:
         """Raise Overloaded if the call would start a worker too late in a shard of this node."""
-        via, timeout_s = self._method.dest, self._method.timeout_s
+        via = self._method.dest
+        timeout_s = self._method.timeout_s
         directory = current_scheduler().node_local.get(self._starter.directory_key)
         if directory is not None and (count := self._refused_behind_count or directory.refuses(via.key, timeout_s)):
             raise Overloaded(via, timeout_s, count, SLOW_STARTS_CAUSE)
@@ -271,16 +315,18 @@ class CallRetries:
         return CALL_BYTES + bytes_of(self._arguments, self._keywords)
 
     def _send_to(self, place: Place | None) -> Any:
-        """Send the call, with its stamp if it has an idempotency key: see otp/durable/once.py."""
+        """Send the call. One with an idempotency key carries the time of its first try, and whether it may have run."""
         keywords = self._keywords
         if self._stamp and place is not None:
-            first_try = STEP_RETRY if self._step is not None and self._step.retry else False
+            is_step_retry = self._step is not None and self._step.retry
+            first_try = STEP_RETRY if is_step_retry else False
             keywords = {**keywords, TRY: (self._stamp, self._unsure is not None or first_try)}
         return self._method(*self._arguments, **keywords)
 
     async def _send_in_turn(self) -> tuple[Place, Any]:
         """Have the route send the call behind the earlier messages. Return the instance that got it, and the call."""
-        via, scheduler = self._method.dest, current_scheduler()
+        via = self._method.dest
+        scheduler = current_scheduler()
         limit_s = self._starter.limit_of_wait(self._method.timeout_s)
         left_s = None if limit_s is None else max(0.0, self._began_s + limit_s - scheduler.loop.time())
         turn = scheduler.promise(via, left_s)
@@ -300,8 +346,10 @@ class CallRetries:
 
 def _is_refused_again(scheduler: Scheduler) -> bool:
     """Whether the last call that this node has refused before sending it was also one of the running task."""
-    last, scheduler.node_local[LAST_REFUSED] = scheduler.node_local.get(LAST_REFUSED), id(asyncio.current_task())
-    return last == scheduler.node_local[LAST_REFUSED]
+    task_id = id(asyncio.current_task())
+    last_id = scheduler.node_local.get(LAST_REFUSED)
+    scheduler.node_local[LAST_REFUSED] = task_id
+    return last_id == task_id
 
 
 def _is_about(error: ClusterError, via: WorkerVia, place: Place | None) -> bool:
@@ -323,7 +371,7 @@ TIMER_ERROR_S = 0.005  # a timeout may come so much earlier than the clock of th
 
 
 class CallTicket(Ticket):
-    """Its call may wait for ``limit_s``."""
+    """The place in a start queue of one call, which may wait for ``limit_s``."""
 
     __slots__ = ("_limit_s",)
 
@@ -331,7 +379,7 @@ class CallTicket(Ticket):
         self._limit_s = limit_s
 
     def shed(self, wait_s: float, now_s: float, queue_length: int) -> int:
-        """A request that was sent cannot be withdrawn, so its call may as well wait."""
+        """Refuse the call if it is held and would be late. A start that was requested cannot be withdrawn."""
         if self.turn is not None and self.came_s + self._limit_s - now_s < min(wait_s, self._limit_s / 2):
             self.is_abandoned = True
         return self.is_abandoned
@@ -342,15 +390,19 @@ async def start_for_call(starter: WorkerStarter, key: str, timeout_s: float | No
     limit_s = starter.limit_of_wait(timeout_s)
     if not limit_s or limit_s == math.inf or starter.layout.shards:
         return await starter.start(key, timeout_s, lazily=True)
-    scheduler, is_client = current_scheduler(), node().is_client()
+    scheduler = current_scheduler()
+    is_client = node().is_client()
     supervisor: Any = scheduler.node_local.get(SUPERVISORS[starter.supervisor.scope])
     host = None if supervisor is None else supervisor.selection.chosen(key)
-    queues, name = scheduler.node_local.setdefault(QUEUES, {}), (starter.kind, host)
-    if (queue := queues.get(name)) is None:
+    queues = scheduler.node_local.setdefault(QUEUES, {})
+    name = (starter.kind, host)
+    queue = queues.get(name)
+    if queue is None:
         queue = queues[name] = StartQueue(starter.kind, on_idle=partial(queues.pop, name))
     elif ahead_count := queue.refuses(limit_s):
         raise Overloaded(WorkerVia(starter.kind, key), timeout_s, ahead_count, SLOW_STARTS_CAUSE)
-    ticket, left_s = CallTicket(limit_s), limit_s
+    ticket = CallTicket(limit_s)
+    left_s = limit_s
     queue.add(ticket)
     try:
         if ticket.turn is not None:
@@ -376,8 +428,9 @@ async def start_for_call(starter: WorkerStarter, key: str, timeout_s: float | No
 
 
 async def _wait_for_turn(queue: StartQueue, ticket: Ticket, via: WorkerVia, limit_s: float) -> float:
-    """Return the time that is left."""
-    scheduler, turn = current_scheduler(), ticket.turn
+    """Wait until a held start may begin, and return the seconds that are left. Raises Overloaded or CallTimeout."""
+    scheduler = current_scheduler()
+    turn = ticket.turn
     assert turn is not None
     timer = scheduler.loop.call_later(limit_s, lambda: None if turn.done() else turn.set_result(None))
     try:
@@ -388,7 +441,8 @@ async def _wait_for_turn(queue: StartQueue, ticket: Ticket, via: WorkerVia, limi
         raise Overloaded(via, limit_s, len(queue), SLOW_STARTS_CAUSE)
     left_s: float = ticket.came_s + limit_s - scheduler.loop.time()
     if ticket.turn is not None or left_s <= 0:
-        error, writer = CallTimeout(via, limit_s), scheduler.node_local.get(STATE_WRITER)
+        error = CallTimeout(via, limit_s)
+        writer = scheduler.node_local.get(STATE_WRITER)
         error.store_problem = "" if writer is None else writer.problem()
         raise error
     return left_s
@@ -408,6 +462,7 @@ async def _watch(starter: WorkerStarter, key: str, queue: StartQueue, ticket: Ti
 
 
 async def _ask_host(starter: WorkerStarter, key: str, left_s: float) -> Pid | None:
+    """Have a host start the worker for a call of this client."""
     try:
         await start_remotely(RegistryVia(starter.kind, key), key, left_s, is_for_call=True)
     except LayoutChanged:

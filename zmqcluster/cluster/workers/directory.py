@@ -1,4 +1,9 @@
-"""Directory of one kind of workers on one node: the layout that is in force, and the shards that run here."""
+"""Directory of one kind of workers on one node: the layout that is in force, and the shards that run here.
+
+A *shard* is a group of workers that are placed together. A *layout* finds and starts workers for one number of shards;
+0 stands for no shards. A *switch* changes that number in a running cluster, and ``SwitchingLayout`` is in force until
+it is over. ``Addresses`` lets the core find a worker in a shard, which has no registered name.
+"""
 
 from __future__ import annotations
 
@@ -34,13 +39,12 @@ def directory_of(kind: str) -> Directory:
 
 
 class Directory(WorkerLookup):
-    """It exists as long as the ``Workers`` run on the node.
+    """The layouts of one kind on one node. It exists as long as the ``Workers`` run there.
 
     Attributes:
         shards: the number with which this node was started; 0 for none.
         in_use: the number that is in force, and during a switch the former ones.
         layout: may be replaced at any time, so read it at each use.
-        on_new_keys: called when workers that ran elsewhere are to start here: in a new shard, or in another layout.
     """
 
     def __init__(self, starter: WorkerStarter, shards: int) -> None:
@@ -48,15 +52,20 @@ class Directory(WorkerLookup):
         super().__init__(REGISTRIES[starter.kind], queue.routes, queue.numbers)
         self.starter = starter
         self.shards = shards
-        self.on_new_keys: Callable[[], object] = lambda: None
+        self._on_new_keys: Callable[[], object] = lambda: None
         self._scheduler = current_scheduler()
         self._sharded: dict[int, ShardedLayout] = {}  # by the number of shards
         self.in_use: tuple[int, tuple[int, ...]] = shards, ()
         self.layout: Layout = self.layout_for(shards)
         self._scheduler.node_local[DIRECTORIES[starter.kind]] = self
 
+    def subscribe_to_new_keys(self, callback: Callable[[], object]) -> None:
+        """Call back when workers that ran elsewhere are to start here: in a new shard, or in another layout."""
+        self._on_new_keys = callback
+
     def close(self) -> None:
-        node_local, key = self._scheduler.node_local, DIRECTORIES[self.starter.kind]
+        node_local = self._scheduler.node_local
+        key = DIRECTORIES[self.starter.kind]
         if node_local.get(key) is self:
             node_local.pop(key)
             self.stop_finishing(Kill())  # if the supervisor was killed
@@ -66,18 +75,21 @@ class Directory(WorkerLookup):
     ) -> None:
         """Put the layout with this number of shards in force. For the other arguments see ``SwitchingLayout``."""
         if self.in_use != (shards, former):
-            shards_before, self.in_use = self.in_use[0], (shards, former)
+            shards_before = self.in_use[0]
+            self.in_use = (shards, former)
             layouts = [self.layout_for(each) for each in (*former, shards)]
             self.layout = SwitchingLayout(self.starter.named, layouts, holder_of) if former else layouts[-1]
-            has_begun, has_ended = former and shards != shards_before, not former and shards == shards_before
+            has_begun = former and shards != shards_before
+            has_ended = not former and shards == shards_before
             if has_begun or has_ended:  # else a joining node learns the layout, and may not have met the hosts yet
-                self.on_new_keys()
+                self._on_new_keys()
 
     def follow(self, in_use: tuple[int, tuple[int, ...]], key: str) -> int:
         """Use on a client what a host uses. Return the number of shards of the layout in which ``key`` is now found."""
         before = self.layout
         self.use(*in_use)
-        layout, scheduler = self.layout, self._scheduler
+        layout = self.layout
+        scheduler = self._scheduler
         if not isinstance(layout, SwitchingLayout):
             return layout.shards
         if layout is not before:
@@ -124,10 +136,11 @@ class Directory(WorkerLookup):
     def open_shard(self, number: int, count: int, shard: Pid) -> LocalShards:
         layout = self.sharded(count)
         layout.local.open(number, shard)
-        self.on_new_keys()
+        self._on_new_keys()
         return layout.local
 
     def on_message(self, key: str) -> Pid | None:
+        """Return the worker for a message to its address, and start it if its shard is here."""
         layout = self.layout
         if isinstance(layout, ShardedLayout):
             return layout.local.find_or_start(key)
@@ -180,7 +193,8 @@ class Addresses:
 
     def on_end(self, server: Any, pid: Pid, reason: object) -> Exception | None:
         """Return the error for the calls in the mailbox, if this is a worker that has failed to start."""
-        if (start := self.starts.pop(pid, None)) is not None:
+        start = self.starts.pop(pid, None)
+        if start is not None:
             return start.on_end(pid, reason)
         state = getattr(server, "_saved", None)
         if state is not None and (directory := self._by_kind.get(state.store_key.kind)) is not None:
@@ -189,7 +203,10 @@ class Addresses:
 
 
 class SwitchingLayout:
-    """See ``Layout``.
+    """The ``Layout`` during a switch: a key stays with its own child or its former shard until that has ended.
+
+    Senders follow the names in the registry, which may be behind. The node that would start a second instance decides
+    by the records of the cluster supervisor instead, through ``holder_of``.
 
     Args:
         named: the layout without shards.
@@ -223,7 +240,8 @@ class SwitchingLayout:
         """Return the worker in a shard of this node, and start it if that shard holds its key."""
         holder = self._holder_of(key)
         for layout in self._sharded:
-            if pid := layout.local.find_or_start(key) if layout.shards == holder else layout.local.find(key):
+            pid = layout.local.find_or_start(key) if layout.shards == holder else layout.local.find(key)
+            if pid:
                 return pid
         return None
 

@@ -1,4 +1,9 @@
-"""``worker.method.enqueue``. Whatever can be wrong with a letter raises at its send."""
+"""``worker.method.enqueue``: commits a stored message (a *letter*) from outside a durable server.
+
+``Enqueue`` commits the letter through the node's own store. ``EnqueueUsing`` writes it in a transaction of the user.
+Whatever can be wrong with a letter raises at its send. In a job's step, a letter gets an idempotency key by itself, so
+that a step that runs again does not send it twice.
+"""
 
 from __future__ import annotations
 
@@ -51,8 +56,11 @@ class Enqueue:
     ) -> None:
         if is_in_durable():  # here, so that it is also raised if the await is missing
             raise UsageError(INSIDE.format(method.name))
-        self._to, self._method, self._delay_s = to, method, delay_s
-        self._once_key, self._timeout_s = once_key, timeout_s
+        self._to = to
+        self._method = method
+        self._delay_s = delay_s
+        self._once_key = once_key
+        self._timeout_s = timeout_s
 
     def after(self, delay_s: float) -> Enqueue:
         """Return the same method with a delay in seconds, which counts from the send."""
@@ -81,15 +89,19 @@ class Enqueue:
             CallTimeout: the store has not answered in time; the message may be committed.
             Overloaded: too many messages wait for the store. Nothing is sent, as after the errors of ``OnCommit``.
         """
-        to, name = checked_key(self._to), self._method.name
+        to = checked_key(self._to)
+        name = self._method.name
         if is_in_durable():
             raise UsageError(INSIDE.format(name))
-        if problem := misfit(self._method.function, len(arguments), *keywords):
+        problem = misfit(self._method.function, len(arguments), *keywords)
+        if problem:
             raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
         wakers = NodeWakers()
         enqueuer = current_enqueuer(wakers)
-        once_key, timeout_s = self._once_key, self._timeout_s
-        if (step := STEP.get()) is not None and step.is_running:  # see ``RunningStep.counted``
+        once_key = self._once_key
+        timeout_s = self._timeout_s
+        step = STEP.get()
+        if step is not None and step.is_running:  # see ``RunningStep.counted``
             once_key = step.key_by_order(to, name, arguments, keywords) if once_key is None else once_key
             timeout_s = None if timeout_s is DEFAULT_TIMEOUT_S else timeout_s
         body = new_body(name, arguments, keywords, once_key, to=to)
@@ -109,7 +121,8 @@ class EnqueueUsing:
     __slots__ = ("_connection", "_enqueue", "_thread")
 
     def __init__(self, enqueue: Enqueue, connection: object) -> None:
-        self._enqueue, self._connection = enqueue, connection
+        self._enqueue = enqueue
+        self._connection = connection
         self._thread = threading.get_ident()  # a proxy stands for another connection in each thread
 
     def after(self, delay_s: float) -> EnqueueUsing:
@@ -127,11 +140,13 @@ class EnqueueUsing:
             ConfigError: the connection is to another database than the store, or lacks a right.
             CallTimeout: the node has not reached its store. Nothing is sent, as after the errors of ``OnCommit``.
         """
-        enqueue, method = self._enqueue, self._enqueue._method
+        enqueue = self._enqueue
+        method = self._enqueue._method
         name = f"{method.name}.enqueue.using(...)"
         if threading.get_ident() != self._thread:
             raise UsageError(OTHER_THREAD.format(name))
-        if problem := misfit(method.function, len(arguments), *keywords):
+        problem = misfit(method.function, len(arguments), *keywords)
+        if problem:
             raise UsageError(MISFIT.format(method.function.__qualname__, problem))
         body = partial(new_body, method.name, arguments, keywords, enqueue._once_key, to=enqueue._to)
         send = Send(checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s, NodeWakers())

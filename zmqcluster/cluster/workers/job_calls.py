@@ -41,11 +41,12 @@ class NotHosted(UsageError):
 
 
 def wakeups_in_flight() -> set[Pid]:
-    """Return their processes. A graceful shutdown waits for them, because jobs often end as they are drained."""
+    """Return the processes that are waking jobs. A graceful shutdown waits for them: jobs often end as they drain."""
     return current_scheduler().node_local.setdefault(IN_FLIGHT, set())
 
 
 def wake_job(kind: str, key: str, job_id: str) -> None:
+    """Resume a suspended job in the background, because the job whose result it awaits has ended."""
     if len(in_flight := wakeups_in_flight()) < IN_FLIGHT_MAX:
         pid = spawn(_wake, kind, key, job_id)
         if at_end(pid, IN_FLIGHT, in_flight.discard):
@@ -67,7 +68,8 @@ async def stored_jobs(worker: Key) -> dict[str, JobRecord]:
 
 async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> Any:
     """Call an idempotent method through a node that has the ``Workers``. Return None if the store has no such job."""
-    if replies := await call_if_hosted(*worker, job_id, method, arguments):
+    replies = await call_if_hosted(*worker, job_id, method, arguments)
+    if replies:
         return replies[0]
     if job_id not in await stored_jobs(worker):
         return None
@@ -83,11 +85,15 @@ async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> An
 
 @remote(name="zmqcluster.workers:call_job")
 async def call_if_hosted(kind: str, key: str, job_id: str, method: str, arguments: tuple[Any, ...]) -> list[Any]:
-    """Return the reply in a list, which is empty if this node does not have the ``Workers``."""
+    """Call a method for a job.
+
+    Return the reply in a list, which is empty if this node does not have the ``Workers``.
+    """
     waker = current_scheduler().node_local.get(WAKERS, {}).get(kind)
     if waker is None or (starter := waker.starter) is None or not hasattr(starter.server, method):
         return []
-    if (pid := starter.layout.find(key)) is not None:
+    pid = starter.layout.find(key)
+    if pid is not None:
         with suppress(*NOT_DONE, *MAYBE_DONE):
             return [await current_scheduler().call(pid, arguments, TIMEOUT_S, method)]
     if job_id not in await stored_jobs(Key(kind, key)):

@@ -1,5 +1,8 @@
 # cython: language_level=3, annotation_typing=False
-"""``worker.method.on_commit``, and the checks that it shares with sends.py. Whatever is wrong raises at the send.
+"""``worker.method.on_commit``: sends a stored message (a *letter*) with the commit of the running handler.
+
+This file checks the send, so that whatever is wrong raises at once, and not after the commit. It then adds the letter
+to the handler's writes. ``enqueue`` shares the checks of keys and delays.
 
 Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
@@ -50,7 +53,9 @@ class OnCommit:
     ) -> None:
         if once_key is not None:
             raise UsageError(ONCE.format(method.name))
-        self._to, self._method, self._delay_s = to, method, delay_s
+        self._to = to
+        self._method = method
+        self._delay_s = delay_s
 
     def after(self, delay_s: float) -> OnCommit:
         """Return the same method with a delay in seconds, which counts from the send."""
@@ -65,8 +70,10 @@ class OnCommit:
             CommitTooLarge: the handler has added too much to its commit.
             ConfigError: the store cannot hold messages, or this key. After any of these nothing is sent.
         """
-        to, name = checked_key(self._to), self._method.name
-        if (state := running_state()) is None:
+        to = checked_key(self._to)
+        name = self._method.name
+        state = running_state()
+        if state is None:
             if is_dry_run():
                 return
             raise UsageError(OUTSIDE.format(name))
@@ -75,14 +82,18 @@ class OnCommit:
         own = waker_of(state.store_key.kind)
         if not own.has_workers:
             raise UsageError(NO_WORKER.format(name, own.kind))
-        if problem := misfit(self._method.function, len(arguments), *keywords):
+        problem = misfit(self._method.function, len(arguments), *keywords)
+        if problem:
             raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
         (own if own.kind == to.kind else waker_of(to.kind)).inboxes.admit(to.name)
         post(state, to, name, arguments, keywords, self._delay_s)
 
 
 def checked_key(to: Key) -> Key:
-    """A key that the store refuses would fail the whole commit, with the letters of others."""
+    """Return the key of an inbox with a plain string as its name. Raises ConfigError if the store would refuse it.
+
+    Such a key would fail the whole commit, with the letters of other senders.
+    """
     name = to.name
     if type(name) is not str:
         return checked_key(Key(to.kind, str.__str__(name)))

@@ -1,4 +1,21 @@
-"""SendQueue of a node: its routes to workers, for all kinds. It is in memory, so a node that is killed loses it."""
+"""Send queue of a node: the messages that wait for their workers, and the casts that are not confirmed yet.
+
+``SendQueue`` has one *route* for each worker with such messages, and one *budget* that bounds their memory. A *receipt*
+is the answer to a cast: it confirms that the cast's change is committed. All this is in memory, so a node that is
+killed loses it.
+
+    cast ──> the worker is known to run ──> sent, with a receipt ──> confirmed: its change is committed
+        └──> waits <──────────────────────────────┴──> it did not run: the worker has ended, or was stale
+               └──> start the worker ──> send what waits, in the order of the first tries, paced
+
+Invariant: nothing is sent to an instance while another one has an unconfirmed cast, or while an earlier message waits.
+Casts therefore keep their order through crashes, sleep and moves, and a call does not overtake them. A cast that may
+have run is never retried: it is counted and logged.
+
+With shards, a message goes to the *address* of a worker, a tuple of a name and the node of its shard. That may start a
+new instance, so it is sent only while no cast is unconfirmed, and nothing follows a cast that was sent so. If several
+casts wait, the route asks for the pid.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +90,8 @@ SEND_QUEUE: NodeKey[SendQueue] = NodeKey("workers.send_queue")
 
 def current_send_queue() -> SendQueue:
     node_local = current_scheduler().node_local
-    if (queue := node_local.get(SEND_QUEUE)) is None:
+    queue = node_local.get(SEND_QUEUE)
+    if queue is None:
         queue = node_local[SEND_QUEUE] = SendQueue()
     return queue
 
@@ -123,7 +141,8 @@ class SendQueue:
         budget = self.budget
         if budget.casts_bytes > budget.free_bytes:
             budget.admit_cast(via, self.routes.get(via))
-        pid, size_bytes = via.whereis(), CAST_BYTES + bytes_of(arguments, keywords)
+        pid = via.whereis()
+        size_bytes = CAST_BYTES + bytes_of(arguments, keywords)
         send = partial(_send_cast, method, copy_arguments(arguments), copy_keywords(keywords))
         outgoing = Outgoing(next(self.numbers), with_this_sender(send), contextvars.copy_context(), None, size_bytes)
         route = self.route(via, starter)
@@ -158,7 +177,8 @@ BUSY_PAUSE_S = 0.002  # while the connection is busy
 SENT_MAX = 256  # queued casts that may be in flight at once: each crash returns all of them to the queue
 SENT_BYTES_MAX = 8 * 1024 * 1024  # of large unconfirmed casts, by ``bytes_of``: they must not fill the worker's node
 REFUSED_PAUSE_S = 0.5  # between two tries to start a worker whose node is overloaded
-FIRST_STARTS_MAX, RETRIED_STARTS_MAX = 1_000, 256
+FIRST_STARTS_MAX = 1_000
+RETRIED_STARTS_MAX = 256
 
 
 class StartSlots:
@@ -181,7 +201,7 @@ class Outgoing(NamedTuple):
         number: sequence number on this node, assigned at the first try.
         send: sends it to a pid, as its sender. Returns the call, or the receipt.
         turn: for a call, the promise that it has been sent.
-        size_bytes: the memory of a cast, see send_budget.py.
+        size_bytes: the memory of a cast, which counts against the budget.
     """
 
     number: int
@@ -285,7 +305,9 @@ class WorkerRoute:
     def abandon(self, problem: BaseException) -> None:
         """Drop all casts, because nothing will start the worker or take its receipts any more."""
         self._fail_waiting(problem)
-        sent, self._sent, self._sent_bytes = self._sent, {}, 0
+        sent = self._sent
+        self._sent = {}
+        self._sent_bytes = 0
         for receipt, outgoing in sent.items():
             receipt.cancel()
             self._lose(outgoing, "this node stops before the worker has confirmed them", is_certain=False)
@@ -304,10 +326,12 @@ class WorkerRoute:
     def _track(self, outgoing: Outgoing, pid: Place, receipt: Call) -> None:
         if outgoing.size_bytes > SMALL_BYTES_MAX:
             self._sent_bytes += outgoing.size_bytes
-        self._pid, self._sent[receipt] = pid, outgoing
+        self._pid = pid
+        self._sent[receipt] = outgoing
         receipt.add_done_callback(self._on_receipt, context=current_scheduler().context)
 
     def _on_receipt(self, receipt: Call) -> None:
+        """Handle the answer to a cast: queue the cast again if it did not run, else count it as confirmed or lost."""
         outgoing = self._sent.pop(receipt, None)
         if outgoing is None:
             return  # it was abandoned
@@ -337,13 +361,15 @@ class WorkerRoute:
         self._count(outgoing, -1)
 
     def _report_lost(self) -> None:
-        lost, self._lost = self._lost or Counter(), None
+        lost = self._lost or Counter()
+        self._lost = None
         for (why, is_certain), count in lost.items():
             report_lost_casts(self.via.scope, self.via.key, count, why, is_certain=is_certain)
 
     # --- what waits
 
     def _keep(self, outgoing: Outgoing) -> None:
+        """Add a message to those that wait, and have the route's process send them."""
         if self._waiting and outgoing.number < next(reversed(self._waiting)):
             self._is_sorted = False
         self._waiting[outgoing.number] = outgoing
@@ -385,7 +411,8 @@ class WorkerRoute:
 
     def _first(self) -> Outgoing:
         if not self._is_sorted:
-            self._waiting, self._is_sorted = OrderedDict(sorted(self._waiting.items())), True
+            self._waiting = OrderedDict(sorted(self._waiting.items()))
+            self._is_sorted = True
         return next(iter(self._waiting.values()))
 
     def _next_place(self) -> Place | None:
@@ -397,7 +424,8 @@ class WorkerRoute:
         return None if type(pid) is tuple and len(self._waiting) > 1 else pid
 
     async def _wait_for_receipts(self, left_count: int) -> None:
-        self._answered, self._awaited_count = asyncio.get_running_loop().create_future(), left_count
+        self._answered = asyncio.get_running_loop().create_future()
+        self._awaited_count = left_count
         await self._answered
 
     async def _start_worker(self) -> None:
@@ -416,7 +444,7 @@ class WorkerRoute:
             self._fail_waiting(error)
 
     async def _start_in_slot(self) -> None:
-        """If the start is refused the calls fail, and the casts wait for another try."""
+        """Ask for the start of the worker when a slot is free. If it is refused, calls fail and casts keep waiting."""
         async with self._slots.retries if self._is_start_late else self._slots.first:
             self._is_start_late = False
             try:
@@ -459,6 +487,7 @@ class WorkerRoute:
         return True
 
     def _fail_waiting(self, error: BaseException, *, keeps_casts: bool = False) -> None:
+        """Fail the calls that wait, and drop the casts unless ``keeps_casts``."""
         for outgoing in list(self._waiting.values()):
             if outgoing.turn is not None or not keeps_casts:
                 del self._waiting[outgoing.number]
@@ -492,7 +521,21 @@ def bytes_of(arguments: tuple[Any, ...], keywords: dict[str, Any] | None) -> int
 
 
 class SendBudget:
-    """The budget of one node."""
+    """Back pressure of a send queue: limits in bytes on its unconfirmed casts and its waiting calls.
+
+        casts   above ROUTE_BYTES_MAX of one worker, or half of BYTES_MAX ──> the process that casts is paused
+                above BYTES_MAX ────────────────────────────────────────────> the cast raises
+        calls   above CALLS_BYTES_MAX while the store has a problem ────────> the call is refused
+                above four times as much, not only for a moment ────────────> the same, if it would wait in a route
+
+    A sender can only be paused at an await, so the casts of the turn that passes the bound are accepted, up to
+    BURST_BYTES_MAX. The bound rises by a little more than their excess, until half of BYTES_MAX is reached again: a
+    process that continues to cast is paused, and does not fail.
+
+    A pause ends after PAUSE_S, unless a burst of twice ROUTE_BYTES_MAX is draining. If nothing was confirmed in that
+    time, workers may be waiting for each other in a cycle. A server that has messages to handle is then exempt for
+    another PAUSE_S.
+    """
 
     def __init__(self) -> None:
         self.casts_bytes = 0  # with their routes
@@ -517,7 +560,8 @@ class SendBudget:
         if self.casts_bytes < bytes_max + (self._excess_bytes or 0):
             return
         if self._excess_bytes is None:
-            self._is_in_burst, self._excess_bytes = True, 0
+            self._is_in_burst = True
+            self._excess_bytes = 0
             self._scheduler.loop.call_soon(self._end_burst, bytes_max)
         if not self._is_in_burst or self.casts_bytes >= BURST_BYTES_MAX:
             report_overload(self._scheduler, "send_refused", via.scope)
@@ -558,15 +602,18 @@ class SendBudget:
         return route.casts_bytes > ROUTE_BYTES_MAX or (self.casts_bytes > BYTES_MAX // 2 and route.casts_count > 0)
 
     def _on_pauses_over(self, route: WorkerRoute, pauses: Pauses, before_bytes: float) -> None:
+        """Resume the senders that were paused for a route, or extend their pause while a large burst drains."""
         if self._pauses.get(route) is not pauses:
             return
         if route in self._confirmed and 2 * ROUTE_BYTES_MAX < route.casts_bytes < before_bytes:
             self._confirmed.discard(route)
             self._scheduler.loop.call_later(PAUSE_S, self._on_pauses_over, route, pauses, route.casts_bytes)
             return
-        if route not in self._confirmed and (busy := {pid for pid in pauses if count_unhandled(pid) > 1}):
-            self._unpaused |= busy
-            self._scheduler.loop.call_later(PAUSE_S, self._unpaused.difference_update, busy)
+        if route not in self._confirmed:  # no progress: the senders may be what the worker waits for
+            busy = {pid for pid in pauses if count_unhandled(pid) > 1}
+            if busy:
+                self._unpaused |= busy
+                self._scheduler.loop.call_later(PAUSE_S, self._unpaused.difference_update, busy)
         self._resume(route)
 
     def _resume(self, route: WorkerRoute) -> None:

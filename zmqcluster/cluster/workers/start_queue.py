@@ -5,14 +5,14 @@
 
 The rule is that of a mailbox (native/process/overload_state.pxi). The expected wait is the number of starts ahead,
 times the recent interval between two completions, so it does not matter what limits them: the processor, the store, or
-something in ``init``. That holds only while starts are seen to wait for each other (start_times.py). Until then, and
+something in ``init``. That holds only while starts are seen to wait for each other (``StartTimes``). Until then, and
 while none completes, as in an outage of the store, nothing is refused. A start that a later one has overtaken is slow
 by itself, and leaves the queue.
 
 A start that runs cannot be withdrawn. So while starts wait for each other, few of them run, and the others are held.
 
-The queue is where a call is first known to need a start: with shards on the worker's node (shards/local_shards.py),
-otherwise on the caller's (call_starts.py).
+The queue is where a call is first known to need a start: with shards on the worker's node, otherwise on the
+caller's.
 """
 
 from __future__ import annotations
@@ -81,7 +81,8 @@ class StartQueue:
         self._times = StartTimes()
         self._completed_count = 0
         self._moved_s = 0.0  # when a start has last completed, or was dropped at its end
-        self._is_shedding = self._is_checking = False
+        self._is_shedding = False
+        self._is_checking = False
         self._check_at_s = 0.0
 
     def __len__(self) -> int:
@@ -95,7 +96,9 @@ class StartQueue:
         """Judge a call that needs a start. Return 0 to admit it, else the number of starts ahead of it."""
         if not self.is_slow_for(timeout_s):
             return 0
-        count, service_s, interval_s = len(self), self._times.service_s, self._times.interval_s
+        count = len(self)
+        service_s = self._times.service_s
+        interval_s = self._times.interval_s
         is_probe = count * interval_s <= min(GROWTH * service_s, 0.9 * timeout_s)
         wait_s = 0.0 if is_probe else (count + 1) * interval_s - service_s
         if self._rule.admits(
@@ -108,7 +111,9 @@ class StartQueue:
 
     def add(self, ticket: Ticket) -> None:
         """Add a start. It must await its ``turn``, if it has one."""
-        ticket.came_s, ticket.is_abandoned, ticket.turn = self._time(), False, None
+        ticket.came_s = self._time()
+        ticket.is_abandoned = False
+        ticket.turn = None
         if len(self._running) < self._running_max and not self._held:
             self._begin(ticket, ticket.came_s)
         else:
@@ -117,10 +122,11 @@ class StartQueue:
             self._check_later()
 
     def complete(self, ticket: Ticket, now_s: float) -> None:
-        """Its worker has started."""
+        """Record that the worker of a ticket has started, and let held starts begin."""
         self._completed_count += 1
         self._moved_s = now_s
         if ticket in self._running:
+            # The starts that this one has overtaken are slow by themselves, and leave the queue with it.
             while self._running.popitem(last=False)[0] is not ticket:
                 pass
             shared_count = max(self._completed_count - ticket.completed_count, ticket.ahead_count + 1)
@@ -129,7 +135,7 @@ class StartQueue:
                 self._release(now_s)
 
     def discard(self, ticket: Ticket) -> None:
-        """Its start has failed, or is not needed any more."""
+        """Remove a start that has failed, or is not needed any more."""
         now_s = self._time()
         if ticket.is_abandoned and ticket in self._running:
             self._moved_s = now_s
@@ -138,14 +144,17 @@ class StartQueue:
         self._release(now_s)
 
     def _begin(self, ticket: Ticket, now_s: float) -> None:
-        ticket.began_s, ticket.ahead_count, ticket.completed_count = now_s, len(self._running), self._completed_count
+        ticket.began_s = now_s
+        ticket.ahead_count = len(self._running)
+        ticket.completed_count = self._completed_count
         self._running[ticket] = None
 
     def _release(self, now_s: float) -> None:
         while self._held and len(self._running) < self._running_max:
             ticket, _ = self._held.popitem(last=False)
             self._begin(ticket, now_s)
-            turn, ticket.turn = ticket.turn, None
+            turn = ticket.turn
+            ticket.turn = None
             if turn is not None and not turn.done():
                 turn.set_result(None)
 
@@ -156,7 +165,9 @@ class StartQueue:
         self._scheduler.loop.call_later(CHECK_S, self._check, context=self._scheduler.context)
 
     def _check(self) -> None:
-        now_s, self._is_checking = self._time(), False
+        """Update the estimates, refuse the calls that would be late, and adapt how many starts run at once."""
+        now_s = self._time()
+        self._is_checking = False
         if not self._scheduler.process_count:
             return  # the node has stopped
         times = self._times
@@ -165,7 +176,8 @@ class StartQueue:
         batch_s = max(2 * times.took_s, len(self._running) * times.interval_s)  # they may complete all at once
         is_moving = times.has_samples and now_s - self._moved_s <= batch_s + STALL_S
         self._is_shedding = self._rule.is_shedding(now_s)
-        self._set_long(is_moving and (self._is_shedding or (times.shows_waiting and times.waited_s > WAIT_S_MIN)))
+        have_waited = times.shows_waiting and times.waited_s > WAIT_S_MIN
+        self._set_long(is_moving and (self._is_shedding or have_waited))
         if self.is_long:
             self._shed_late(now_s)
         self._adapt_running_max(now_s, is_moving)
@@ -178,7 +190,8 @@ class StartQueue:
 
     def _adapt_running_max(self, now_s: float, is_moving: bool) -> None:
         """If starts wait for each other, let only so many run that whatever limits them is kept busy."""
-        times, oldest = self._times, next(iter(self._running), None)
+        times = self._times
+        oldest = next(iter(self._running), None)
         took_s = max(times.took_s, 0.0 if oldest is None else now_s - oldest.began_s)
         if is_moving and times.interval_s and took_s > 2 * times.service_s + CHECK_S:
             busy_count = (3 * times.service_s + 2 * CHECK_S) / times.interval_s
@@ -191,8 +204,12 @@ class StartQueue:
         self._release(now_s)
 
     def _shed_late(self, now_s: float) -> None:
-        length, ahead_count, refused_count = len(self), 0, 0
-        interval_s, reply_s = self._times.interval_s, self._reply_s()
+        """Refuse the waiting calls whose starts would complete too late, and drop the held starts that nobody needs."""
+        length = len(self)
+        ahead_count = 0
+        refused_count = 0
+        interval_s = self._times.interval_s
+        reply_s = self._reply_s()
         for ticket in list(chain(self._running, self._held)):
             if not ticket.is_abandoned:
                 refused_count += ticket.shed((ahead_count + 1) * interval_s + reply_s, now_s, length)
@@ -220,7 +237,10 @@ CROWD_MIN, CROWD_FACTOR, SAME_SHARE = 8, 3, 0.1  # the same time within a tenth,
 
 
 class StartTimes:
-    """The attributes are those of the last ``update``.
+    """Estimates from the starts that have completed lately, as of the last ``update``. They err on the short side.
+
+    Starts run side by side, so a long one may have waited for others, or be slow by itself. The quickest start tells
+    which. It is measured again when a start has run alone, or when the number of running starts makes no difference.
 
     Attributes:
         service_s: how long a start takes that waits for no other.
@@ -230,7 +250,10 @@ class StartTimes:
     """
 
     def __init__(self) -> None:
-        self.service_s = self.took_s = self.waited_s = self.interval_s = 0.0
+        self.service_s = 0.0
+        self.took_s = 0.0
+        self.waited_s = 0.0
+        self.interval_s = 0.0
         self._samples: deque[tuple[float, float, int]] = deque(maxlen=SAMPLES_COUNT)
         self._quickest_s = math.inf
         self._compared = 0.0, 0  # a ``took_s``, and the starts that shared that time
@@ -251,7 +274,7 @@ class StartTimes:
             self._quickest_s = took_s
 
     def update(self) -> bool:
-        """Return True if what seemed to be waiting has turned out to be the time that each start takes."""
+        """Compute the estimates. Return True if what seemed to be waiting is the time that each start takes."""
         took_s, _, count = min(self._samples)
         before_s, before_count = self._compared
         fewer, more = sorted((count, before_count))
@@ -259,8 +282,10 @@ class StartTimes:
         if abs(took_s - before_s) >= SAME_SHARE * before_s:
             self._compared = took_s, count
         elif more >= max(CROWD_MIN, CROWD_FACTOR * fewer) and took_s > 2 * self._quickest_s:
-            self._quickest_s, is_own_time = took_s, True
-        self.service_s, self.took_s = min(self._quickest_s, took_s), took_s
+            self._quickest_s = took_s
+            is_own_time = True
+        self.service_s = min(self._quickest_s, took_s)
+        self.took_s = took_s
         self.waited_s = min(each_s + held_s for each_s, held_s, _ in self._samples) - self.service_s
         self.interval_s = min(each_s / count for each_s, _, count in self._samples)
         return is_own_time

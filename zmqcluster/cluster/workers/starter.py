@@ -1,4 +1,14 @@
-"""Start of the workers of one class, by the layout that is in force on the running node."""
+"""Start of the workers of one class, on a host or for a client.
+
+A *layout* is the way in which workers are placed: each by itself (``NamedLayout``), or in shards. ``WorkerStarter``
+starts a worker by the layout that is in force on the running node, and retries if that changes meanwhile.
+
+A *client* is a node that runs no workers, and is no member of their cluster supervisor. It asks a peer that is one:
+
+    client ──> a peer with these ``Workers`` ──> ``ensure``, on any node ──> the pid ──> the client's registry has it
+
+The members therefore never count a client: not for placement, a quorum, or their shares of alarms and mail.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +50,11 @@ CHANGED_PAUSE_S = 0.005  # before a start is retried in another layout
 
 
 class WorkerStarter:
-    """``options`` are those of ``ClusterSupervisor.ensure``. The nodes of a simulation share this object."""
+    """The settings of one ``Workers``, and the start of its workers.
+
+    ``options`` are those of ``ClusterSupervisor.ensure``. The nodes of a simulation share this object, so it keeps
+    nothing of one node.
+    """
 
     def __init__(
         self,
@@ -70,14 +84,17 @@ class WorkerStarter:
 
     async def start(self, key: str, limit_s: float | None = None, *, lazily: bool = False) -> Pid | None:
         """Start the worker, unless it runs. ``limit_s`` is the timeout of the call that needs it."""
-        time, timeout_s = current_scheduler().loop.time, START_S_MAX if limit_s is None else min(limit_s, START_S_MAX)
-        began_s, left_s = time(), timeout_s
+        time = current_scheduler().loop.time
+        timeout_s = START_S_MAX if limit_s is None else min(limit_s, START_S_MAX)
+        began_s = time()
+        left_s = timeout_s
         while True:
             try:
                 return await self.layout.start(key, left_s, lazily=lazily)
             except LayoutChanged:
                 await asyncio.sleep(CHANGED_PAUSE_S)
-            if (left_s := began_s + timeout_s - time()) <= 0:
+            left_s = began_s + timeout_s - time()
+            if left_s <= 0:
                 raise CallTimeout(WorkerVia(self.kind, key), timeout_s)
 
     async def start_many(self, keys: Iterable[str]) -> None:
@@ -124,7 +141,8 @@ class NamedLayout:
 
     async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
         starter = self._starter
-        name, try_s = RegistryVia(starter.kind, key), starter.options.get("timeout_s", timeout_s)
+        name = RegistryVia(starter.kind, key)
+        try_s = starter.options.get("timeout_s", timeout_s)
         if node().is_client():
             await start_remotely(name, key, try_s)
         else:
@@ -136,7 +154,8 @@ class NamedLayout:
 
 async def check_reachable(kind: str, key: str, timeout_s: float) -> None:
     """Raise StateUnreachable if the state is in the memory of nodes that cannot be reached."""
-    if (check := getattr(node().store, "check_reachable", None)) is not None:
+    check = getattr(node().store, "check_reachable", None)
+    if check is not None:
         await check(Key(kind, key), timeout_s)
 
 
@@ -188,7 +207,7 @@ async def start_remotely(name: RegistryVia, key: str, timeout_s: float, *, is_fo
 
 
 async def _ask(peer: str, worker: RegistryVia, timeout_s: float, is_for_call: bool) -> tuple[Any, Pid | None]:
-    """Return what ``start_for_client`` returns."""
+    """Ask one peer for the start. Return the layouts that it uses, or None if it is no host, and the worker's pid."""
     if is_for_call:
         in_use, found = await erpc.call(peer, START_FOR_CALL, worker.scope, worker.key, timeout_s, timeout_s=timeout_s)
         if type(found) is tuple:
@@ -200,10 +219,15 @@ async def _ask(peer: str, worker: RegistryVia, timeout_s: float, is_for_call: bo
 
 async def _wait_for_name(name: RegistryVia, pid: Pid | None, before: Pid | None) -> None:
     """Wait until the registry of this node has the worker. If it has ended again, the caller retries."""
-    here, time = node(), current_scheduler().loop.time
-    began_s, pause_s = time(), NAME_PAUSE_S
-    while pid is not None and (found := name.whereis()) != pid and found in (None, before):
-        if (waited_s := time() - began_s) >= NAME_S_MAX:
+    here = node()
+    time = current_scheduler().loop.time
+    began_s = time()
+    pause_s = NAME_PAUSE_S
+    while pid is not None:
+        found = name.whereis()
+        is_outdated = found != pid and found in (None, before)
+        waited_s = time() - began_s
+        if not is_outdated or waited_s >= NAME_S_MAX:
             return
         if waited_s >= NAME_FETCH_S and (here.terms(pid.node) or await here.connect(pid.node, timeout_s=NAME_S_MAX)):
             name.catch_up(pid.node)

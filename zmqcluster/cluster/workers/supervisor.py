@@ -51,12 +51,13 @@ __all__ = ["RUNNING", "STAND_INS", "WorkersSupervisor"]
 InUse = tuple[int, tuple[int, ...]]  # see ``Directory.in_use``
 Refused = tuple[int, str]  # the ``queue_length`` and the ``cause`` of an Overloaded
 
-# The supervisors that have not taken the first two steps, by kind.
+# The supervisors that have not handed over their workers yet, by kind.
 RUNNING: NodeKey[dict[str, WorkersSupervisor]] = NodeKey("workers.running")
 # By kind: stops the workers that the test kit has started for a client, when the test starts them itself.
 STAND_INS: NodeKey[dict[str, Callable[[], Awaitable[None]]]] = NodeKey("workers.stand_ins")
 LIMITS_MAX = 4  # overall deadline, as a multiple of ``shutdown_s``: 20 s by default; Kubernetes kills after 30 s
-PAUSE_S_MIN, PAUSE_S_MAX = 0.001, 0.05
+PAUSE_S_MIN = 0.001
+PAUSE_S_MAX = 0.05
 
 
 class RunningWorkers:
@@ -76,9 +77,12 @@ class WorkersSupervisor(Supervisor):
         self, children: list[Any], starter: WorkerStarter, shards: int
     ) -> Stop | None:
         kind = starter.kind
-        if stop_stand_in := current_scheduler().node_local.get(STAND_INS, {}).pop(kind, None):
+        stop_stand_in = current_scheduler().node_local.get(STAND_INS, {}).pop(kind, None)
+        if stop_stand_in:
             await stop_stand_in()
-        self._kind, self._scope, self._limit_s = kind, starter.supervisor.scope, starter.shutdown_s
+        self._kind = kind
+        self._scope = starter.supervisor.scope
+        self._limit_s = starter.shutdown_s
         directory = self._directory = Directory(starter, shards)
         at_end(current_pid(), Directory, lambda _: directory.close())
         queue = current_send_queue()
@@ -97,7 +101,8 @@ class WorkersSupervisor(Supervisor):
         return stop
 
     async def terminate(self, reason: Any) -> None:
-        queue, running = current_send_queue(), _running()
+        queue = current_send_queue()
+        running = _running()
         await node_jobs().drain.begin(kind=None if is_stopping() else self._kind)
         if self._kind in running:
             await _hand_over([running.pop(kind) for kind in (list(running) if is_stopping() else [self._kind])])
@@ -120,7 +125,8 @@ class WorkersSupervisor(Supervisor):
 
         Otherwise such a message would fail with NoConnectionError, and its sender could not know that it did not run.
         """
-        scheduler, calls = current_scheduler(), []
+        scheduler = current_scheduler()
+        calls = []
         for peer in peers:
             if scheduler.connection_to(peer) is not None:
                 with suppress(ClusterError):
@@ -147,7 +153,8 @@ class DrainTimeout:
         """Record the remaining work. Return False if the wait has timed out, else True after a short pause."""
         now_s = asyncio.get_running_loop().time()
         if amount < self._lowest:
-            self._lowest, self._progress_s = amount, now_s
+            self._lowest = amount
+            self._progress_s = now_s
         if now_s - self._progress_s >= self._limit_s or now_s - self._began_s >= LIMITS_MAX * self._limit_s:
             return False
         await asyncio.sleep(min(max((now_s - self._began_s) / 4, PAUSE_S_MIN), PAUSE_S_MAX))
@@ -159,8 +166,12 @@ def _running() -> dict[str, WorkersSupervisor]:
 
 
 async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
-    """Take the first two steps."""
-    kinds, timeout = [each._kind for each in stopping], DrainTimeout(stopping)
+    """Move the workers to the nodes that keep running.
+
+    If there are none, first let all stopping nodes finish their work.
+    """
+    kinds = [each._kind for each in stopping]
+    timeout = DrainTimeout(stopping)
     while True:
         replicas = [replica for each in stopping if (replica := each._replica()) is not None]
         work = await _work_of_stopping({peer for replica in replicas for peer in replica.peers}, kinds)
@@ -196,7 +207,8 @@ async def _stop_leaving(directories: list[Directory]) -> None:
 
 async def _wait_for_casts(stopping: list[WorkersSupervisor]) -> None:
     """Wait for the casts that are not confirmed yet."""
-    counts, timeout = current_send_queue().casts_counts, DrainTimeout(stopping)
+    counts = current_send_queue().casts_counts
+    timeout = DrainTimeout(stopping)
     while waiting := [each for each in stopping if counts[each._kind] and not each._has_given_up]:
         if not await timeout.lasts(sum(counts[each._kind] for each in waiting)):
             for each in waiting:
@@ -205,7 +217,8 @@ async def _wait_for_casts(stopping: list[WorkersSupervisor]) -> None:
 
 def _work_here(kinds: Collection[str]) -> int:
     """Return the number of unconfirmed casts, of messages that the workers have to handle, and of draining jobs."""
-    counts, writer = current_send_queue().casts_counts, current_scheduler().node_local.get(STATE_WRITER)
+    counts = current_send_queue().casts_counts
+    writer = current_scheduler().node_local.get(STATE_WRITER)
     messages_count = 0 if writer is None else int(writer.count_work(kinds))
     jobs_count = node_jobs().drain.attempts_count + len(wakeups_in_flight())
     return sum(counts[kind] for kind in kinds) + messages_count + jobs_count

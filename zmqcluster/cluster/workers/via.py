@@ -1,4 +1,8 @@
-"""A worker as a destination, and the interface of the layouts that find and start workers."""
+"""A worker as a destination, and the interface of the layouts that find and start workers.
+
+A *layout* is the way in which the workers of a kind are placed: each by itself, or in groups that are called *shards*.
+A node's *directory* holds the layout that is in force there.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,7 @@ class Layout(Protocol):
 
 
 class HasLayout(Protocol):
-    """See directory.py."""
+    """The part of a node's directory that senders need."""
 
     layout: Layout
 

@@ -1,13 +1,17 @@
 """Waker: starts the sleeping workers of one kind for their alarms, letters and jobs, and tells them of new letters.
 
+A *letter* is a stored message. A *hint* tells a worker to read its inbox. It is a name and a time, never the message,
+so it may be lost or repeated: a periodic *scan* of the store finds all that is due. The keys in ``start=`` of the
+``Workers`` are due at every scan.
+
     a hint ──> is not due yet ──> a timer, or the scan
        ├──> the worker runs here ──> it reads its inbox; when it exits, that is checked once more
        ├──> it or its shard runs on another node ──> that node's waker, in one message for each turn of the event loop
        ├──> it sleeps ──> it is started
-       └──> this node cannot start it ──> a peer that can, see mail/relay.py
+       └──> this node cannot start it ──> a peer that can
 
-A hint is a name and a time, never the message, so it may be lost or repeated: due_scan.py finds all that is due.
-The keys in ``start=`` of the ``Workers`` are due at every scan.
+Each node has a ``Waker`` for each kind that it runs or sends letters to. Its parts are ``InboxScan``, which finds the
+inboxes with due letters; ``StartBackoff``, for workers that fail to start; and ``Relay``, which finds that peer.
 """
 
 from __future__ import annotations
@@ -97,16 +101,18 @@ class Waker:
     """The waker of one node for one kind.
 
     Attributes:
-        starter: None unless the ``Workers`` run on this node. They set ``starts_max``, for concurrent starts.
+        starter: None unless the ``Workers`` run on this node.
         sent_count, parked_count: letters to this kind whose sending, or parking, this node has committed.
     """
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
         self.starter: WorkerStarter | None = None
-        self.starts_max = self._due_count = 0
+        self._starts_max = 0
+        self._due_count = 0
         self._servers = awake_servers(kind)
-        self.sent_count = self.parked_count = 0
+        self.sent_count = 0
+        self.parked_count = 0
         self.inboxes = InboxScan(kind, self._on_inboxes)
         self._scheduler = current_scheduler()
         self._relay = Relay(kind)
@@ -122,15 +128,25 @@ class Waker:
 
     @property
     def has_workers(self) -> bool:
+        """Whether ``Workers`` of this kind run on this node, or ever did."""
         return self._servers.has_workers
 
     @has_workers.setter
     def has_workers(self, has_workers: bool) -> None:
         self._servers.has_workers = has_workers
 
+    def attach(self, starter: WorkerStarter, starts_max: int) -> None:
+        """Let this waker start workers, at most ``starts_max`` at a time: their ``Workers`` run on this node."""
+        self.starter = starter
+        self._starts_max = starts_max
+
+    def detach(self) -> None:
+        """Stop starting workers: their ``Workers`` have stopped on this node."""
+        self.starter = None
+
     @property
     def _has_ended(self) -> bool:
-        """A node that stops ends its processes first, and leaves the cluster later."""
+        """Whether the node has stopped. It ends its processes first, and leaves the cluster later."""
         return self._scheduler.has_left or not self._scheduler.process_count
 
     # --- the scan
@@ -138,17 +154,22 @@ class Waker:
     def begin_scan(self, *, is_periodic: bool) -> None:
         """Scan the inboxes, and try again to start the workers that have failed to."""
         if is_periodic:
-            self._passed_before, self._passed = self._passed, set()
+            self._passed_before = self._passed
+            self._passed = set()
             self._backoff.prune(self._servers.find)
         else:  # a worker may now be placed on another node, with another release
             self._backoff.clear()
-        self._failed, self._is_overloaded = set(), False
+        self._failed = set()
+        self._is_overloaded = False
         self.inboxes.start()
         if self.starter is not None and self.starter.start_keys and node().store is not None:
             self._start_listed(self.starter.start_keys)
 
     def _start_listed(self, keys: tuple[str, ...]) -> None:
-        """Each node asks for a key that has no node, because the release of the others may not list it."""
+        """Start the workers of ``start=`` that belong here, or have no node.
+
+        Each node asks for a key that has no node, because the release of the others may not list it.
+        """
         for name in filter(self._backoff.allows, keys):
             home, pid = self._whereis(name)
             if pid is None and home in (None, self._scheduler.node):
@@ -161,7 +182,8 @@ class Waker:
         A key belongs to the node of its worker or shard. One without a node belongs to a member that is chosen by
         rendezvous hashing, and to all members if the next scan finds it again: the chosen one may not reach the store.
         """
-        me, peers = self._scheduler.node, None
+        me = self._scheduler.node
+        peers = None
         if self.starter is not None and not is_stopping():
             with suppress(UsageError):  # the supervisor restarts
                 peers = list(filter(is_connected, self.starter.supervisor.members()))
@@ -169,7 +191,8 @@ class Waker:
         def is_own(name: str) -> bool:
             if peers is None:
                 return False
-            if (home := self._whereis(name)[0]) == me or home in peers:
+            home = self._whereis(name)[0]
+            if home == me or home in peers:
                 return home == me
             chosen = max([me, *peers], key=lambda each: hash64(f"{each} {name}".encode())) if peers else me
             if chosen == me or name in self._passed_before:
@@ -181,6 +204,7 @@ class Waker:
         return is_own
 
     def _on_inboxes(self, names: list[str]) -> None:
+        """Hint this node's share of the workers in whose inboxes a scan has found due letters."""
         self._failed.clear()  # the scan may have waited out an outage
         for name in filter(self.ownership(), names) if names else ():
             self.hint(name)
@@ -197,7 +221,8 @@ class Waker:
         if due_ms and (delay_ms := due_ms - wall_clock().unix_ms()) > 0:
             if delay_ms <= TIMER_S_MAX * 1000 and len(self._timers) < TIMERS_MAX and (name, due_ms) not in self._timers:
                 self._timers.add((name, due_ms))
-                loop, context = self._scheduler.loop, self._scheduler.context
+                loop = self._scheduler.loop
+                context = self._scheduler.context
                 loop.call_later((delay_ms + 1) / 1000, self._on_timer, name, due_ms, context=context)
             return
         if not self._hints:
@@ -205,7 +230,7 @@ class Waker:
         _add(self._hints, name, due_ms)
 
     def on_forwarded(self, hints: dict[str, int]) -> None:
-        """According to the registry of another node, these workers or their shards run here."""
+        """Take the hints of another node, according to whose registry these workers or their shards run here."""
         for name, due_ms in hints.items():
             if self._whereis(name)[0] == self._scheduler.node:
                 self.hint(name, due_ms)
@@ -218,20 +243,25 @@ class Waker:
             self.hint(name, due_ms)
 
     def _follow(self, name: str, due_ms: int) -> None:
-        loop, context = self._scheduler.loop, self._scheduler.context
+        """Repeat a hint after a short pause, by which the registry should know where its worker has gone."""
+        loop = self._scheduler.loop
+        context = self._scheduler.context
         loop.call_later(DETOUR_PAUSE_S, self._on_timer, name, due_ms, context=context)
 
     # --- their delivery
 
     def _deliver(self) -> None:
+        """Pass each collected hint to its worker or that worker's node, or start the worker."""
         if self._has_ended:
             return
-        hints, self._hints = list(self._hints.items()), dict[str, int]()
+        hints = list(self._hints.items())
+        self._hints = dict[str, int]()
         for name, due_ms in hints[HINTS_AT_ONCE:]:
             self.hint(name, due_ms)
         forwarded: dict[str, dict[str, int]] = {}
         for name, due_ms in hints[:HINTS_AT_ONCE]:
-            if (inbox := self.open_inbox(name)) is not None:
+            inbox = self.open_inbox(name)
+            if inbox is not None:
                 inbox.on_hint()
                 continue
             home, pid = self._whereis(name)
@@ -262,14 +292,14 @@ class Waker:
             return None, None
 
     def _send_hint(self, name: str, pid: Pid) -> None:
-        """The hint to a worker that has had none, or starts or stops, is a message."""
+        """Send a hint as a message, to a worker that has had none yet, or that starts or stops."""
         if at_end(pid, AT_EXIT, partial(self._on_exit, name)):
             send(pid, MailHint())
         else:
             self._follow(name, 0)
 
     def _on_exit(self, name: str, _: Pid) -> None:
-        """The worker may have gone to sleep, moved or crashed before it has handled its letters."""
+        """Check the inbox of a hinted worker that has ended: it may have slept, moved or crashed with letters left."""
         if self._has_ended:
             return
         writer = current_writer()
@@ -289,7 +319,7 @@ class Waker:
             self._queue_start(name, NO_HINT)
         self._start_next()
         self._due_count += 1
-        while not self._due_count % self.starts_max and name in self._unstarted:  # hints may keep the queue full
+        while not self._due_count % self._starts_max and name in self._unstarted:  # hints may keep the queue full
             await asyncio.sleep(ROOM_PAUSE_S)
         return not self._is_overloaded
 
@@ -298,12 +328,13 @@ class Waker:
             _add(self._starting if name in self._starting else self._unstarted, name, due_ms)
 
     def _start_next(self) -> None:
-        while self._unstarted and len(self._starting) < self.starts_max:
+        while self._unstarted and len(self._starting) < self._starts_max:
             name = next(iter(self._unstarted))
             self._starting[name] = self._unstarted.pop(name)
             self._scheduler.spawn(self._start(name))
 
     async def _start(self, name: str) -> None:
+        """Start one worker in a process of its own, record a failure, and repeat the hint that asked for the start."""
         try:
             problem = await self._try_to_start(name)
         except Exception as error:
@@ -317,12 +348,16 @@ class Waker:
             self._is_overloaded |= isinstance(problem, Overloaded)
             if current_writer().may_log((self.kind, NOT_STARTED)):
                 log.warning(NOT_STARTED, self.kind, name, problem)
-        if (due_ms := self._starting.pop(name)) != NO_HINT:
+        due_ms = self._starting.pop(name)
+        if due_ms != NO_HINT:
             self.hint(name, due_ms)
         self._start_next()
 
     async def _try_to_start(self, name: str) -> object:
-        """Return why it fails, or None. A start that waits for the store times out, and is repeated."""
+        """Start a worker, with retries. Return why that has failed, or None.
+
+        A start that waits for the store times out, and is repeated.
+        """
         problem: object = "it exits at once"
         for pause_s in PAUSES_S:
             if pause_s:
@@ -344,6 +379,7 @@ class Waker:
 
 
 def _add(hints: dict[str, int], name: str, due_ms: int) -> None:
+    """Add a hint unless there are too many. Of two hints for one worker, the later time counts."""
     if len(hints) < HINTS_MAX or name in hints:
         hints[name] = max(due_ms, hints.get(name, NO_HINT))
 
@@ -355,7 +391,13 @@ REPEAT_S = 1.0  # interval of scans while an inbox is full, or the store is unre
 
 
 class InboxScan:
-    """``on_scanned`` gets the names that have due letters; ``waiting_count`` is the number of these letters."""
+    """Scan of the inboxes of one kind: one query that makes up for lost hints, and finds the inboxes that are full.
+
+    It is part of each periodic scan. A node that sends letters also starts it, even without the workers, so an inbox
+    exceeds its bound by about INBOX_MAX / SCANS_PER_INBOX letters for each sending node. Only due letters count.
+
+    ``on_scanned`` gets the names that have due letters; ``waiting_count`` is the number of these letters.
+    """
 
     def __init__(self, kind: str, on_scanned: Callable[[list[str]], None]) -> None:
         self.waiting_count = 0
@@ -365,7 +407,9 @@ class InboxScan:
         self._full: frozenset[str] = frozenset()
         self._started_s = -math.inf
         self._admitted_count = 0  # since then
-        self._is_wanted = self._is_running = self._has_failed = False
+        self._is_wanted = False
+        self._is_running = False
+        self._has_failed = False
 
     def admit(self, name: str) -> None:
         """Count a letter that is about to be sent. Raises InboxFull."""
@@ -379,7 +423,8 @@ class InboxScan:
 
     def start(self) -> None:
         """Scan now, or after the scan that is running."""
-        self._started_s, self._admitted_count = self._scheduler.loop.time(), 0
+        self._started_s = self._scheduler.loop.time()
+        self._admitted_count = 0
         self._is_wanted = True
         if not self._is_running and node().store is not None and current_writer().stages.may_have_rows:
             self._is_running = True
@@ -397,7 +442,7 @@ class InboxScan:
             self._is_running = False
 
     async def _scan(self, store: RowStore) -> bool:
-        """Return False if the store is unreachable, which the state writer and the DueScan report."""
+        """Run the query once. Return False if the store is unreachable, which others report."""
         writer = current_writer()
         try:
             if writer.stage is Stage.NO_ROWS and await store.stage() is Stage.NO_ROWS:
@@ -421,7 +466,11 @@ FAILING_MAX = 100_000  # further workers are tried at each scan
 
 
 class StartBackoff:
-    """The failed starts of one kind on one node. ``now_s`` is a monotonic clock."""
+    """Backoff of the scans for workers that fail to start, as when ``init`` raises. ``now_s`` is a monotonic clock.
+
+    Such a worker commits nothing, so each node counts in its memory. Calls and letters have no backoff: an inbox that
+    stays full refuses its senders.
+    """
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
@@ -454,7 +503,11 @@ ANSWER_S_MAX = 1.0
 
 
 class Relay:
-    """``hints`` wait for the next request; the caller adds to them, and calls ``start``."""
+    """Hands the hints of a node that cannot start the workers of a kind to one peer that can.
+
+    The node does not know which peers run them, so it asks one after another, and stays with the first that accepts.
+    ``hints`` wait for the next request; the caller adds to them, and calls ``start``.
+    """
 
     def __init__(self, kind: str) -> None:
         self.hints: dict[str, int] = {}
@@ -471,7 +524,8 @@ class Relay:
         register(f"zmqcluster.relay:{self._kind}")
         try:
             while self.hints:
-                hints, self.hints = self.hints, {}
+                hints = self.hints
+                self.hints = {}
                 peers = node().nodes("connected")  # if none accepts, the hints are left to the scan
                 self._peer, _ = await ask_hosts(PREFIX + self._kind, peers, self._peer, hints, ANSWER_S_MAX)
         finally:

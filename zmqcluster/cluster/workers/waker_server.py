@@ -1,4 +1,15 @@
-"""WakerServer: connects the waker of a kind to its ``Workers`` while they run, and to the other nodes."""
+"""The processes that drive the waker of a kind while its ``Workers`` run on this node.
+
+The *waker* starts sleeping workers for their alarms, letters and jobs. A *hint* tells it that a worker has a letter.
+``WakerServer`` takes the hints of other nodes, and reacts to nodes that come and go. ``DueScan`` finds the workers that
+have due work in the store.
+
+The scan runs every 5 s, because any node may have written to the store. The store of tests reports its commits, so in
+virtual time the scans that would find nothing are skipped, and a year passes quickly.
+
+A shard starts without its workers. Its node therefore scans at once, one time for all shards that start together, and
+also starts the workers that are due before the next scan: their timers have ended with them.
+"""
 
 from __future__ import annotations
 
@@ -48,9 +59,9 @@ class WakerServer(GenServer):
 
     def init(self, starter: WorkerStarter, starts_max: int) -> None:
         waker = self._waker = waker_of(starter.kind)
-        waker.starter, waker.starts_max = starter, starts_max
+        waker.attach(starter, starts_max)
         awake_servers(starter.kind).kept_awake = frozenset(starter.start_keys)
-        at_end(current_pid(), WakerServer, lambda _: setattr(waker, "starter", None))
+        at_end(current_pid(), WakerServer, lambda _: waker.detach())
         if node().store is not None:
             writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
             writer.kinds_with_rows.add(starter.kind)
@@ -63,7 +74,8 @@ class WakerServer(GenServer):
         if not self._is_joining:
             waker.begin_scan(is_periodic=False)
         self._scan_if_joined()
-        self._starter, self._is_settling = starter, False
+        self._starter = starter
+        self._is_settling = False
         self._search: Pid | None = None
         self._plan_search()
 
@@ -122,7 +134,10 @@ class StoreChanged(LocalMessage):
 
 
 class DueScan:
-    """Each node has one, because any of them may be lost. ``run`` is its process."""
+    """The periodic scan for due work of one kind. ``run`` is its process.
+
+    Each node has one, because any of them may be lost.
+    """
 
     def __init__(self, waker: Waker) -> None:
         self._waker = waker
@@ -140,10 +155,18 @@ class DueScan:
 
     async def run(self) -> None:
         register(f"zmqcluster.due_scan:{self._waker.kind}")
-        scheduler, me, now_s = self._scheduler, current_pid(), self._writer.now_s
-        self._directory.on_new_keys = lambda: scheduler.deliver(me, NewKeys()) if scheduler.is_alive(me) else None
+        scheduler = self._scheduler
+        me = current_pid()
+        now_s = self._writer.now_s
+
+        def on_new_keys() -> None:
+            if scheduler.is_alive(me):
+                scheduler.deliver(me, NewKeys())
+
+        self._directory.subscribe_to_new_keys(on_new_keys)
         scanned_s = now_s()
-        next_s, soon_s = scanned_s + SCAN_S, scanned_s + GATHER_S if self._directory.shards_count else math.inf
+        next_s = scanned_s + SCAN_S
+        soon_s = scanned_s + GATHER_S if self._directory.shards_count else math.inf
         while True:
             left_s = max(0.0, min(next_s, soon_s) - now_s())
             with suppress(TimeoutError):
@@ -172,7 +195,8 @@ class DueScan:
 
     def _watch_listed(self) -> bool:
         """Return whether all workers of ``start=`` run on this node. The end of one then causes a scan."""
-        scheduler, me = self._scheduler, current_pid()
+        scheduler = self._scheduler
+        me = current_pid()
 
         def on_end(_: Pid) -> None:
             if scheduler.is_alive(me):
@@ -182,12 +206,14 @@ class DueScan:
         return all(state is not None and at_end(state.pid, DueScan, on_end) for state in states)
 
     def _next_s(self, now_s: float) -> float:
+        """Return the time of the next periodic scan. In a test, that skips the scans that would find nothing."""
         if self._clusters.is_busy and not self._is_store_lost:
             return now_s + PROBE_S
         first_due_ms = getattr(self._writer.store, "first_due_ms", None)
         if self._is_store_lost or not self._is_watching or first_due_ms is None or not self._watch_listed():
             return now_s + SCAN_S
-        if (due_ms := first_due_ms(self._waker.kind)) is None:
+        due_ms = first_due_ms(self._waker.kind)
+        if due_ms is None:
             return math.inf
         if node().links is not None:  # a simulation may set the clock
             return now_s + SCAN_S
@@ -212,8 +238,14 @@ class DueScan:
         return lambda key: is_own(key) and self._directory.layout.find(key) is None
 
     async def _wake_due(self, until_ms: int) -> None:
-        waker, servers, me = self._waker, awake_servers(self._waker.kind), self._scheduler.node
-        is_own, awake = waker.ownership(), [] if servers.is_checked_periodically else list(self._start_keys)
+        """Start this node's sleeping workers that are due by ``until_ms``, and check the awake ones that should be
+        busy.
+        """
+        waker = self._waker
+        servers = awake_servers(self._waker.kind)
+        me = self._scheduler.node
+        is_own = waker.ownership()
+        awake = [] if servers.is_checked_periodically else list(self._start_keys)
         async for key in self._writer.store.due(waker.kind, until_ms):
             pid = self._directory.layout.find(key)
             if pid is None and is_own(key):
@@ -221,12 +253,14 @@ class DueScan:
                 if not await waker.start(key):
                     break  # the work stays in the store, and the next scan finds it
             elif pid is not None and pid.node == me:
-                awake += [] if servers.is_checked_periodically else [key]
+                if not servers.is_checked_periodically:
+                    awake.append(key)
             elif pid is not None and pid not in self._draining and self._directory.layout.node_of(key) in (None, me):
                 self._draining.add(pid)
                 monitor(pid)
         # A stale instance knows neither the work of a later one, nor that its job has ended. The check stops it.
-        checked, self._awake = dict.fromkeys([*self._awake, *awake]), awake
+        checked = dict.fromkeys([*self._awake, *awake])
+        self._awake = awake
         for state in filter(None, map(servers.find, checked)):
             if self._writer.now_s() - state.used_s >= SCAN_S:
                 state.check_now()

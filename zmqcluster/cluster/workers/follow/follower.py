@@ -1,7 +1,13 @@
-"""Follower: the feeds of one kind on a node. It asks the publishers for their pushes, and checks the store regularly.
+"""Follower: serves the readers of the Logs of one kind on a node, from pushed items and from the store.
+
+A *publisher*, on each node that runs the workers, *pushes* new items after their commit. A *feed* is what the readers
+of one log share on this node. A *cursor* is the position of a reader, and an *address* names a log.
+
+``Follower`` asks the publishers for their pushes, and has its feeds check the store regularly, because a push may be
+lost. ``ReadQueue`` makes those reads in batches. ``DeclaredLogs`` notices a Log that no host declares.
 
 No reader has to say that it has ended: a feed is dropped when nobody has read it between two checks, and the follower
-exits with its last feed. The messages are described in publisher.py.
+exits with its last feed.
 """
 
 from __future__ import annotations
@@ -68,7 +74,8 @@ def follower_of(kind: str) -> Follower:
         ConfigError: the node has neither a store nor a network. NoMember: the node has stopped.
     """
     scheduler = current_scheduler()
-    if (follower := scheduler.node_local.get(FOLLOWERS[kind])) is None:
+    follower = scheduler.node_local.get(FOLLOWERS[kind])
+    if follower is None:
         if scheduler.has_left:
             raise NoMember("this node has stopped")
         if node().links is None:
@@ -78,7 +85,7 @@ def follower_of(kind: str) -> Follower:
 
 
 class Follower:
-    """``feeds`` are by address."""
+    """The process that owns the feeds of one kind on this node. ``feeds`` are by address."""
 
     def __init__(self, kind: str) -> None:
         self.feeds: dict[Address, Feed] = {}
@@ -93,7 +100,8 @@ class Follower:
         self._pid: Pid = scheduler.context.copy().run(scheduler.spawn, self._run())  # without the reader's deadline
 
     def feed(self, address: Address) -> Feed:
-        if (feed := self.feeds.get(address)) is None:
+        feed = self.feeds.get(address)
+        if feed is None:
             feed = self.feeds[address] = Feed(address, self._reads, self._versions)
             if not self._added:
                 self._scheduler.loop.call_soon(self._announce, [], context=self._scheduler.context)
@@ -126,7 +134,8 @@ class Follower:
             case ("following", str(host), list(addresses)):  # what it has committed before is in the store
                 self._reads.on_host(host)
                 for address in addresses:
-                    if (feed := self.feeds.get(address)) is not None:
+                    feed = self.feeds.get(address)
+                    if feed is not None:
                         feed.doubt()
             case ("started", str(peer)) | NodeUp(node=peer):
                 self._declared.forget(peer)
@@ -148,7 +157,8 @@ class Follower:
 
     def _on_pushes(self, pushes: list[Push]) -> None:
         for address, instance, life, first, values in pushes:
-            if (feed := self.feeds.get(address)) is not None:
+            feed = self.feeds.get(address)
+            if feed is not None:
                 feed.on_push(instance, life, first, values)
                 self._pushed_bytes += bytes_of(values)
         if self._pushed_bytes > PUSHED_BYTES_MAX:
@@ -161,7 +171,8 @@ class Follower:
 
     def _announce(self, removed: list[Address]) -> None:
         """Tell the publishers what has changed. One that has missed a message is told everything."""
-        added, self._added = self._added, []
+        added = self._added
+        self._added = []
         for peer in node().nodes("this", "connected") if self.feeds and not self._scheduler.has_left else ():
             is_all = peer not in self._informed
             if is_all or added or removed:
@@ -213,13 +224,27 @@ class Waiter:
         self.woken: asyncio.Future[None] | None = None
 
     def finish(self, page: LogPage | None, version: int = UNCHECKED) -> None:
-        self.is_done, self.page, self.version = True, page, version
+        self.is_done = True
+        self.page = page
+        self.version = version
         if self.woken is not None and not self.woken.done():
             self.woken.set_result(None)
 
 
 class Feed:
-    """``versions`` counts for all feeds of the node, because a slow reader may outlast its feed."""
+    """What the readers of one log share on a node: the items that were pushed lately, and their reads of the store.
+
+        in the store                    │ first                  │ end
+        … 38  39  40  41  42  43  44  45│ 46  47  48  49  50  51 │
+              ^ reads the store                ^ takes these       ^ waits
+
+    A read gives a cursor the *version* that the feed had when the read was asked for. The version grows whenever the
+    store may have items that were not pushed. A reader at the end waits only while its version is the present one, and
+    takes pushed items only if it has read the store since their instance of the worker began to push: a restore may lie
+    in between.
+
+    ``versions`` counts for all feeds of the node, because a slow reader may outlast its feed.
+    """
 
     __slots__ = (
         *("_address", "_first", "_is_used", "_reading", "_reads", "_source"),
@@ -248,12 +273,15 @@ class Feed:
         return waiter
 
     def on_push(self, instance: object, life: int, first: int, values: list[bytes]) -> None:
-        """These items are committed. Without values, ``first`` is the end of the log."""
+        """Take items that are committed, from the position ``first`` on. Without values, ``first`` is the log's end."""
         if (instance, life) != self._source:
-            self._source, self._first, self._values = (instance, life), first, []
+            self._source = (instance, life)
+            self._first = first
+            self._values = []
             self._version = self._trusted_from = next(self._versions)
         elif first != self._first + len(self._values):
-            self._first, self._values = first, []
+            self._first = first
+            self._values = []
         self._values += values
         self._serve_all()
 
@@ -263,39 +291,48 @@ class Feed:
         self._serve_all(is_routine=is_routine)
 
     def drop_pushed(self) -> None:
-        self._first, self._values = self._first + len(self._values), []
+        self._first = self._first + len(self._values)
+        self._values = []
 
     def sweep(self) -> bool:
         """Drop the requests for which nobody waits; return whether the feed has had a reader since the last sweep."""
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         for place, waiters in waiting.items():
             for waiter in waiters:
                 if waiter.woken is None or waiter.woken.done():
                     waiter.finish(None)
                 else:
                     self._waiting.setdefault(place, []).append(waiter)
-        was_used, self._is_used = self._is_used, False
+        was_used = self._is_used
+        self._is_used = False
         return was_used or bool(self._waiting)
 
     def fail(self, problem: str, detail: str) -> None:
         """End all requests."""
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         for place, waiters in waiting.items():
             _finish(waiters, LogPage(place.cursor, [], problem=problem, detail=detail), UNCHECKED)
 
     def _serve_all(self, *, is_routine: bool = False) -> None:
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         for place, waiters in waiting.items():
             self._serve(place, waiters, is_routine=is_routine)
 
     def _serve(self, place: Place, waiters: list[Waiter], *, is_routine: bool = False) -> None:
+        """Answer the readers at a place from the pushed items, or let them wait, and read the store if it may have
+        more.
+        """
         cursor, version = place
         offset = -1 if cursor.next is None else cursor.next - self._first
         is_pushed_life = cursor.life is not None and cursor.life == self._source[1]
         if is_pushed_life and version >= self._trusted_from and 0 <= offset < len(self._values):
             _finish(waiters, LogPage(cursor, self._values[offset : offset + PAGE_ROWS]), version)
             return
-        if (others := self._waiting.setdefault(place, waiters)) is not waiters:
+        others = self._waiting.setdefault(place, waiters)
+        if others is not waiters:
             others += waiters
         if (version != self._version or (is_pushed_life and offset < 0)) and place not in self._reading:
             self._reading[place] = None
@@ -307,14 +344,17 @@ class Feed:
     def _on_read(self, place: Place, version: int, pushed_end: int, page: LogPage) -> None:
         del self._reading[place]
         version = UNCHECKED if page.has_more else version
-        if (waiters := self._waiting.pop(place, None)) is None:
+        waiters = self._waiting.pop(place, None)
+        if waiters is None:
             return
         if page.values or page.problem or page.has_more:
             _finish(waiters, page, version)
             return
         if version >= self._trusted_from and (page.cursor.next or 0) < pushed_end:
             # The store has lost what was pushed before the read, as by a restore: nobody may take it or ask for it.
-            self._source, self._first, self._values = (None, None), 0, []
+            self._source = (None, None)
+            self._first = 0
+            self._values = []
         for waiter in waiters:
             waiter.end = page.cursor.next or 0
             waiter.is_at_end = True
@@ -338,7 +378,9 @@ class PageRead(NamedTuple):
 
 
 class ReadQueue:
-    """``run`` is its process.
+    """A node's reads of the Logs of one kind, a batch at a time. A node without a store asks a host.
+
+    ``run`` is its process.
 
     Attributes:
         round: the number of the batch that is collected now.
@@ -412,10 +454,17 @@ def logs_of(kind: str) -> list[str] | None:
 
 
 class DeclaredLogs:
-    """``run`` is its process. ``feeds`` are those of its follower."""
+    """Tells the readers of a Log that no node of its workers declares, as after a rename: it would never get an item.
+
+    A rolling deploy may update a reader first, so it gets a warning first, and an error only after
+    ``UNDECLARED_S_MAX``. Nobody is told while no node runs the workers, or while a node does not answer.
+
+    ``run`` is its process. ``feeds`` are those of its follower.
+    """
 
     def __init__(self, kind: str, feeds: dict[Address, Feed]) -> None:
-        self._kind, self._feeds = kind, feeds
+        self._kind = kind
+        self._feeds = feeds
         self._logs_by_host: dict[str, list[str]] = {}
         self._missing_since_s: dict[str, float] = {}  # by Log
 
@@ -444,7 +493,8 @@ class DeclaredLogs:
         return {host: logs for host, logs in found.items() if logs is not None and host in connected}
 
     def _tell_readers(self, missing: list[str]) -> None:
-        now_s, before = asyncio.get_running_loop().time(), self._missing_since_s
+        now_s = asyncio.get_running_loop().time()
+        before = self._missing_since_s
         self._missing_since_s = {attribute: before.get(attribute, now_s) for attribute in missing}
         for attribute in missing:
             problem = UNDECLARED.format(attribute, *min(self._logs_by_host.items()))

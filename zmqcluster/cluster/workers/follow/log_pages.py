@@ -1,4 +1,9 @@
-"""Reads the items after a cursor from the store, without the worker, and checks that the cursor belongs to this log."""
+"""Reads the items of a Log after a cursor from the store, without its worker.
+
+A *cursor* is the position of a reader, with what proves that it belongs to this log: the *life*, which changes when the
+log is deleted; the *era*, which jumps when a backup is restored; and a checksum of the last item that was read. A
+*page* holds the next items, or the problem for which the reader cannot continue.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +22,10 @@ from zmqcluster.stores.store import Key, Saved
 
 __all__ = ["CORRUPT", "REFUSED", "REPLACED", "TRIMMED", "Address", "Cursor", "LogPage", "life_of", "read_pages"]
 
-TRIMMED, REPLACED, CORRUPT, REFUSED = "trimmed", "replaced", "corrupt", "refused"
+TRIMMED = "trimmed"
+REPLACED = "replaced"
+CORRUPT = "corrupt"
+REFUSED = "refused"
 ERA_REVISIONS = FORGET_STEP // 2  # commits may take a revision into the next era; only a restore takes it further
 
 Address = tuple[str, str]  # the key of a worker, and the name of its Log
@@ -58,7 +66,8 @@ async def read_pages(kind: str, wanted: list[tuple[Address, Cursor]]) -> list[Lo
     writer = current_writer()
     if not writer.stages.may_have_rows:
         return [_without_rows(cursor) for _, cursor in wanted]
-    ask, load = writer.queries.ask, writer.store.load
+    ask = writer.queries.ask
+    load = writer.store.load
     loads = {name: ask(load, Key(kind, name)) for name in dict.fromkeys(name for (name, _), _ in wanted)}
     pages: dict[int, LogPage] = {}
     changed = {}
@@ -83,9 +92,11 @@ async def _read_page(key: Key, attribute: str, cursor: Cursor, saved: Saved) -> 
         if writer.stage is Stage.NO_ROWS:
             return _without_rows(cursor)
         life, heads = saved_heads(saved.state)
-        if (head := heads.get(attribute)) is None or head.type != LOG:
+        head = heads.get(attribute)
+        if head is None or head.type != LOG:
             head = Head(LOG, "")
-        if (problem := _check(cursor, life_of(life, head.collection), saved.revision, head)) is not None:
+        problem = _check(cursor, life_of(life, head.collection), saved.revision, head)
+        if problem is not None:
             return problem
         if head.end == 0:
             return LogPage(Cursor(0, idle_revision=saved.revision), [])
@@ -109,7 +120,10 @@ def _check(cursor: Cursor, life: int, revision: int, head: Head) -> LogPage | No
 
 
 async def _read_rows(key: Key, life: int, head: Head, cursor: Cursor, revision: int) -> LogPage:
-    """The item before the cursor is read too, to compare it. A commit may have deleted rows since ``revision``."""
+    """Read the page after a cursor, and the item before it, to compare its checksum.
+
+    A commit may have deleted rows since ``revision``.
+    """
     writer = current_writer()
     reader = RowReader(writer.row_store, key, life, writer.queries.ask)
     position = head.start if cursor.next is None else cursor.next

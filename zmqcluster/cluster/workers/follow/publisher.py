@@ -107,10 +107,12 @@ class Publisher(GenServer):
             pages = await read_pages(self._kind, wanted)
         finally:
             self._reading.remove(peer)
-        reply, left_bytes = [], REPLY_BYTES_MAX
+        reply = []
+        left_bytes = REPLY_BYTES_MAX
         for page in pages:
             reply.append((tuple(page.cursor), *page[1:]))
-            if (left_bytes := left_bytes - bytes_of(page.values)) < 0:
+            left_bytes = left_bytes - bytes_of(page.values)
+            if left_bytes < 0:
                 break
         caller.reply(reply)  # if the connection has no room for it, the caller gets LinkBusy, and asks again
 
@@ -145,13 +147,15 @@ class Publisher(GenServer):
 
     def _on_commit(self, state: SavedState, writes: WriteSet) -> None:
         """Called by the state writer: the pushes of all workers leave after its turn."""
-        name, heads = state.store_key.name, heads_of(state.extra_fields)
+        name = state.store_key.name
+        heads = heads_of(state.extra_fields)
         for attribute, followers in self._followers[name].items():
             collection = heads[attribute].collection if attribute in heads else None
             rows = [(key, value) for (of, key), value in writes.written.items() if of == collection and value]
             if collection is None or not rows:
                 continue
-            life, first = life_of(state.pending_rows().life, collection), int.from_bytes(rows[0][0])
+            life = life_of(state.pending_rows().life, collection)
+            first = int.from_bytes(rows[0][0])
             push = ((name, attribute), state.pid, life, first, [value for _, value in rows])
             if not self._pushes:
                 self._scheduler.loop.call_soon(self._send_pushes, context=self._scheduler.context)
@@ -159,13 +163,15 @@ class Publisher(GenServer):
                 self._pushes.setdefault(follower, []).append(push)
 
     def _send_pushes(self) -> None:
-        pushes, self._pushes = self._pushes, {}
+        pushes = self._pushes
+        self._pushes = {}
         for follower, whole in () if self._scheduler.has_left else pushes.items():
             connection = self._scheduler.connection_to(follower.node)
             left_bytes = 0 if connection is not None and connection.direct_bytes > BUSY_BYTES // 2 else PUSH_BYTES_MAX
             sent: list[Push] = []
             for address, instance, life, first, values in whole:
-                if (size_bytes := bytes_of(values)) <= left_bytes:
+                size_bytes = bytes_of(values)
+                if size_bytes <= left_bytes:
                     left_bytes -= size_bytes
                     sent.append((address, instance, life, first, values))
                 else:

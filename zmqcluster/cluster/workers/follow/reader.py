@@ -69,7 +69,9 @@ class Reader(Iteration[tuple[Position, Any]]):
         self._taken_count = 0  # of its items
         self._version = UNCHECKED
         self._waiter: Waiter | None = None
-        self._is_waiting = self._is_closed = self._has_answer = False
+        self._is_waiting = False
+        self._is_closed = False
+        self._has_answer = False
 
     async def __anext__(self) -> tuple[Position, Any]:
         if self._is_waiting:
@@ -80,7 +82,8 @@ class Reader(Iteration[tuple[Position, Any]]):
             raise StopAsyncIteration
         first, life, era, _, _ = self._page.cursor
         assert first is not None and life is not None and era is not None
-        number, value = first + self._taken_count, self._page.values[self._taken_count]
+        number = first + self._taken_count
+        value = self._page.values[self._taken_count]
         try:
             item = decode_value(value)
         except DecodeError as error:
@@ -123,19 +126,23 @@ class Reader(Iteration[tuple[Position, Any]]):
         if not self._has_answer and (on_follow := ON_FOLLOW.get(None)):
             on_follow(self)
         if self._page.values:
-            self._page, self._taken_count = LogPage(self._page.cursor.after(self._page.values), []), 0
+            self._page = LogPage(self._page.cursor.after(self._page.values), [])
+            self._taken_count = 0
         if self._waiter is None:
             feed = follower_of(self._kind).feed(self._address)
             self._waiter = feed.ask(Place(self._page.cursor, self._version))
         waiter = self._waiter
         if not waiter.is_done:
-            waiter.woken, self._is_waiting = asyncio.get_running_loop().create_future(), True
+            waiter.woken = asyncio.get_running_loop().create_future()
+            self._is_waiting = True
             try:
                 await waiter.woken
             finally:
-                waiter.woken, self._is_waiting = None, False
+                waiter.woken = None
+                self._is_waiting = False
         self._has_answer |= waiter.is_at_end or waiter.page is not None
-        self._waiter, self._version = None, waiter.version
+        self._waiter = None
+        self._version = waiter.version
         if waiter.page is not None and waiter.page.problem:
             self._version = UNCHECKED
             raise self._error(waiter.page)

@@ -1,1 +1,1 @@
-"""The ways to send a letter: ``on_commit`` and ``enqueue``. otp/durable/letters/ commits and delivers it."""
+"""Letters from outside a durable server: enqueuer.py commits them, and transactional/ joins a user's transaction."""

@@ -78,7 +78,9 @@ class Enqueuer:
 
     async def commit(self, to: Key, body: Body, delay_s: float, timeout_s: float | None) -> None:
         """Wait until a new letter is committed. Raises as ``Enqueue.__call__``."""
-        scheduler, writer, inbox = current_scheduler(), self._writer, f"the inbox of {to.kind} {to.name!r}"
+        scheduler = current_scheduler()
+        writer = self._writer
+        inbox = f"the inbox of {to.kind} {to.name!r}"
         if self._waiting_bytes > WAITING_BYTES_MAX:
             report_overload(scheduler, "store_backlog", to.kind)
             raise Overloaded(inbox, timeout_s, len(self._waiting), "it waits for its store")
@@ -96,7 +98,7 @@ class Enqueuer:
             raise
 
     def _finish(self) -> bool:
-        """The node stops: return whether all letters are committed, and the row is deleted."""
+        """Delete the row of a node that stops. Return whether that is done, and all letters are committed."""
         if not self._is_running and self._row is not None:
             self._used_ms = -REUSE_MS
             self._run_soon()
@@ -124,7 +126,7 @@ class Enqueuer:
             self._is_running = False
 
     def _take_batch(self) -> list[Waiting]:
-        """Letters whose callers have given up are left out."""
+        """Remove and return the letters for the next commit. Those whose callers have given up are left out."""
         batch: list[Waiting] = []
         left_bytes = BATCH_BYTES_MAX
         while self._waiting and len(batch) < BATCH_MAX and left_bytes > 0:
@@ -147,7 +149,9 @@ class Enqueuer:
             raise ConfigError(REFUSED.format(self._writer.store))
 
     async def _open_row(self) -> Change:
-        pid, writer = current_pid(), self._writer
+        """Return the first change of a new row for this node, and delete the expired rows of other nodes."""
+        pid = current_pid()
+        writer = self._writer
         name = f"{pid!r} {pid.incarnation} {self._number}"
         await writer.read(Key(KIND, name))  # the writer reads the stage before its first load
         if writer.stage is Stage.NO_ROWS:
@@ -158,7 +162,8 @@ class Enqueuer:
         return Change(Key(KIND, name), name, 0, 1, encode({}))
 
     async def _close_row(self) -> None:
-        row, self._row = self._row, None
+        row = self._row
+        self._row = None
         if row is not None:
             with suppress(Exception):  # the state writer has logged it, and the row expires
                 await self._writer.submit(row._replace(state=None, wake_ms=None))

@@ -1,5 +1,8 @@
 """The layout with shards: a message goes to the node of the key's shard, which starts the worker when it arrives.
 
+A *shard* is a group of workers that are placed together; the hash of a key selects it. The *address* of a worker is a
+name that its shard's node resolves without a registry.
+
 A shard starts at its first use. It is asked to start a worker only if the pid or the reason for a refusal is needed:
 after a refused message, for several casts, and by ``Workers.start``.
 """
@@ -58,7 +61,7 @@ def address_prefix(kind: str) -> str:
 
 
 class ShardedLayout:
-    """See ``Layout``."""
+    """Finds and starts the workers of one kind for one number of shards. It implements ``Layout``."""
 
     def __init__(self, starter: WorkerStarter, local: LocalShards) -> None:
         self.shards = shards = len(local.tables)
@@ -82,7 +85,8 @@ class ShardedLayout:
         table = self.tables[number]
         if table is not None:
             return table.get(key) or self.local.find_or_start(key) or self._finishing(key)
-        if (pid := self._finishing(key)) is not None:
+        pid = self._finishing(key)
+        if pid is not None:
             return pid
         shard = self._pid_of(number)
         return None if shard is None or shard.node == self._scheduler.node else (self._prefix + key, shard.node)
@@ -110,26 +114,30 @@ class ShardedLayout:
     # --- starting
 
     async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
-        key, time = checked_id(key), self._scheduler.loop.time
+        key = checked_id(key)
+        time = self._scheduler.loop.time
         if key.startswith(SHARD_PREFIX):
             raise ConfigError(f"keys that begin with {SHARD_PREFIX!r} are reserved for shards: {key!r:.100}")
         await let_others_run(self._scheduler)
         await check_reachable(self._kind, key, timeout_s)
         timeout_s = self._starter.options.get("timeout_s", timeout_s)
-        deadline_s, tries_count = time() + timeout_s, 0
+        deadline_s = time() + timeout_s
+        tries_count = 0
         while (left_s := deadline_s - time()) > 0:
             try:
                 await self._ensure_shard(key, left_s, is_retry=tries_count > 0)
                 if lazily and not tries_count and self._starter.layout is self and self.whereis(key) is not None:
                     return None
-                if (pid := await self._ask_shard(key, deadline_s) or self._finishing(key)) is not None:
+                pid = await self._ask_shard(key, deadline_s) or self._finishing(key)
+                if pid is not None:
                     return pid
             except (NoProcessError, ServerExited, NoConnectionError):
                 pass  # the shard or the worker has just ended
             except Overloaded:  # a CallTimeout that keeps its server
                 raise
             except CallTimeout as error:
-                error.server, error.timeout_s = RegistryVia(self._kind, key), timeout_s
+                error.server = RegistryVia(self._kind, key)
+                error.timeout_s = timeout_s
                 raise
             tries_count += 1
             await asyncio.sleep(min(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)], PAUSE_S_MAX))
@@ -137,6 +145,7 @@ class ShardedLayout:
         raise CallTimeout(RegistryVia(self._kind, key), timeout_s)
 
     async def _ensure_shard(self, key: str, timeout_s: float, *, is_retry: bool) -> None:
+        """Have the shard of a key started, unless it runs or is about to."""
         number = self.shard_of(key)
         shard = self._pid_of(number)
         if node().is_client():
@@ -159,8 +168,10 @@ class ShardedLayout:
 
     async def _ask_shard(self, key: str, deadline_s: float) -> Pid | None:
         """Have its shard start a worker. None: try again."""
-        scheduler, time = self._scheduler, self._scheduler.loop.time
-        if (shard := self._pid_of(self.shard_of(key))) is None:
+        scheduler = self._scheduler
+        time = self._scheduler.loop.time
+        shard = self._pid_of(self.shard_of(key))
+        if shard is None:
             return None
         left_s = max(deadline_s - time(), 0.0)
         answer: tuple[Pid | None, bool] = await scheduler.call(shard, (key,), left_s, "start_worker")
@@ -189,20 +200,26 @@ BURST_COUNT, BURST_S = 8, 0.1  # so many shards that first start here within tha
 
 
 class WarmUp:
-    """It happens at most once for a layout. ``start`` starts the shard with a number, within a timeout."""
+    """Starts all shards of this node at once, when the first few are used in quick succession.
+
+    All nodes hear of each start of a shard. After a cold start under load, one batch is cheaper than hundreds of
+    updates. It happens at most once for a layout. ``start`` starts the shard with a number, within a timeout.
+    """
 
     def __init__(self, scope: str, ids: list[str], start: Callable[[int, float], Awaitable[None]]) -> None:
         self._key = SUPERVISORS[scope]
         self._ids = ids
         self._start = start
         self._scheduler = current_scheduler()
-        self._started_count, self._since_s = 0, -math.inf
+        self._started_count = 0
+        self._since_s = -math.inf
 
     def on_first_start(self) -> None:
         """A shard that has never run starts on this node."""
         now_s = self._scheduler.loop.time()
         if self._started_count < BURST_COUNT and now_s - self._since_s > BURST_S:
-            self._started_count, self._since_s = 0, now_s
+            self._started_count = 0
+            self._since_s = now_s
         self._started_count += 1
         if self._started_count == BURST_COUNT:
             self._scheduler.spawn(self._start_own())

@@ -1,4 +1,20 @@
-"""Shard: the child of the cluster supervisor that stands for a group of workers. No message to them passes it."""
+"""Shards: groups of workers that are placed together, so that only their node knows them.
+
+``Shard`` is the child of the cluster supervisor that stands for one group. No message to a worker passes it.
+``LocalShards`` holds the shards of one layout (one number of shards) that run on this node, and their workers.
+``WorkerRestarts`` decides when a worker that has crashed starts again.
+
+    open ──> messages start workers ──> close: no worker starts, all drain ──> GRACE_S ──> the shard exits
+                                                                                  └──> the busy ones get a name
+
+A shard does not wait for its busy workers: their handlers may call workers of a shard that is closed too, which would
+deadlock. They are registered under their keys instead, and no shard starts a key that is registered.
+
+In a voluntary move the busy ones do not drain. They keep serving under those names, and each stops when it has
+finished.
+
+Invariant: a key has at most one process here, from its start until its last commit.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +77,7 @@ class Host(Protocol):
 
 
 class Shard(GenServer):
-    """The parent of its workers, though not linked to them: a crash of one is handled in local_shards.py."""
+    """The parent of its workers, though not linked to them: ``LocalShards`` handles the crash of one."""
 
     def init(self, kind: str, number: int, count: int) -> None:
         scheduler = current_scheduler()
@@ -69,7 +85,8 @@ class Shard(GenServer):
         if directory is None:
             raise UsageError(f"the Workers of {kind!r} do not run on {scheduler.node}")
         trap_exits(True)
-        self._host, self._number = cast(Host, directory), number
+        self._host = cast(Host, directory)
+        self._number = number
         self._local = self._host.open_shard(number, count, current_pid())
         at_end(current_pid(), Shard, partial(self._local.kill, number))
 
@@ -192,19 +209,19 @@ class LocalShards:
             table[key] = pid  # the object that its state has too
 
     def on_not_started(self, key: str, pid: Pid, is_unreachable: bool) -> bool:
-        """Return whether the start has failed, as opposed to being interrupted."""
+        """Remove a worker that has ended in its start. Return whether the start has failed, and was not interrupted."""
         is_open = self._remove(key, pid)
         if is_open and is_unreachable:
             self._pause(key, RELOAD_S, self._paused.discard)
         return is_open and not is_unreachable
 
     def on_end(self, key: str, pid: Pid, reason: object) -> None:
-        """A durable server of this kind has ended."""
+        """Remove a worker that has ended, and restart it if its exit reason asks for that."""
         if self._remove(key, pid) and (pause_s := self._restarts.pause_after(key, reason)) is not None:
             self._pause(key, pause_s, self._restart)
 
     def _remove(self, key: str, pid: Pid) -> bool:
-        """Return whether the worker was in an open shard."""
+        """Remove a worker from its table. Return whether it was in an open shard."""
         number = hash64(key) % self._count
         table = self.tables[number]
         if table is not None and table.get(key) == pid:
@@ -283,7 +300,8 @@ class LocalShards:
         finally:
             for _, pid in workers:  # the shard was killed
                 self._scheduler.exit(shard, pid, Kill())
-            if busy := {key: pid for key, pid in self.leaving.get(number, {}).items() if table.get(key) == pid}:
+            busy = {key: pid for key, pid in self.leaving.get(number, {}).items() if table.get(key) == pid}
+            if busy:
                 self._limit_drain(shard, [pid for pid in busy.values() if pid not in self._finishing], GRACE_S)
                 self._register(busy)
 
@@ -295,24 +313,28 @@ class LocalShards:
 
     def stop_finishing(self, reason: object) -> None:
         """Stop the workers that finish their work after a move, within ``shutdown_s``."""
-        finishing, self._finishing = self._finishing, {}
+        finishing = self._finishing
+        self._finishing = {}
         for pid, shard in finishing.items():
             self._departures.discard(pid)
             self._scheduler.exit(shard, pid, reason)
             self._limit_drain(shard, [pid])
 
     def _limit_drain(self, shard: Pid, pids: list[Pid], used_s: float = 0.0) -> None:
+        """Schedule the steps that end a drain within ``shutdown_s``: hurry it, end it, and kill the workers."""
+
         def for_each(step: Callable[[Pid], None]) -> None:
             for pid in pids:
                 step(pid)
 
-        delay_s, steps = -used_s, (hurry_drain, end_drain, lambda pid: self._scheduler.exit(shard, pid, Kill()))
+        delay_s = -used_s
+        steps = (hurry_drain, end_drain, lambda pid: self._scheduler.exit(shard, pid, Kill()))
         for share, step in zip(DRAIN_SHARES, steps, strict=True):
             delay_s += share * self._starter.shutdown_s
             self._later(max(delay_s, 0.0), for_each, step)
 
     def _register(self, busy: Table) -> None:
-        """Publish the names before the shard's exit is, so that its next node has them first."""
+        """Register busy workers under their keys before the shard exits: its next node must have them."""
         registry = RegistryVia(self._starter.kind, "").registry()
         if registry is not None:
             for key, pid in busy.items():
@@ -329,7 +351,10 @@ FAILED = "%s: child %r has failed, it exceeded its restart limit and will start 
 
 
 class WorkerRestarts:
-    """Remembers only the workers that have crashed recently."""
+    """Restarts of the workers in shards, by the rules for a child of a cluster supervisor.
+
+    It remembers only the workers that have crashed recently.
+    """
 
     def __init__(self, starter: WorkerStarter) -> None:
         self._name = PREFIX + starter.supervisor.scope

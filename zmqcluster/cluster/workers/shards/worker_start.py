@@ -1,4 +1,9 @@
-"""Start of one worker of a shard. Its process exists at once, so messages wait in its mailbox while its state loads."""
+"""Start of one worker of a shard. Its process exists at once, so messages wait in its mailbox while its state loads.
+
+Each start has a *ticket*, its place in the node's start queue. If the queue refuses all calls that wait for a worker,
+the ticket is *abandoned*, and the start is dropped before ``init``. ``InitPacing`` spreads slow ``init`` methods over
+iterations of the event loop.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ class ShardsQueue(StartQueue):
     """The starts in the shards of this node. While it is long, the core asks before a call starts a worker."""
 
     def _reply_s(self) -> float:
-        """Its commit waits for a batch of loads, and then takes about as long."""
+        """Return the time for the call's commit, which waits for a batch of loads, and then takes about as long."""
         writer = self._scheduler.node_local.get(STATE_WRITER)
         return 0.0 if writer is None else 2 * writer.load_s
 
@@ -33,7 +38,7 @@ class ShardsQueue(StartQueue):
 
 
 class WorkerTicket(Ticket):
-    """Its calls wait in the mailbox of ``pid``."""
+    """The place in the queue of a worker whose calls wait in the mailbox of ``pid``."""
 
     __slots__ = ("pid",)
 
@@ -53,7 +58,7 @@ class NotNeeded(Exception):
 
 
 class Owner(Protocol):
-    """See ``LocalShards``."""
+    """The part of ``LocalShards`` that a start needs."""
 
     queue: StartQueue
     pacing: InitPacing
@@ -64,10 +69,10 @@ class Owner(Protocol):
 
 
 class WorkerStart(ServerStart):
-    """It has no promise: the calls in the mailbox get the error of a failed start.
+    """The start of one worker. Nobody awaits it: the calls in the mailbox get the error of a failed start.
 
     Attributes:
-        is_restart: it is needed even if no message waits for it.
+        is_restart: the worker is needed even if no message waits for it.
     """
 
     __slots__ = ("_init_began_s", "_is_dropped", "_is_unreachable", "_key", "_owner", "_time", "is_restart", "ticket")
@@ -78,7 +83,9 @@ class WorkerStart(ServerStart):
         self._key = key
         self._time = current_scheduler().loop.time
         self._init_began_s: float | None = None
-        self._is_unreachable = self._is_dropped = self.is_restart = False
+        self._is_unreachable = False
+        self._is_dropped = False
+        self.is_restart = False
         self.ticket = WorkerTicket()
 
     async def _load_state(self) -> None:
@@ -134,7 +141,10 @@ SLOW_COUNT = 4  # in a row; a single one may have met a garbage collection
 
 
 class InitPacing:
-    """Of one kind of workers on one node."""
+    """Pacing of an ``init`` that blocks the event loop, for one kind on one node: each iteration runs only a few.
+
+    A thousand in the run queue would keep the workers that are awake waiting for all of them.
+    """
 
     def __init__(self) -> None:
         self._loop = current_scheduler().loop

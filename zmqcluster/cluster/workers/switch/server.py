@@ -1,5 +1,8 @@
 """The server of the cluster supervisor of ``Workers``, which also takes its node from one layout to the next.
 
+A *layout* is a number of shards; 0 stands for none. A *switch* changes it in a running cluster. A *child* of the
+supervisor is a shard, or a worker without shards. Each member sends a *report* of the layout that it wants and uses.
+
     the number in use changes ──> no child of a former layout starts again ──> the records, then the report, are sent
         ──> those children are terminated ──> each key may start in the new layout once its own has ended
         ──> no member has any left: the switch is over
@@ -64,7 +67,9 @@ class LayoutCheck(UndroppableMessage):
 
 
 class LayoutServer(SupervisorServer):
-    """Its reports travel in order with the supervisor's records, and its members are the supervisor's.
+    """A member of the cluster supervisor that also agrees on the layout.
+
+    Its reports travel in order with the supervisor's records, and its members are the supervisor's.
 
     Attributes:
         differing: as ``LayoutAgreement.differing``, for readers in other threads.
@@ -81,12 +86,15 @@ class LayoutServer(SupervisorServer):
         self._former: tuple[int, ...] = ()
         self._nodes: tuple[str, ...] = ()  # the members at the last check
         self._lost: deque[Pid] = deque(maxlen=LOST_MAX)
-        self._is_check_due = self._has_named_differing = self._has_outgrown = False
+        self._is_check_due = False
+        self._has_named_differing = False
+        self._has_outgrown = False
         super().init(scope, distribution, host)
 
     def run_core(self, name: str, core: BatchedCore) -> None:
-        """The first hellos are sent in here, and need the agreement."""
-        members, stable_ms = self._supervisor.members, STABLE_DIGESTS * node().timing.digest_ms
+        """Create the agreement before the core runs, because the first hellos need it."""
+        members = self._supervisor.members
+        stable_ms = STABLE_DIGESTS * node().timing.digest_ms
         now_ms = int((current_scheduler().loop.time() if current_scheduler().virtual else time.time()) * 1000)
         self._children = FormerChildren(self._supervisor, self._layout_of)
         self.agreement = LayoutAgreement(members, self._directory.shards, stable_ms, now_ms)
@@ -96,7 +104,8 @@ class LayoutServer(SupervisorServer):
 
     def holder_of(self, key: str) -> int | None:
         """Return the layout whose child has this key, or else may take it; None while members use other numbers."""
-        shards, records = self.agreement.shards, self._supervisor.table.children
+        shards = self.agreement.shards
+        records = self._supervisor.table.children
         for count in sorted({0, *self._former}):
             record = records.get(shard_id(shard_of(key, count), count) if count else key)
             if self._supervisor.members.exists(record) and record.state != FAILED:
@@ -124,9 +133,10 @@ class LayoutServer(SupervisorServer):
         return self.holder_of(key) == 0 and (is_child or self._directory.starter.named.find(key) is None)
 
     def _start(self, order: StartProcess) -> None:
-        """A child of a former layout that has crashed, or that another node has left, ends here."""
+        """Start a child of the layout in use. One of a former layout, which has crashed or lost its node, ends here."""
         run = self._supervisor.reconciler.runs.by_number.get(order.run)
-        if (shards := self._layout_of(order.id, order.spec)) in (None, self.agreement.shards):
+        shards = self._layout_of(order.id, order.spec)
+        if shards in (None, self.agreement.shards):
             if shards and run is not None and is_first_start(run) and self._max_children is None:
                 self._directory.sharded(shards).warm_up.on_first_start()
             super()._start(order)
@@ -149,14 +159,14 @@ class LayoutServer(SupervisorServer):
         return self._children.terminate(run, self.now_ms()) if self._is_former(run) else super()._move(run)
 
     def on_event(self, event: Any) -> None:
-        """The other side of a partition has lost the names of the workers that finish here, and may run them too."""
+        """After a partition, stop the workers that finish here: the other side has lost their names, and may run them."""
         if type(event) is ReplicaJoined and event.replica in self._lost and self._directory.has_leaving:
             log.warning(HEALED, self.kind, event.replica.node)
             self._directory.stop_finishing(MOVED)
         super().on_event(event)
 
     def _stop_finishing_with_children(self) -> None:
-        """The workers whose shards have moved are no children, and still end whenever those do."""
+        """Stop the workers whose shards have moved, which are no children, when the children are stopped."""
         reconciler = self._supervisor.reconciler
         if reconciler.is_suspended or reconciler.is_leaving:
             self._directory.stop_finishing(NO_QUORUM if reconciler.is_suspended else LEAVING)
@@ -177,7 +187,8 @@ class LayoutServer(SupervisorServer):
 
     def on_session_ended(self, peer: str) -> None:
         self.agreement.on_node_down(peer, self.now_ms())
-        if (replica := self._supervisor.members.by_node.get(peer)) is not None:
+        replica = self._supervisor.members.by_node.get(peer)
+        if replica is not None:
             self._lost.append(replica)
         super().on_session_ended(peer)
 
@@ -194,8 +205,11 @@ class LayoutServer(SupervisorServer):
             self.perform(self._children.step(self.now_ms()))
 
     def _check(self) -> None:
-        agreement, now_ms = self.agreement, self.now_ms()
-        self._nodes, before = self._supervisor.members.nodes, agreement.shards
+        """Let the agreement decide, put its layout in force, and check again later while members differ or switch."""
+        agreement = self.agreement
+        now_ms = self.now_ms()
+        self._nodes = self._supervisor.members.nodes
+        before = agreement.shards
         if agreement.is_unused and not self._former:
             return
         agreement.decide(now_ms, has_quorum=self._supervisor.has_quorum)
@@ -262,7 +276,13 @@ class NoCaller:
 
 
 class FormerChildren:
-    """``layout_of`` returns the number of shards that a child belongs to; None if it is neither worker nor shard."""
+    """The children of former layouts on one node, which are terminated a few at a time.
+
+    The others keep serving their keys meanwhile, so a call waits for one child only, however many there are. A busy one
+    finishes its work first, and delays no other.
+
+    ``layout_of`` returns the number of shards that a child belongs to; None if it is neither worker nor shard.
+    """
 
     def __init__(
         self, supervisor: ReplicatedSupervisor, layout_of: Callable[[str, ReplicatedChildSpec], int | None]
@@ -284,7 +304,9 @@ class FormerChildren:
 
         A child that is still starting is terminated at once, which writes a record: the other members may have none.
         """
-        self._waiting, self._ending, self._busy = deque(), [], []
+        self._waiting = deque()
+        self._ending = []
+        self._busy = []
         for child_id, run in self._runs.items():
             if not run.record.has_ended and self._layout_of(child_id, spec_of(run.record)) not in (None, shards):
                 (self._ending if run.phase is not RunPhase.RUNNING else self._waiting).append(run)

@@ -1,11 +1,17 @@
 # cython: language_level=3, annotation_typing=False
-"""Stored format of a letter: its id and its body.
+"""Stored format of a letter, its description for operators, and its return to its sender.
+
+A *letter* is a stored message to a durable server, sent with ``on_commit`` or ``enqueue``. It has an id and a body:
 
     id      Unix time in ms | sequence number | life of the sender          three big-endian numbers of 8 bytes
     body    {"method": "credit", "arguments": bytes, "life": 7, ...}        the fields of ``Body``; most are optional
 
+A *life* is the number of a server's state from its creation until it is forgotten. An *Undelivered* is a letter that
+returns another one to its sender, with the error. A *parked* letter has no due time, and waits for an operator.
+
 The arguments are encoded apart, with their notes, so a release that lacks one of their classes still reads the rest.
-Unknown entries are kept and written back. A later release that must not be misread raises ``format``.
+Unknown entries are kept and written back. A later release that must not be misread raises ``format``. Nothing here
+needs a node, or the classes of the program.
 
 Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
@@ -45,10 +51,11 @@ ID = struct.Struct(">QQQ")
 
 
 class Body:
-    """The contents of a letter. That of an ``Undelivered`` has the method and the arguments of the returned letter."""
+    """The contents of a letter. The body of an Undelivered has the method and the arguments of the returned letter."""
 
     def __init__(self, method: str, arguments: bytes, life: int = 0) -> None:
-        self.method, self.arguments = method, arguments
+        self.method = method
+        self.arguments = arguments
         self.life = life  # of the worker that gets an Undelivered for it; 0: any. See ``error``
         self.once_key = ""
         self.has_once_key = False  # the empty string is a key too
@@ -58,7 +65,7 @@ class Body:
         self.problem = ""  # why it waits or is parked
         self.error = b""  # only of an Undelivered: the encoded result of ``failure_code``
         self.format = FORMAT
-        self.trace = ""  # see tracing.py
+        self.trace = ""  # the sender's trace context, if tracing is on
         self.unknown: tuple[tuple[str, Any], ...] = ()
         self._is_plain = True
 
@@ -99,7 +106,9 @@ def body_of(letter: Letter) -> Body:
     entries: Any = decode(letter.body)
     if type(entries) is not dict or "method" not in entries or "arguments" not in entries:
         raise DecodeError(0, "a letter has no method or no arguments")
-    method, arguments, life = entries["method"], entries["arguments"], entries.get("life")
+    method = entries["method"]
+    arguments = entries["arguments"]
+    life = entries.get("life")
     if len(entries) == 3 and type(method) is str and type(arguments) is bytes and type(life) is int:
         return Body(method, arguments, life)
     unknown: list[tuple[str, Any]] = []
@@ -118,7 +127,10 @@ def with_body(letter: Letter, body: Body, due_ms: int | None = 0) -> Letter:
 
 
 def encode_arguments(method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> bytes:
-    """Raises EncodeError for a value that cannot be stored, and for more than STATE_BYTES_MAX."""
+    """Encode the arguments of a letter.
+
+    Raises EncodeError if a value cannot be stored, or all exceed STATE_BYTES_MAX.
+    """
     encoded = encode_noted((arguments, keywords))[0]
     if len(encoded) > STATE_BYTES_MAX:
         problem = f"{len(encoded)} bytes are more than the limit of {STATE_BYTES_MAX}"
@@ -149,7 +161,10 @@ def returned(letter: Letter, body: Body, kind: str, text: str) -> Letter:
 
 
 class Description(NamedTuple):
-    """``method`` and ``call`` are empty if the body is malformed. The texts are the user's, and are not escaped."""
+    """A stored letter as an operator sees it.
+
+    ``method`` and ``call`` are empty if the body is malformed. The texts are the user's, and are not escaped.
+    """
 
     status: str  # "parked", "retrying", "waiting" (for a release that can handle it), or "pending" until ``due_ms``
     method: str
@@ -172,7 +187,14 @@ def describe(letter: Letter) -> Description:
         call = brief_call(body.method, *body.decoded_arguments())
     except DecodeError:
         call = f"{body.method}(...)"
-    status = "parked" if is_parked else "retrying" if body.retry_ms else "waiting" if body.problem else "pending"
+    if is_parked:
+        status = "parked"
+    elif body.retry_ms:
+        status = "retrying"
+    elif body.problem:
+        status = "waiting"
+    else:
+        status = "pending"
     return Description(
         status, body.method, call, bool(body.error), time_of(letter), body.attempts, body.retry_ms, body.problem
     )

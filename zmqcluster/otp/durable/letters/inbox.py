@@ -1,5 +1,11 @@
 # cython: language_level=3, annotation_typing=False
-"""Inbox of a running durable server: it reads a page of letters after a hint, and handles each as a message.
+"""Inbox of a running durable server: it reads the stored messages (*letters*), and delivers each to its handler.
+
+A *hint* tells a server that its inbox may have letters. A *page* is the result of one read. A *mark* is a committed
+note that an attempt has begun: a later instance that finds it knows that the attempt may have killed its node. An
+*Undelivered* returns a letter to its sender. A *parked* letter waits for an operator.
+
+``Inbox`` reads a page after a hint, and handles each letter as one message of the server:
 
     state       it has            until
     idle        at most _held     a hint, or the agenda's timer for a sender that is held back
@@ -8,13 +14,20 @@
     marking     _prepared         the mark is committed, and the next turn comes
     running     running           the handler returns
 
+``Delivery`` writes the outcome of one letter. Only the first outcome commits anything that the handler has done:
+
+    the handler returns ───────────────> consumed, in the commit of its change
+    it raises, or is lost ─────────────> replaced by a copy with the time of its retry
+    it refuses, or raises a last time ─> consumed, in the commit that sends Undelivered; or parked, if nobody gets that
+    this release cannot call it ───────> it is held, with the later letters of its sender
+
 A page is read only when the one before is handled, and the query follows the commit of that. So no page has a letter
 whose deletion is in flight. Each read begins at the first id, and leaves out the senders whose first letter waits.
 
-A retry commits its mark first: see agenda.py. A first attempt does not, because that would cost a commit for each
-letter. Instead, a server commits DELIVERING, a mark for its whole inbox, before it handles letters that are no longer
-new, and removes it when the inbox is empty. A successor that finds it marks each letter of one page. So only new
-letters come in large pages, with which a receiver keeps up with many senders.
+A retry commits its mark first. A first attempt does not, because that would cost a commit for each letter. Instead, a
+server commits DELIVERING, a mark for its whole inbox, before it handles letters that are no longer new, and removes it
+when the inbox is empty. A successor that finds it marks each letter of one page. So only new letters come in large
+pages, with which a receiver keeps up with many senders.
 
 Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
@@ -100,7 +113,8 @@ class Delivery:
         method = getattr(type(server), body.method, None)
         if not isinstance(method, (CallMethod, CastMethod)):
             raise NoSuchMethod(type(server).__qualname__, "call or cast", body.method)
-        if problem := misfit(method.function, len(arguments), *keywords):
+        problem = misfit(method.function, len(arguments), *keywords)
+        if problem:
             raise TypeError(f"{type(server).__qualname__}.{body.method}: {problem}")
         function = method.handler if isinstance(method, CallMethod) else method.function
         if body.has_once_key:
@@ -110,10 +124,12 @@ class Delivery:
         return partial(function, server, *arguments, **keywords)
 
     def run_traced(self, tracer: Tracer, handler: Callable[[], Any]) -> Any:
-        body, letter = self.body, self.letter
+        body = self.body
+        letter = self.letter
         if not body.trace:
             return handler()
-        name, attempt = "handle_undelivered" if body.error else body.method, body.attempts + (not self.is_counted)
+        name = "handle_undelivered" if body.error else body.method
+        attempt = body.attempts + (not self.is_counted)
         return tracer.process(Destination("letter", letter.to, name, short_id(letter), attempt), body.trace, handler)
 
     def _returned_error(self) -> Exception:
@@ -142,7 +158,7 @@ class Delivery:
         self._replace(attempts=attempts, is_running=True, retry_ms=self._retry_ms(attempts), problem=INTERRUPTED)
 
     def unmark(self) -> None:
-        """The marked attempt does not count: it has not begun, or its instance was stale."""
+        """Take back the mark of an attempt that does not count: it has not begun, or its instance was stale."""
         self._replace(attempts=self.body.attempts - 1, is_running=False)
 
     def on_lost(self) -> None:
@@ -157,19 +173,22 @@ class Delivery:
             log.warning(LOST, *self._about(), attempts, round(delay_ms / 1000))
 
     def give_up_unhandled(self) -> None:
-        """It has no attempt left."""
+        """Give up a letter that has no attempt left, without calling its handler."""
         problem = self.body.problem
         self.give_up(CallRefused(self._state.key, "Interrupted" if problem == INTERRUPTED else "Failed", problem))
 
     def hold(self, error: Exception) -> None:
+        """Record why this release cannot handle the letter, which stays in the inbox."""
         if self._state.writer.may_log((self.letter.to.kind, self.body.method, WAITS)):
             log.warning(WAITS, *self._about(), str(error))
-        if (problem := _text_of(error)) != self.body.problem:
+        problem = _text_of(error)
+        if problem != self.body.problem:
             self._replace(problem=problem)
 
     def fail(self, error: Exception, trace: str, attempts_max: int) -> None:
         """Schedule the retry of a letter whose handler has raised, or give up."""
-        attempts, problem = self.body.attempts + (not self.is_counted), _text_of(error)
+        attempts = self.body.attempts + (not self.is_counted)
+        problem = _text_of(error)
         self.body = self.body.replace(attempts=attempts)
         if self._state.writer.may_log((self.letter.to.kind, self.body.method, type(error).__name__)):
             log.error(FAILED, *self._about(), attempts, 1 if self.body.error else attempts_max, problem, trace)
@@ -180,7 +199,8 @@ class Delivery:
 
     def give_up(self, error: Exception, is_declared: bool = False) -> None:
         """Return the letter to its sender. Park an ``Undelivered``, and a letter whose sender is no worker."""
-        body, sender = self.body, self.letter.sender
+        body = self.body
+        sender = self.letter.sender
         if body.error or sender.kind.startswith("zc."):
             self._replace(None, is_running=False, retry_ms=0, problem=_text_of(error))
             self._writes().callbacks.append(partial(log.error, PARKED, *self._about(), self.body.problem))
@@ -241,7 +261,8 @@ class Inbox(Feature):
     """The letters that one server has read and not handled. ``running`` is the one whose handler has not returned."""
 
     def __init__(self, state: SavedState) -> None:
-        self._state, self._writer = state, state.writer
+        self._state = state
+        self._writer = state.writer
         self.is_open = True  # until its server stops gracefully
         self.is_bulk = False  # it reads large pages, and handles many letters as one message
         self._was_full = False  # its last page, so the next one may be large
@@ -270,7 +291,7 @@ class Inbox(Feature):
     # --- messages
 
     def on_hint(self) -> None:
-        """Any process of the node may call it."""
+        """Read the inbox now, or after the letters at hand. Any process of the node may call this."""
         if self._is_hinted or self._is_waiting or self._turns_count or self._letters or self.running:
             self._is_hinted = True
         elif self._writer.stages.present is not Stage.NO_ROWS:
@@ -298,7 +319,8 @@ class Inbox(Feature):
         self._turns_count -= 1
         if self._is_waiting or state.is_leaving:
             return None
-        delivery, self._prepared = self._prepared, None
+        delivery = self._prepared
+        self._prepared = None
         if delivery is None and not self._letters:
             return self._read() if self._is_hinted else self._rest()
         result = self._deliver(server, delivery or self._take())
@@ -322,7 +344,9 @@ class Inbox(Feature):
     # --- reading
 
     def _read(self) -> None:
-        state, writer, self._is_hinted = self._state, self._writer, False
+        state = self._state
+        writer = self._writer
+        self._is_hinted = False
         now_ms = writer.clock.unix_ms()
         if self._held:
             self._held = {sender: until_ms for sender, until_ms in self._held.items() if until_ms > now_ms}
@@ -338,7 +362,10 @@ class Inbox(Feature):
         writer.queries.add(writer.row_store.read_mail, wanted, self)
 
     def done(self) -> bool:
-        """This method and the next two make the inbox the ``Receiver`` of its query."""
+        """Return whether the server has ended.
+
+        This method and the next two make the inbox a ``Receiver`` of queries.
+        """
         return not self._state.is_awake
 
     def set_result(self, page: Page[Letter]) -> None:
@@ -359,7 +386,7 @@ class Inbox(Feature):
         self._ask_for_turns()
 
     def _rest(self) -> None:
-        """Nothing is left to handle now."""
+        """Become idle: remove the mark of the inbox, and plan the retries of the senders that are held back."""
         self._suspects_count = 0
         self._misfits = {sender: count for sender, count in self._misfits.items() if sender in self._held}
         if not (self._held and self._is_yielding):  # else the commit would stop the rival
@@ -399,6 +426,10 @@ class Inbox(Feature):
     # --- handling
 
     def _deliver(self, server: Any, delivery: Delivery | None) -> Any:
+        """Call the handler of a letter, unless it is held or needs a mark first.
+
+        Return what a handler of a cast would.
+        """
         if delivery is None:
             return None
         try:
@@ -411,7 +442,8 @@ class Inbox(Feature):
         if not delivery.is_counted and not self._may_run(delivery, server.max_delivery_attempts):
             return None
         agenda = self._state.agenda
-        agenda.attempting, agenda.has_attempted = self, True
+        agenda.attempting = self
+        agenda.has_attempted = True
         self.running, self._state.is_in_once = delivery, True  # nothing is settled before ``_finish``
         try:
             result = handler() if (tracer := tracing.tracer) is None else delivery.run_traced(tracer, handler)
@@ -422,7 +454,10 @@ class Inbox(Feature):
         return self._finish(server, delivery, result)
 
     def _deliver_more(self, server: Any, first: Any) -> Iterator[Any]:
-        """A turn for each letter would not keep up with many senders. If one fails, the others are rolled back too."""
+        """Yield the results of up to a page of letters, which are handled as one message.
+
+        A turn for each letter would not keep up with many senders. If one fails, the others are rolled back too.
+        """
         yield first
         for _ in range(PAGE_LETTERS_MAX - 1):
             if self._is_waiting or self._state.is_leaving or not self._letters:
@@ -431,7 +466,8 @@ class Inbox(Feature):
 
     def _may_run(self, delivery: Delivery, attempts_max: int) -> bool:
         """Return whether the handler may run now; otherwise write what must be committed before, or instead."""
-        state, body = self._state, delivery.body
+        state = self._state
+        body = delivery.body
         if body.attempts >= attempts_max:
             delivery.give_up_unhandled()
             return False
@@ -444,11 +480,13 @@ class Inbox(Feature):
         if len(self._letters) >= PAGE_LETTERS_MAX and not self.is_bulk:
             del self._letters[: len(self._letters) - PAGE_LETTERS_MAX + 1]
             self._is_hinted = True
-        self._prepared, self._is_waiting = delivery, True
+        self._prepared = delivery
+        self._is_waiting = True
         state.pending_rows().writes().callbacks.append(self._resume)
         return False
 
     def _finish(self, server: Any, delivery: Delivery, result: Any) -> Any:
+        """Write the outcome of a handler that has returned or refused."""
         if isinstance(result, Refusal):
             if self._state.has_changed(server):
                 delivery.refusal, self._state.is_in_once = result, True  # ``call_once`` has reset it
@@ -459,7 +497,9 @@ class Inbox(Feature):
             delivery.consume()
         rows = self._state.rows
         assert rows is not None
-        self.running, rows.delivered, self._state.is_in_once = None, delivery, False
+        self.running = None
+        rows.delivered = delivery
+        self._state.is_in_once = False
         return NoReply(timeout_s=result.timeout_s) if type(result) is Reply else result
 
     # --- the end of the server
@@ -484,7 +524,7 @@ class Inbox(Feature):
         return state.agenda.commit_failure(settled, crash)
 
     def on_shutdown(self, reason: Any) -> None:
-        """What it has not consumed stays in the store."""
+        """Close the inbox of a server that stops gracefully. The letters that it has not consumed stay in the store."""
         self.is_open = False
         if self._prepared is not None and self._prepared.is_counted:
             self._prepared.unmark()

@@ -34,7 +34,7 @@ TOO_BUSY = (
 
 
 class InboxRemoval:
-    """One removal. Its methods raise as those of the store do, and may then be repeated."""
+    """The removal of one inbox. Its methods raise the errors of the store, and may then be called again."""
 
     def __init__(self, store: RowStore, key: Key, unix_ms: Callable[[], int]) -> None:
         self._store = store
@@ -45,7 +45,8 @@ class InboxRemoval:
         self._held: list[Letter] = []
         self.returns: list[Letter] = []
         self._counted_ids: set[bytes] = set()  # a custom store may ignore the writes of a tombstone
-        self.returned_count = self.deleted_count = 0
+        self.returned_count = 0
+        self.deleted_count = 0
 
     def __str__(self) -> str:
         return f"{self.returned_count} message(s) returned to their senders, {self.deleted_count} deleted"
@@ -81,7 +82,9 @@ class InboxRemoval:
 
     async def read(self) -> None:
         """Find the letters for ``attach``, and return to their senders those for which its commit has no room."""
-        self._ids, self._held, self.returns = [], [], []
+        self._ids = []
+        self._held = []
+        self.returns = []
         size_bytes = 0
         async for letter in self._store.letters(*self._key):
             if not self._is_from_before(letter) and letter.sender != self._key:
@@ -122,12 +125,19 @@ class InboxRemoval:
         return self._first_ids is None or letter.id in self._first_ids
 
     async def _has_ended(self, letter: Letter) -> bool:
-        """Whether the life has ended that sent this letter to itself. The id ends with that life."""
+        """Return whether the state that sent this letter to itself was deleted.
+
+        The last 8 bytes of the id name that state.
+        """
         (saved,) = await self._store.load([self._key])
         return bool(entry_of(saved.state, LIFE) != int.from_bytes(letter.id[-8:]))
 
     async def _withdraw(self) -> None:
-        """Begin with the last letter, and go on until the worker is met, so that it handles none out of order."""
+        """Take the due letters out of the worker's reach one by one: return them to their senders, or park them.
+
+        This begins with the last letter and stops at one that the worker has consumed, so the worker handles none out
+        of order.
+        """
         for letter in reversed(self._held):
             if letter.due_ms is None or letter.due_ms > self._unix_ms():
                 continue

@@ -34,7 +34,8 @@ def new_body(
 ) -> Body:
     """Return the body of a new letter. With ``to``, it continues the trace of the running code. Raises EncodeError."""
     body = Body(method, encode_arguments(method, arguments, keywords), life)
-    if (tracer := tracing.tracer) is not None and to is not None:
+    tracer = tracing.tracer
+    if tracer is not None and to is not None:
         body = body.replace(trace=tracer.send(tracing.Destination("letter", to, method)))
     return body if once_key is None else body.replace(once_key=once_key, has_once_key=True)
 
@@ -77,6 +78,7 @@ def post(
 
 def post_body(state: SavedState, to: Key, body: Body, due_ms: int = 0) -> None:
     rows = state.rows or state.pending_rows()
-    writes, entries = rows.writes(), state.extra_fields
+    writes = rows.writes()
+    entries = state.extra_fields
     clock = entries.setdefault(CLOCK, [0, 0])
     writes.send(new_letter(state.store_key, rows.life, clock, to, body, state.writer.clock.unix_ms(), due_ms))

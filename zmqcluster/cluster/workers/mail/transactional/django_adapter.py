@@ -1,4 +1,9 @@
-"""Adapter for a connection of Django, or its alias."""
+"""Adapter for a connection of Django: it inserts a letter in its transaction, and calls back after the commit.
+
+Django's ``on_commit`` ignores a savepoint that ``atomic()`` did not make, and is refused without autocommit (in a
+*manual* transaction). No signal reports either, and ``execute_wrapper`` sees neither a commit nor a rollback. So from
+our first hook until the end of that transaction, the public methods in ``OBSERVED`` are wrapped on that one connection.
+"""
 
 from __future__ import annotations
 
@@ -128,7 +133,7 @@ class Hook:
     is_dropped: bool = False
 
     def __call__(self) -> None:
-        """It raises nothing, because the caller would take that for a rollback, and later hooks would not run."""
+        """Call back, and only log an error: the caller would take it for a rollback, and later hooks would not run."""
         if self.is_dropped:
             return
         try:

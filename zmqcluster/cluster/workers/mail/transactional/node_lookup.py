@@ -57,8 +57,9 @@ def running_loop(kind: str) -> AbstractEventLoop | None:
 
 
 def lazy_node(kind: str) -> LazyNode:
-    """Raises UsageError."""
-    if (client := _client_of(kind)) is not None:
+    """Return the client or the ``Background`` to start for a send to this kind. Raises UsageError if there is none."""
+    client = _client_of(kind)
+    if client is not None:
         return client
     if len(backgrounds := _backgrounds()) != 1:
         raise UsageError(NO_NODE.format(kind))

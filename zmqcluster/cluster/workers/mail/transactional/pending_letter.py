@@ -1,4 +1,16 @@
-"""A letter between its creation on the node and the commit of the user's transaction. Any thread may hold it."""
+"""``enqueue.using(connection)``: inserts a stored message (a *letter*) in the user's own transaction.
+
+    the caller's thread    Send ─────────────────────> INSERT ... COMMIT ──> the framework's hook
+    the node's loop          └──> Outbox: the letter ────┘                     └──> a hint to the receiver
+
+``Send`` is one call. It asks the node's ``Outbox`` for a ``PendingLetter``, and writes that through the adapter that
+``transaction_of`` has chosen. It never commits, and never retries. A store that is not PostgreSQL cannot join the
+transaction: the hook then enqueues the letter.
+
+A *hint* tells the receiver to read its inbox. It may be lost, because a periodic scan finds every letter. A hint starts
+its worker, whose ``init`` may have effects, so there is none before a letter is known to be committed. Letters may
+commit in any order, because a receiver reads its inbox from the first id each time.
+"""
 
 from __future__ import annotations
 
@@ -45,12 +57,14 @@ WEAKER = (
 
 
 def current_outbox(wakers: Wakers) -> Outbox:
-    """Raises ConfigError if the node's store has no mail."""
+    """Return the outbox of the running node. Raises ConfigError if the node's store has no mail."""
     node_local = current_scheduler().node_local
     return node_local.get(OUTBOX) or node_local.setdefault(OUTBOX, Outbox(wakers))
 
 
 class Outbox:
+    """The part of a send that runs on the node: it finds the table of letters, and makes letters with unique ids."""
+
     def __init__(self, wakers: Wakers) -> None:
         if node().store is None:
             raise ConfigError(NO_STORE)
@@ -69,7 +83,10 @@ class Outbox:
             log.warning(WEAKER, self.store)
 
     async def table(self) -> MailLocation | None:
-        """Return None unless the store is PostgreSQL. The caller may hold the lock of SQLite, so that is not read."""
+        """Return where the store keeps letters; None unless it is PostgreSQL.
+
+        The caller may hold the lock of SQLite, so that is not read.
+        """
         if self._find is None or self._table is not None:
             return self._table
         if self._finding is None or self._finding.done():
@@ -81,7 +98,7 @@ class Outbox:
         return found
 
     async def _look_up(self, find: Find, found: asyncio.Future[MailLocation | Exception]) -> None:
-        """It outlasts its callers, whose transactions may hold all connections of a pooler."""
+        """Find the table in a process that outlasts the callers, whose transactions may hold all pooled connections."""
         try:
             await self._writer.read(Key(KIND, ""))  # before a load, it compares its store with those of its peers
             self._table = await find()
@@ -97,14 +114,15 @@ class Outbox:
         return self._table
 
     def forget_table(self) -> None:
-        """The store may have been replaced or moved."""
+        """Have the next send find the table again, because the store may have been replaced or moved."""
         self._table = None
 
     def new_letter(self, to: Key, body: Body, delay_s: float) -> Letter:
-        """Raises ConfigError and InboxFull."""
+        """Return a letter with this node's next id. Raises ConfigError and InboxFull."""
         self._writer.check_stores()
         self.wakers.admit(to)
-        clock, sender = self._writer.clock, Key(SENDER_KIND, self._scheduler.node)
+        clock = self._writer.clock
+        sender = Key(SENDER_KIND, self._scheduler.node)
         due_ms = clock.unix_ms_after(delay_s) if delay_s else 0
         return new_letter(sender, self._life, self._clock, to, body, clock.unix_ms(), due_ms)
 
@@ -162,25 +180,33 @@ class OtherDatabase(ConfigError):
 
 @dataclass(frozen=True, slots=True, repr=False)
 class PendingLetter:
+    """A letter between its creation on the node and the commit of the user's transaction. Any thread may hold it."""
+
     outbox: Outbox
     table: MailLocation | None
     letter: Letter
 
     @contextmanager
     def inserting(self, table: MailLocation, transaction: Transaction) -> Iterator[Insert]:
-        """Errors of the setup become ConfigError. Others stay those of the library, for the caller's retries."""
+        """Yield the INSERT, and turn errors of the setup into ConfigError.
+
+        Other errors stay those of the library, for the caller's retries.
+        """
         if not transaction.is_postgres:
             raise OtherDatabase(OTHER_DATABASE.format(self.outbox.store))
         try:
             yield table.insert(self.letter)
         except Exception as error:
-            if (problem := PROBLEMS.get(_sqlstate(error) or _sqlstate(error.__cause__))) is None:
+            problem = PROBLEMS.get(_sqlstate(error) or _sqlstate(error.__cause__))
+            if problem is None:
                 raise
             self.outbox.call_soon(self.outbox.forget_table)
             raise ConfigError(problem.format(self.outbox.store) + ", and the transaction is aborted") from error
 
     def on_executed(self, transaction: Transaction, is_written: bool) -> None:
-        outbox, letter = self.outbox, self.letter._replace(body=b"")
+        """Arrange the hint for the time after the commit. Raises OtherDatabase if the INSERT has written nothing."""
+        outbox = self.outbox
+        letter = self.letter._replace(body=b"")
         if not is_written:
             outbox.call_soon(outbox.forget_table)
             raise OtherDatabase(OTHER_DATABASE.format(outbox.store))
@@ -194,7 +220,10 @@ class PendingLetter:
             raise OtherDatabase(NO_HOOK.format(self.outbox.store))
 
     def _send(self) -> None:
-        """It raises nothing, because the caller would take that for a rollback, and later hooks would not run."""
+        """Enqueue the letter after the user's commit.
+
+        This raises nothing, because the caller would take that for a rollback, and later hooks would not run.
+        """
         to = self.letter.to
         try:
             if is_on_node():
@@ -235,7 +264,10 @@ NOT_SENT = "enqueue.using() has sent nothing: this process cannot reach its stor
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Send:
-    """``timeout_s`` bounds the wait for the node. The INSERT has the timeouts of its connection."""
+    """One call of ``enqueue.using(connection)``. Only the caller's thread or task uses the connection.
+
+    ``timeout_s`` bounds the wait for the node. The INSERT has the timeouts of its connection.
+    """
 
     to: Key
     new_body: Callable[[], Body]
@@ -306,7 +338,10 @@ UNKNOWN = (
 
 
 def transaction_of(given: Any, name: str) -> SyncTransaction | AsyncTransaction:
-    """``name`` is that of the send, for errors. Raises ConfigError."""
+    """Return the adapter for a connection, without importing a library that the program has not imported.
+
+    ``name`` is that of the send, for errors. Raises ConfigError.
+    """
     if _is(given, "sqlalchemy.orm", "scoped_session") or _is(given, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         given = given()
     is_async = _is(given, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection")

@@ -1,6 +1,7 @@
-"""Adapters for SQLAlchemy, with any driver. Only a Session has an event that follows its commit.
+"""Adapters for SQLAlchemy, with any driver: they insert a letter in the user's transaction.
 
-This is the one module that uses private names of SQLAlchemy.
+Only a Session has an event that follows its commit, so only a Session can call back. This is the one module that uses
+private names of SQLAlchemy.
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ MIXED_BINDS = (
 
 class AlchemyTransaction(SyncTransaction):
     def __init__(self, given: Session | Connection, name: str) -> None:
-        self._given, self._name = given, name
+        self._given = given
+        self._name = name
 
     def begin(self) -> None:
         given = self._given
@@ -74,10 +76,12 @@ class AlchemyTransaction(SyncTransaction):
 
 class AsyncAlchemyTransaction(AsyncTransaction):
     def __init__(self, given: AsyncSession | AsyncConnection, name: str) -> None:
-        self._given, self._name = given, name
+        self._given = given
+        self._name = name
 
     def expect(self, sending: Coroutine[Any, Any, None]) -> None:
-        if (session := getattr(self._given, "sync_session", None)) is not None:
+        session = getattr(self._given, "sync_session", None)
+        if session is not None:
             hooks_of(session).sending[sending] = self._name
 
     async def begin(self) -> None:
@@ -142,7 +146,11 @@ def hooks_of(session: Session) -> SessionHooks:
 
 
 class SessionHooks:
-    """``sending`` has the coroutines that must end before the commit, with their names."""
+    """Commit hooks for a Session, with the rules of Django's ``on_commit``.
+
+    The event ``after_commit`` also follows a savepoint, whose callbacks then pass to the enclosing transaction.
+    ``sending`` has the coroutines that must end before the commit, with their names.
+    """
 
     def __init__(self, session: Session) -> None:
         self.sending: dict[Coroutine[Any, Any, None], str] = {}
@@ -169,7 +177,9 @@ class SessionHooks:
         self._callbacks.pop(_innermost(session), None)
 
     def _on_end(self, session: Session, ended: SessionTransaction) -> None:
-        callbacks, committed, self._committed = self._callbacks.pop(ended, []), self._committed, None
+        callbacks = self._callbacks.pop(ended, [])
+        committed = self._committed
+        self._committed = None
         if ended.parent is None:
             self._close_unawaited()
         if ended is committed and ended.nested:
@@ -181,7 +191,7 @@ class SessionHooks:
             log.warning(DISCARDED, callbacks[0][1])
 
     def _close_unawaited(self) -> None:
-        """They would write in the next transaction."""
+        """Close the sends that were never awaited, because they would write in the next transaction."""
         for sending in self.sending:
             if inspect.getcoroutinestate(sending) == inspect.CORO_CREATED:
                 sending.close()

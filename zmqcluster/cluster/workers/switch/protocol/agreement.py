@@ -89,16 +89,20 @@ class LayoutAgreement:
 
     def decide(self, now_ms: int, *, has_quorum: bool = True) -> None:
         """Set ``shards`` and ``is_agreed``."""
-        members, reports = self._members, self._reports()
+        members = self._members
+        reports = self._reports()
         for report in reports:
             if (report.rank, -report.shards) > (self._rank, -self.shards):
-                self._rank, self.shards = report.rank, report.shards
+                self._rank = report.rank
+                self.shards = report.shards
         if self._view != (members.nodes, self.shards):
-            self._view, self._stable_at_ms = (members.nodes, self.shards), now_ms + self._stable_ms
+            self._view = (members.nodes, self.shards)
+            self._stable_at_ms = now_ms + self._stable_ms
         lost = self._lost_until_ms.items()
         self._lost_until_ms = {peer: ms for peer, ms in lost if ms > now_ms and peer not in members.by_node}
         if self.wanted != self.shards and has_quorum and self.is_stable(now_ms) and self._may_switch():
-            self._rank, self.shards = max(self._rank, 0) + 1, self.wanted
+            self._rank = max(self._rank, 0) + 1
+            self.shards = self.wanted
         self.is_agreed = all(self._used_by(peer) == self.shards for peer in members.peers)
 
     def _may_switch(self) -> bool:
@@ -119,7 +123,8 @@ class LayoutAgreement:
         return [effect for peer in self._members.peers for effect in self._tell(peer, own)]
 
     def _tell(self, peer: str, own: LayoutReport) -> list[Effect]:
-        told, heard = self._told.get(peer), self._heard.get(peer)
+        told = self._told.get(peer)
+        heard = self._heard.get(peer)
         if told is None:
             is_due = heard is not None or any(own.news)
         else:
