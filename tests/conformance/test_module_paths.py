@@ -215,7 +215,7 @@ def paths_in(content: bytes) -> Iterator[str]:
         head = content[start - 1]  # the length of a string, in its low five bits if that is below 32
         length = head if content[start - 2] == 0xD9 else head & 0x1F
         text = content[start : start + length].decode(errors="replace")
-        if module in sys.modules:
+        if module in sys.modules or text in OWN_SERVERS | ERRORS:  # a pinned class keeps the path of its former module
             yield text
 
 

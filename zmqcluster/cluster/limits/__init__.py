@@ -13,4 +13,7 @@ answers with a *grant*, which allows one try. A permit belongs to a job, which a
     backlog.py    the requests that wait
     delivery.py   the calls that bring a grant to its job, and the revocation of one that cannot arrive
     recovery.py   the audit of holders, the warning of deadlocks, and limits that a deploy has removed
+
+No other feature of durable workers imports this folder. They reach it through ``NodeLimits``, which the node's state
+writer holds as ``limits``.
 """

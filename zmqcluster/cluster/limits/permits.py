@@ -84,12 +84,15 @@ class NodeLimits:
     # --- for other features: the interface ``Limits``
 
     def permits_of_job(self, state: SavedState, job: Job, attempt: Attempt | None) -> ServerPermits:
+        """Return the permits of a job, for a handler of its server."""
         return ServerPermits(state, job, attempt)
 
     def permits_of_attempt(self, attempt: Attempt, record: JobRecord | None) -> AttemptPermits:
+        """Return the permits of an attempt, for its own process."""
         return AttemptPermits(attempt, record)
 
     def why_unusable(self, limit: str, kind: str) -> str:
+        """Return why no grant of a limit could reach a job of this kind on this node; "" if one can."""
         if not awake_servers(key_of_limit(limit).kind).has_workers:
             return f"the limit {limit!r} does not run on this node: add the Limit to the children of its supervisor"
         if not awake_servers(kind).has_workers:
@@ -97,11 +100,13 @@ class NodeLimits:
         return ""
 
     async def check_forgettable(self, key: Key) -> None:
+        """Raise UsageError if the key is that of a limit in use."""
         if is_limit(key):
             writer = current_writer()
             await recovery.check_unused(writer.store, key, writer.clock.unix_ms())
 
     async def wake_stranded_jobs(self, kind: str, hosts: Callable[[], Iterable[str]]) -> None:
+        """Wake the jobs of a kind that wait for a limit which no node runs any more."""
         await recovery.wake_stranded_jobs(kind, hosts)
 
     # --- for the permits of its jobs
