@@ -58,6 +58,7 @@ from zmqcluster.otp.durable.jobs.signals import signal_of
 from zmqcluster.otp.durable.once import call_once, refuse_misfit
 from zmqcluster.otp.durable.saved_state import ASLEEP, SavedState
 from zmqcluster.otp.durable.state_format import JOBS, NEVER_MS, TIMEOUTS
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.durable.workers_interface import NODE_WORKERS
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Stage
@@ -120,7 +121,9 @@ class ServerJobs(Feature):
         self._attempts: dict[str, Attempt] = {}  # by the id of their job
         self._is_new = False  # it has loaded jobs, and has not looked at them yet
         self._is_moving = False
-        self._index_entries = state.writer.indexes.job_entries(state)
+        writer = current_writer()
+        self._limits = writer.limits
+        self._index_entries = writer.indexes.job_entries(state)
         self.outcomes = Outcomes(state)
 
     @property
@@ -161,7 +164,7 @@ class ServerJobs(Feature):
         return self._permits_with(job, self._attempts.get(job.id))
 
     def _permits_with(self, job: Job, attempt: Attempt | None) -> JobPermits:
-        permits: JobPermits = self._state.writer.limits.permits_of_job(self._state, job, attempt)
+        permits: JobPermits = self._limits.permits_of_job(self._state, job, attempt)
         return permits
 
     def on_change(self, is_awake: bool = True) -> None:
@@ -190,7 +193,7 @@ class ServerJobs(Feature):
         now_ms = state.writer.clock.unix_ms()
         self.check_room()
         terms = None if function.limit is None else function.terms_for(arguments)
-        if terms is not None and state.writer.limits.why_unusable(terms.limit, state.store_key.kind):
+        if terms is not None and self._limits.why_unusable(terms.limit, state.store_key.kind):
             terms = None  # its attempt finds the same problem, and holds the job
         rows = state.pending_rows()
         rows.reserve(JOB_BYTES + len(arguments), "a start of the job", function.name)
