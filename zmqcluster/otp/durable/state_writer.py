@@ -108,7 +108,7 @@ class Limits(Protocol):
     def permits_of_job(self, state: SavedState, job: Any, attempt: Any) -> Any:
         """Return the permits of a job, for a handler of its server. Jobs define the type, ``JobPermits``."""
 
-    def permits_of_attempt(self, attempt: Any, details: dict[str, Any]) -> Any:
+    def permits_of_attempt(self, attempt: Any, record: Any) -> Any:
         """Return the permits of an attempt, for its own process. Jobs define the type, ``Permits``."""
 
     def why_unusable(self, limit: str, kind: str) -> str:
