@@ -28,12 +28,13 @@ from zmqcluster.otp.durable.indexes.server_entries import (
     surplus_of,
     surplus_prefix,
 )
-from zmqcluster.otp.durable.jobs.listing import JobInfo, info_of, info_of_failed, job_rows, records_in, with_steps
-from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, FailedJob, JobRecord
+from zmqcluster.otp.durable.jobs.listing import info_of, info_of_failed, job_rows, with_steps
+from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, FailedJob, JobRecord, records_in
 from zmqcluster.otp.durable.pending_rows import LIFE
 from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore

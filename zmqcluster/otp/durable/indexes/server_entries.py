@@ -148,7 +148,7 @@ def job_entries(internal: Mapping[str, Any]) -> dict[bytes, bytes]:
         triples.add(("failed", method, ""))
         surplus["failed"] = surplus.get("failed", 0) + count
     for record in records_of(internal).values():
-        status = record.shown_status
+        status: str = record.shown_status
         if status != "running":
             surplus[status] = surplus.get(status, 0) + 1
             for signal in record.awaited_signals or ("",):
