@@ -54,12 +54,12 @@ from zmqcluster.core import (  # first of all, because it explains how to build 
     time_left_s,
 )
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
-from zmqcluster.lazy_imports import IMPORTERS, import_name, is_durable
+from zmqcluster.lazy_imports import IMPORTERS, import_name, is_common
 
 __version__ = constants.VERSION
 
 # A module is imported when a program first uses one of its names, and the rest by ``run``, before its loop begins.
-# ``run`` leaves out durable workers if the program does not use them. Type checkers read the names in ``__init__.pyi``.
+# For a program without durable workers, ``run`` imports only the common ones. ``__init__.pyi`` has their types.
 NAMES_OF_MODULES = {
     "cluster": "keyring",
     "cluster.groups.handle": "Groups",
@@ -191,12 +191,12 @@ def load_all() -> None:
     globals().pop("__getattr__", None)
 
 
-def _load(with_durable: bool) -> None:
-    if with_durable:
+def _load(everything: bool) -> None:
+    if everything:
         load_all()
         return
     for name in MODULE_OF.keys() - globals().keys():
-        if not is_durable(MODULE_OF[name]):
+        if is_common(MODULE_OF[name]):
             import_name(__name__, MODULE_OF, name)
 
 

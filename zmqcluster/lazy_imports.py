@@ -9,17 +9,43 @@ import sys
 from collections.abc import Callable, Mapping
 from importlib import import_module
 
-__all__ = ["DURABLE_PACKAGES", "IMPORTERS", "import_all", "import_bus", "import_name", "is_durable", "uses_durable"]
+__all__ = [
+    "DURABLE_PACKAGES",
+    "IMPORTERS",
+    "import_all",
+    "import_common",
+    "import_name",
+    "is_common",
+    "is_durable",
+    "uses_durable",
+]
 
 DURABLE_PACKAGES = ("zmqcluster.otp.durable", "zmqcluster.cluster.workers", "zmqcluster.cluster.limits")
 
-# Each imports what its package would import lazily. Its argument says whether that includes durable workers.
+# A program that uses one of these parts of the bus nearly always does so before its event loop begins.
+RARE = (
+    "zmqcluster.cluster.strong_registry",
+    "zmqcluster.discovery",
+    "zmqcluster.etcd",
+    "zmqcluster.program",
+)
+
+# Each imports what its package would import lazily: all of it with the argument True, else the common modules.
 IMPORTERS: list[Callable[[bool], None]] = []
 
 
 def is_durable(module: str) -> bool:
     """Return whether the module with this name belongs to durable workers."""
-    return any(module == package or module.startswith(f"{package}.") for package in DURABLE_PACKAGES)
+    return _is_within(module, DURABLE_PACKAGES)
+
+
+def is_common(module: str) -> bool:
+    """Return whether ``import_common`` imports the module with this name."""
+    return not _is_within(module, (*DURABLE_PACKAGES, *RARE))
+
+
+def _is_within(module: str, packages: tuple[str, ...]) -> bool:
+    return any(module == package or module.startswith(f"{package}.") for package in packages)
 
 
 def uses_durable() -> bool:
@@ -33,8 +59,8 @@ def import_all() -> None:
         importer(True)
 
 
-def import_bus() -> None:
-    """As ``import_all``, but without the modules of durable workers."""
+def import_common() -> None:
+    """As ``import_all``, but only the common modules of the bus: without durable workers, and without ``RARE``."""
     for importer in IMPORTERS:
         importer(False)
 

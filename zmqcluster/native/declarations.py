@@ -17,7 +17,7 @@ from datetime import date
 from typing import Any
 
 from zmqcluster.errors import EncodeError
-from zmqcluster.lazy_imports import import_all, import_bus
+from zmqcluster.lazy_imports import import_all, import_common
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.message_types import (
@@ -91,7 +91,7 @@ def find_by_tag(tag: str) -> MessageType | None:
         if tag not in MESSAGE_TYPES_BY_TAG and tag in _moved:
             return MESSAGE_TYPES[_moved[tag]]
     if tag not in MESSAGE_TYPES_BY_TAG and (":" not in tag or tag.startswith("zmqcluster.")):
-        import_bus()  # what the program has not used of this package
+        import_common()  # what the program has not used of this package
         if tag not in MESSAGE_TYPES_BY_TAG:
             import_all()
     return MESSAGE_TYPES_BY_TAG.get(tag)

@@ -22,6 +22,7 @@ from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.workers.api import Workers
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
+from zmqcluster.lazy_imports import uses_durable
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
 from zmqcluster.program.client_options import client_options
@@ -36,11 +37,12 @@ from zmqcluster.runtime.node_options import NodeOptions
 if TYPE_CHECKING:
     from zmqcluster.cluster.limits.limit import Limit
     from zmqcluster.cluster.workers.api import Workers
+    from zmqcluster.cluster.strong_registry.handle import StrongRegistry
+    from zmqcluster.cluster.workers import Workers
 
 __all__ = ["Client", "client"]
 
 Part: TypeAlias = "Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry"
-BUS_PARTS = (PubSub, Presence, Groups, ClusterRegistry, StrongRegistry)
 Application = Callable[[Any, Any, Any], Awaitable[None]]  # of ASGI
 JOIN_S_MAX = 1.0  # the start waits this long for a first peer
 
@@ -50,7 +52,7 @@ class Client(Background):
 
     def __init__(self, *parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> None:
         for part in parts:
-            if not isinstance(part, BUS_PARTS) and not _is_durable(part):
+            if not _is_part(part):
                 raise ConfigError(
                     f"a client takes Workers, Limit, PubSub, Presence, Groups and registries, not {part!r}: write "
                     "zc.client(chats, pubsub). To run workers or a supervisor in this process, use zc.running"
@@ -163,9 +165,17 @@ class Client(Background):
         self._unreached = outbound.unreached
 
 
+def _is_part(part: object) -> bool:
+    """Return whether a client can have this part. The slow imports come last, so that most clients are spared them."""
+    if isinstance(part, PubSub | Presence | Groups | ClusterRegistry) or _is_durable(part):
+        return True
+    from zmqcluster.cluster.strong_registry.handle import StrongRegistry
+
+    return isinstance(part, StrongRegistry)
+
+
 def _is_durable(part: object) -> TypeGuard[Workers[Any] | Limit]:
-    """Return whether a part is a ``Workers`` or a ``Limit``. A client with neither does not import them."""
-    if isinstance(part, BUS_PARTS):
+    if not uses_durable():
         return False
     from zmqcluster.cluster.limits.limit import Limit
     from zmqcluster.cluster.workers.api import Workers
@@ -174,7 +184,7 @@ def _is_durable(part: object) -> TypeGuard[Workers[Any] | Limit]:
 
 
 def _is_workers(part: object) -> TypeGuard[Workers[Any]]:
-    if isinstance(part, BUS_PARTS):
+    if not uses_durable():
         return False
     from zmqcluster.cluster.workers.api import Workers
 

@@ -22,7 +22,7 @@ from zmqcluster.core import current_scheduler, set_label
 from zmqcluster.discovery.local import AnnounceOnly, Local
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Shutdown
-from zmqcluster.lazy_imports import import_all, import_bus, uses_durable
+from zmqcluster.lazy_imports import import_all, import_common, uses_durable
 from zmqcluster.monitoring import inspect
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import ProgramSettings, complete
@@ -36,7 +36,6 @@ from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
-from zmqcluster.stores.memory import MemoryStore
 
 __all__ = ["SERVICES", "run", "running", "running_node", "running_with"]
 
@@ -103,7 +102,7 @@ def run(
     if uses_durable() or options.get("store") is not None:
         import_all()
     else:
-        import_bus()
+        import_common()
     return run_in_new_loop(
         main,
         *arguments,
@@ -199,6 +198,8 @@ def _completed(node: NodeOptions, health: str | None, shutdown_s: float | None) 
     found, program = complete(node)
     options: NodeOptions = {"services": SERVICES, **found}
     if is_django_test():
+        from zmqcluster.stores.memory import MemoryStore
+
         options.setdefault("store", MemoryStore())  # in place of the program's, which a test does not get
     has_name = options.get("name") is not None
     if address := health or program.health:

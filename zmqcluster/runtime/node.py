@@ -20,7 +20,7 @@ from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from pathlib import Path
 from random import Random, SystemRandom
-from typing import Any, ClassVar, Literal, Unpack, get_args
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack, get_args
 
 from zmqcluster.constants import BUSY_POLL_NS
 from zmqcluster.core import THREAD_POOL, BusyPoll, Scheduler
@@ -58,7 +58,6 @@ from zmqcluster.runtime.remote.service import RemoteService
 from zmqcluster.runtime.scheduler_hooks import SchedulerHooks
 from zmqcluster.runtime.thread_pool import make_default, pool_for_node
 from zmqcluster.runtime.topologies import StartedTopologies, Topology
-from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.open_store import COPIES as COPIES_STORE
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.store import Store
@@ -68,6 +67,9 @@ from zmqcluster.transport.run_directory import RunDirectories, is_of_this_host
 from zmqcluster.transport.security.auth_mechanisms import Encryption
 from zmqcluster.transport.security.cookie import find_keyring
 from zmqcluster.transport.zeromq.transport import ZmqTransport
+
+if TYPE_CHECKING:
+    from zmqcluster.stores.copies.store import CopiesStore
 
 __all__ = ["Node", "NodeKind"]
 
@@ -142,7 +144,9 @@ class Node:
         self.capabilities = capabilities_of(hidden=options["hidden"], connect_all=options["connect_all"])
         self._copies: CopiesStore | None = None  # the one store that runs on the node itself
         if options["store"] == COPIES_STORE:
-            self._copies = CopiesStore(self.name, is_hidden=options["hidden"])
+            from zmqcluster.stores.copies import store as copies  # slow to import
+
+            self._copies = copies.CopiesStore(self.name, is_hidden=options["hidden"])
             self.capabilities += (COPIES, VIEWS, SPREAD)
         self.store: Store | None = self._copies or open_store(options["store"])
         self.encryption: Encryption = options["encryption"]

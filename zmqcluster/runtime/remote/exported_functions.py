@@ -18,7 +18,7 @@ from functools import reduce
 from typing import Any, TypeVar, overload
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.lazy_imports import import_all, import_bus
+from zmqcluster.lazy_imports import import_all, import_common
 from zmqcluster.native.wire_names import wire_name
 
 __all__ = ["Function", "exported_function", "function_name", "remote"]
@@ -89,7 +89,7 @@ def exported_function(name: str, allowed: Sequence[str] = ()) -> Callable[..., A
         allowed: modules whose public functions are all exported, including submodules; imported at the first use.
     """
     if name not in _exported and name.startswith("zmqcluster."):
-        import_bus()  # what the program has not used of this package
+        import_common()  # what the program has not used of this package
         if name not in _exported:
             import_all()
     function = _exported.get(name)
