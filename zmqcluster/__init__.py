@@ -54,7 +54,7 @@ from zmqcluster.core import (  # first of all, because it explains how to build 
     time_left_s,
 )
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
-from zmqcluster.lazy_imports import IMPORTERS, import_name, is_common
+from zmqcluster.lazy_imports import IMPORTERS, SlottedPackage, import_name, is_common
 
 __version__ = constants.VERSION
 
@@ -172,32 +172,26 @@ def __getattr__(name: str) -> object:
     """Import the module that has ``name``; Python calls this for what is not in this module yet."""
     if name not in MODULE_OF and not name.startswith("_"):
         load_all()  # so zmqcluster.otp.registry works as if all modules had been imported here
-        if name in globals():
-            return globals()[name]
+        if name in vars(_package.module):
+            return vars(_package.module)[name]
     return import_name(__name__, MODULE_OF, name)
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*vars(_package.module), *__all__})
 
 
 def load_all() -> None:
-    """Import all modules that have public names.
-
-    Then ``__getattr__`` is removed: Python takes 50 ns longer for ``zc.send`` while a module has one.
-    """
-    for name in MODULE_OF.keys() - globals().keys():
-        import_name(__name__, MODULE_OF, name)
-    globals().pop("__getattr__", None)
+    """Import all modules that have public names, and make the lookup of these names fast."""
+    _load(everything=True)
 
 
 def _load(everything: bool) -> None:
-    if everything:
-        load_all()
-        return
-    for name in MODULE_OF.keys() - globals().keys():
-        if is_common(MODULE_OF[name]):
+    for name in MODULE_OF.keys() - vars(_package.module).keys():
+        if everything or is_common(MODULE_OF[name]):
             import_name(__name__, MODULE_OF, name)
+    _package.use_slots()
 
 
 IMPORTERS.append(_load)
+_package = SlottedPackage(__name__, __all__)  # last, because it copies what is defined above

@@ -71,6 +71,35 @@ def test_modules_can_be_reached_from_the_package() -> None:
     assert not hasattr(zmqcluster, "nothing") and not hasattr(zmqcluster, "__nothing__")
 
 
+AFTER_RUN = """
+import dis, pickle, sys
+from unittest import mock
+import zmqcluster as zc
+
+async def main():
+    for _ in range(1_000):
+        look_up()
+
+def look_up():
+    return zc.send
+
+zc.run(main)
+instructions = {each.opname for each in dis.get_instructions(look_up, adaptive=True)}
+assert "LOAD_ATTR_SLOT" in instructions, instructions
+from zmqcluster import Log
+assert Log is zc.Log is sys.modules[Log.__module__].Log and isinstance(zc.Workers, type)
+with mock.patch("zmqcluster.send", None), mock.patch("zmqcluster.Limit", None):
+    assert look_up() is zc.Limit is None
+assert callable(look_up()) and callable(zc.Limit) and not hasattr(zc, "nothing")
+assert pickle.loads(pickle.dumps(zc)) is zc
+"""
+
+
+def test_after_run_names_are_fast_and_the_others_are_still_imported_at_their_first_use() -> None:
+    ended = subprocess.run([sys.executable, "-c", AFTER_RUN], capture_output=True, text=True, check=False)
+    assert ended.returncode == 0, ended.stderr
+
+
 def test_message_of_a_module_that_the_program_has_not_used_can_be_received() -> None:
     payload = zmqcluster.encode(zmqcluster.Joined(None, "group", ()))
     program = f"import zmqcluster; print(zmqcluster.decode({payload!r}))"

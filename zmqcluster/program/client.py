@@ -20,7 +20,6 @@ from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.pubsub import PubSub
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-from zmqcluster.cluster.workers.api import Workers
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
 from zmqcluster.lazy_imports import uses_durable
 from zmqcluster.otp.supervisor import Supervisor
@@ -36,9 +35,8 @@ from zmqcluster.runtime.node_options import NodeOptions
 
 if TYPE_CHECKING:
     from zmqcluster.cluster.limits.limit import Limit
-    from zmqcluster.cluster.workers.api import Workers
     from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-    from zmqcluster.cluster.workers import Workers
+    from zmqcluster.cluster.workers.api import Workers
 
 __all__ = ["Client", "client"]
 
