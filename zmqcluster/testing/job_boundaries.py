@@ -84,8 +84,8 @@ class JobBoundaries:
             if job_id in self._failed:
                 self._failed.remove(job_id)
                 yield _saving(f"the retry of {job}")
-                for step, count in record.repeats.items():
-                    self._name_key(change.key, job_id, step.decode(errors="surrogatepass"), count)
+                for repeated, count in record.repeats.items():
+                    self._name_key(change.key, job_id, repeated.decode(errors="surrogatepass"), count)
         for job_id, name, row in _rows_of_jobs(change):
             if name and job_id in self.names and self._rows.get((job_id, name)) != row:
                 self._rows[job_id, name], saved = row, StepRecord.of(row)
