@@ -52,6 +52,7 @@ from zmqcluster.otp.durable.jobs.tries import STEP, RetryOn, StepFunction
 from zmqcluster.otp.durable.letters.inbox import Inbox
 from zmqcluster.otp.durable.rows.collection import RowReader
 from zmqcluster.otp.durable.saved_state import OWN_KEY
+from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.process import is_duration
@@ -184,7 +185,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             terms = self.terms_for(encoded)
         except ConfigError as error:
             attempt.pause(held(str(error)))
-        permits: Permits = attempt.writer.limits.permits_of_attempt(attempt, record)
+        permits: Permits = current_writer().limits.permits_of_attempt(attempt, record)
         await permits.acquire(None, terms)
         return permits
 
