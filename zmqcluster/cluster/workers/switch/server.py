@@ -159,7 +159,7 @@ class LayoutServer(SupervisorServer):
         return self._children.terminate(run, self.now_ms()) if self._is_former(run) else super()._move(run)
 
     def on_event(self, event: Any) -> None:
-        """After a partition, stop the workers that finish here: the other side has lost their names, and may run them."""
+        """After a partition, stop the workers that finish here: the other side may run them too."""
         if type(event) is ReplicaJoined and event.replica in self._lost and self._directory.has_leaving:
             log.warning(HEALED, self.kind, event.replica.node)
             self._directory.stop_finishing(MOVED)
