@@ -10,7 +10,7 @@ This is the only durable module that the bus imports, so it also passes on ``sta
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, ClassVar, get_origin
@@ -165,7 +165,7 @@ class DurableClass(DurableFields):
         warn_of_annotations_in_init(cls, self.names_set)
 
     def wrap_handlers(self, handlers: Handlers, read_only: Collection[str]) -> Handlers:
-        calls = {**handlers.calls, "@once": partial(call_once, handlers.calls)}
+        calls: dict[str, Callable[..., Any]] = {**handlers.calls, "@once": partial(call_once, handlers.calls)}
         handle_call = handlers.handle_call
         if self.roll_back_refusals:
             calls |= {name: with_savepoint(function) for name, function in calls.items() if name not in read_only}
