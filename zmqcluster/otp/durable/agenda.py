@@ -109,6 +109,10 @@ class Agenda:
         for each in (self, self.features, DUE):
             hide_from_collector(each)
 
+    def on_job_attempt(self) -> None:
+        """Note that an attempt of a job runs on this instance of the server."""
+        self.has_attempted = True
+
     # --- the timer
 
     def plan(self, due_ms: int | None = None) -> None:

@@ -453,7 +453,7 @@ class Attempt:
     def adopt(self, state: SavedState) -> None:
         """Continue with the instance that has replaced a crashed one."""
         self.state = state
-        state.agenda.has_attempted = True
+        state.agenda.on_job_attempt()
         casts = self._held_casts
         self._held_casts = []
         for request, keywords in casts:

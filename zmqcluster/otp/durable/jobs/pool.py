@@ -90,7 +90,7 @@ class NodeJobs:
         if attempt.state is None:  # it was stopped meanwhile
             return
         attempt.launch()
-        attempt.state.agenda.has_attempted = True
+        attempt.state.agenda.on_job_attempt()
         self._attempts[attempt] = None
         if attempt.is_draining or (self.drain.is_closed(attempt.kind) and attempt.id not in self.drain.awaited):
             attempt.drain()
