@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import math
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple, NoReturn, Protocol
+from typing import Any, Literal, NamedTuple, NoReturn, Protocol, cast
 
 from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
 from zmqcluster.errors import ConfigError, MailboxFull, NoProcessError, NotSaved, Overloaded, ProcessExit, ServerExited
@@ -26,6 +26,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.durable import tracing
 from zmqcluster.otp.durable.jobs.record import JobRecord, Outcome, Status, StepRecord
 from zmqcluster.otp.durable.saved_state import SavedState
+from zmqcluster.otp.durable.state_writer import StateWriter
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import process_info, send, spawn
 
@@ -369,7 +370,7 @@ class Attempt:
         self.key = state.store_key
         self.kind = self.key.kind
         self.life = state.pending_rows().life
-        self.writer = state.writer
+        self.writer = cast(StateWriter, state.writer)
         self.loop = current_scheduler().loop  # asyncio would ask the kernel for the process id to find it
         self.steps: Runner | None = None
         self.signals: dict[str, StepRecord] = {}
