@@ -36,7 +36,7 @@ library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cl
 	tests/unit/discovery tests/cluster/test_discovery.py tests/conformance/test_deploy.py \
 	tests/unit/stores $(wildcard tests/netlab/test_postgres*.py) \
 	tests/unit/testing tests/conformance/test_plugin.py tests/conformance/test_asyncio_interoperability.py \
-	tests/unit/otp/durable/test_fields.py tests/unit/cluster/workers/test_transactional.py tests/unit/test_django_tasks.py \
+	tests/unit/durable/server/test_fields.py tests/unit/durable/mail/test_transactional.py tests/unit/test_django_tasks.py \
 	tests/cluster/test_django_orm.py tests/cluster/test_django_caches.py
 suites := python3.11 python3.12 python3.13 python3.14 python3.15
 libraries_of = $$($(1) -c 'import sysconfig; print(sysconfig.get_path("purelib"))')

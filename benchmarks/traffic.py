@@ -19,7 +19,7 @@ from zmqcluster import call
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
-from zmqcluster.cluster.workers.api import Workers
+from zmqcluster.durable.workers.api import Workers
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.timing import Timing

@@ -9,8 +9,6 @@ from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Tracked
 from zmqcluster.cluster.groups.pubsub import PubSub
-from zmqcluster.cluster.limits.limit import Limit
-from zmqcluster.cluster.limits.settings import LimitHolder, LimitStatus
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.supervisor.handle import ChildState, ClusterSupervisor
@@ -26,7 +24,6 @@ from zmqcluster.cluster.supervisor.protocol.placement import (
 )
 from zmqcluster.cluster.supervisor.random_placement import UniformRandom
 from zmqcluster.cluster.supervisor.singleton import Singleton
-from zmqcluster.cluster.workers.api import Workers
 from zmqcluster.core import (
     TIMEOUT,
     Call,
@@ -51,6 +48,18 @@ from zmqcluster.discovery.kubernetes import Kubernetes
 from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.multicast import Multicast
 from zmqcluster.discovery.static import Static
+from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
+from zmqcluster.durable.cleanup.forgetting import forget
+from zmqcluster.durable.indexes.index import Index
+from zmqcluster.durable.jobs.api import current_job, job, sleep, step, step_key, wait
+from zmqcluster.durable.limits.limit import Limit
+from zmqcluster.durable.limits.settings import LimitHolder, LimitStatus
+from zmqcluster.durable.rows.log import Log, Position
+from zmqcluster.durable.rows.saved_rows import states
+from zmqcluster.durable.rows.table import Table
+from zmqcluster.durable.state.after_commit import after_commit
+from zmqcluster.durable.state.saved_state import own_key, saved
+from zmqcluster.durable.workers.api import Workers
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
 from zmqcluster.etcd.settings import Etcd
 from zmqcluster.exits import (
@@ -76,15 +85,6 @@ from zmqcluster.otp.agent import Agent
 from zmqcluster.otp.application import Application
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec
-from zmqcluster.otp.durable.after_commit import after_commit
-from zmqcluster.otp.durable.alarms import cancel_alarm, get_alarm, set_alarm
-from zmqcluster.otp.durable.cleanup.forgetting import forget
-from zmqcluster.otp.durable.indexes.index import Index
-from zmqcluster.otp.durable.jobs.api import current_job, job, sleep, step, step_key, wait
-from zmqcluster.otp.durable.rows.log import Log, Position
-from zmqcluster.otp.durable.rows.saved_rows import states
-from zmqcluster.otp.durable.rows.table import Table
-from zmqcluster.otp.durable.saved_state import own_key, saved
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
 from zmqcluster.otp.partition_supervisor import PartitionSupervisor

@@ -16,7 +16,7 @@ from types import ModuleType
 from typing import Any
 
 __all__ = [
-    "DURABLE_PACKAGES",
+    "DURABLE_PACKAGE",
     "IMPORTERS",
     "SlottedPackage",
     "import_all",
@@ -27,7 +27,7 @@ __all__ = [
     "uses_durable",
 ]
 
-DURABLE_PACKAGES = ("zmqcluster.otp.durable", "zmqcluster.cluster.workers", "zmqcluster.cluster.limits")
+DURABLE_PACKAGE = "zmqcluster.durable"
 
 # A program that uses one of these parts of the bus nearly always does so before its event loop begins.
 RARE = (
@@ -43,12 +43,12 @@ IMPORTERS: list[Callable[[bool], None]] = []
 
 def is_durable(module: str) -> bool:
     """Return whether the module with this name belongs to durable workers."""
-    return _is_within(module, DURABLE_PACKAGES)
+    return _is_within(module, (DURABLE_PACKAGE,))
 
 
 def is_common(module: str) -> bool:
     """Return whether ``import_common`` imports the module with this name."""
-    return not _is_within(module, (*DURABLE_PACKAGES, *RARE))
+    return not _is_within(module, (DURABLE_PACKAGE, *RARE))
 
 
 def _is_within(module: str, packages: tuple[str, ...]) -> bool:
@@ -57,7 +57,7 @@ def _is_within(module: str, packages: tuple[str, ...]) -> bool:
 
 def uses_durable() -> bool:
     """Return whether this program has imported any code of durable workers."""
-    return any(package in sys.modules for package in DURABLE_PACKAGES)
+    return DURABLE_PACKAGE in sys.modules
 
 
 def import_all() -> None:

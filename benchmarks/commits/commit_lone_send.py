@@ -13,7 +13,7 @@ from itertools import count
 
 import zmqcluster as zc
 from benchmarks.harness.peer import free_ports, running_peer
-from zmqcluster.otp.durable.saved_state import own_state
+from zmqcluster.durable.state.saved_state import own_state
 
 COOKIE = "of the benchmark alone"
 SENDS_COUNT = 50

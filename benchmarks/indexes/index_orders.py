@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 
 import zmqcluster as zc
-from zmqcluster.otp.durable.indexes.catalog import Catalog
+from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.stores.index_store import IndexStore
 
 KIND = "benchmark orders"

@@ -21,7 +21,7 @@ import zmqcluster as zc
 from benchmarks.commits.commit_ours import CALLERS_COUNT, WAIT_S, call_from_all
 from benchmarks.harness.contender import Figures, scaled
 from tests.support.postgres_server import new_database
-from zmqcluster.otp.durable.state_writer import awake_servers
+from zmqcluster.durable.state.state_writer import awake_servers
 
 KIND = "benchmark refunds"
 SIGNALS_COUNT, WAITING_COUNT, FAILED_COUNT = 50, 100_000, 10_000

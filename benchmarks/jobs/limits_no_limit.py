@@ -17,7 +17,7 @@ from benchmarks.jobs.limits_ours import EMPTY_COUNT, SLOW_COUNT, STEP_S
 from benchmarks.jobs.limits_tasks import SLOTS_COUNT, Steps, work
 from benchmarks.plan import BUSY, QUEUES
 from tests.support.postgres_server import new_database
-from zmqcluster.otp.durable.state_writer import awake_servers
+from zmqcluster.durable.state.state_writer import awake_servers
 
 KIND = "benchmark sleeping tasks without a limit"
 CASES = [(is_awake, is_whole) for is_awake in (True, False) for is_whole in (True, False)]

@@ -24,10 +24,10 @@ from benchmarks.jobs.limits_tasks import (
 )
 from benchmarks.plan import BACKLOGS, BUSY, QUEUES
 from tests.support.postgres_server import new_database
-from zmqcluster.cluster.limits.backlog import _hash_of
-from zmqcluster.cluster.limits.permits import node_limits
-from zmqcluster.cluster.limits.protocol import Request
-from zmqcluster.otp.durable.jobs.record import WHOLE_JOB
+from zmqcluster.durable.jobs.record import WHOLE_JOB
+from zmqcluster.durable.limits.backlog import _hash_of
+from zmqcluster.durable.limits.permits import node_limits
+from zmqcluster.durable.limits.protocol import Request
 
 JOBS = [(tasks, job) for tasks in (awake, asleep) for job in ("limited_job", "limited_step")]
 EMPTY_COUNT, SLOW_COUNT, STEP_S = 3_000, 400, 0.1

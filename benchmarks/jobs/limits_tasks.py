@@ -11,8 +11,8 @@ from typing import ClassVar
 import zmqcluster as zc
 from benchmarks.commits.commit_ours import WAIT_S, call_from_all
 from benchmarks.jobs.jobs_waiting import PAUSE_S, until
-from zmqcluster.otp.durable.jobs.host import ServerJobs
-from zmqcluster.otp.durable.state_writer import awake_servers
+from zmqcluster.durable.jobs.host import ServerJobs
+from zmqcluster.durable.state.state_writer import awake_servers
 
 KIND = "benchmark sleeping tasks"
 SLOTS_COUNT = 10

@@ -22,7 +22,7 @@ import zmqcluster as zc
 from benchmarks.harness.contender import resident_bytes
 from benchmarks.harness.fleet import COOKIE
 from benchmarks.harness.turn_meter import TurnMeter
-from zmqcluster.cluster.workers.directory import directory_of
+from zmqcluster.durable.workers.directory import directory_of
 
 KIND = "benchmark devices"
 KEY = "device-%09d"  # also a format of SQLite; the keys have the order of their numbers

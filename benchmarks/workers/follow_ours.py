@@ -18,7 +18,7 @@ import zmqcluster as zc
 from benchmarks.commits.commit_lone_send import COOKIE, WAIT_S, after_pause, clock
 from benchmarks.harness.contender import SMALL, Figures, scaled, serve
 from benchmarks.harness.peer import free_ports, running_peer
-from zmqcluster.otp.durable.saved_state import own_state
+from zmqcluster.durable.state.saved_state import own_state
 
 READERS_COUNT = 10_000
 ITEMS_COUNT = 3

@@ -21,7 +21,7 @@ from tests.support.node_process import free_name
 from tests.support.postgres_server import new_database, sql
 from tests.support.readme import ROOT
 from zmqcluster.core import decode
-from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.durable.state.state_format import decode_state
 
 pytestmark = pytest.mark.cluster
 

@@ -28,9 +28,9 @@ from tests.support.postgres_server import new_database
 from tests.support.releases import FIRST, NEW, OLD, SECOND, needs_first_release, needs_release, needs_second_release
 from tests.support.running import run_real
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
-from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.otp.durable.state_format import decode_entries
-from zmqcluster.otp.durable.store_upgrade import StoreUpgrade
+from zmqcluster.durable.server.store_upgrade import StoreUpgrade
+from zmqcluster.durable.state.state_format import decode_entries
+from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.protocol.session.handshake import TOO_OLD
 from zmqcluster.runtime.lifecycle.first_process import first_pid
 from zmqcluster.stores.migrations import MIGRATIONS
@@ -220,7 +220,7 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, mo
                 await workers["a"].read()
             errors.append(raised.value)
 
-    monkeypatch.setattr("zmqcluster.otp.durable.store_upgrade.find_old_nodes", find_old_nodes)
+    monkeypatch.setattr("zmqcluster.durable.server.store_upgrade.find_old_nodes", find_old_nodes)
     with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.3\.0"):
         asyncio.run(main())
     assert errors  # the ConfigError would hide a failure in the block

@@ -6,7 +6,7 @@ import subprocess
 import threading
 
 from tests.support.releases import OLD, needs_release
-from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
+from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
 
 ECHO = """
 import sys

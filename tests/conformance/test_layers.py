@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.layers import DURABLE_DOOR, findings, is_sql_store, module_of, sources
-from zmqcluster.lazy_imports import DURABLE_PACKAGES, is_durable
+from tests.support.layers import DURABLE_DOOR, DURABLE_FOLDERS, findings, is_sql_store, module_of, sources
+from zmqcluster.lazy_imports import DURABLE_PACKAGE, is_durable
 from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 
 ROOT = Path(__file__).parents[2]
@@ -54,8 +54,8 @@ def test_bus_program_imports_no_durable_workers_or_sql_stores(way: str, run_fold
 
 
 def test_run_imports_all_durable_workers_for_a_durable_class(run_folder: Path) -> None:
-    """Else their first use would block the loop. It also shows that each prefix names a package."""
-    assert set(DURABLE_PACKAGES) <= set(modules_after("durable", run_folder))
+    """Else their first use would block the loop."""
+    assert {f"{DURABLE_PACKAGE}.{folder}" for folder in DURABLE_FOLDERS} <= set(modules_after("durable", run_folder))
 
 
 @pytest.fixture
@@ -65,20 +65,26 @@ def run_folder() -> Iterator[Path]:
 
 
 PLANTED = {
-    **{
-        f"the bus imports {package}": (
-            {"zmqcluster/cluster/replica.py": f"def run():\n    from {package}.some import name\n"},
-            f"zmqcluster/cluster/replica.py:2: the bus imports {package}.some, of durable workers",
-        )
-        for package in DURABLE_PACKAGES
-    },
+    "the bus imports durable workers": (
+        {"zmqcluster/cluster/replica.py": "def run():\n    from zmqcluster.durable.jobs.host import name\n"},
+        "zmqcluster/cluster/replica.py:2: cluster imports durable, a higher row",
+    ),
+    "a folder of durable workers imports a higher one": (
+        {"zmqcluster/durable/jobs/host.py": "from zmqcluster.durable.limits.permits import name\n"},
+        "zmqcluster/durable/jobs/host.py:1: durable/jobs imports durable/limits, a higher folder",
+    ),
+    "a loose file of durable workers": (
+        {"zmqcluster/durable/jobs/host.py": "from zmqcluster.durable.extras import name\n"},
+        "zmqcluster/durable/jobs/host.py:1: zmqcluster.durable.jobs.host or zmqcluster.durable.extras is in no folder"
+        " of DURABLE_FOLDERS",
+    ),
     "the bus imports a SQL store": (
         {"zmqcluster/runtime/node.py": "from zmqcluster.stores.sqlite import SqliteStore\n"},
         "zmqcluster/runtime/node.py:1: the bus imports zmqcluster.stores.sqlite, a SQL store",
     ),
     "the door to durable workers outside of a function": (
         {DOOR_FILE: f"from {DOOR_TARGET} import define_class\n"},
-        f"{DOOR_FILE}:1: the bus imports {DOOR_TARGET}, of durable workers",
+        f"{DOOR_FILE}:1: otp imports durable, a higher row",
     ),
     "a row imports a higher one": (
         {"zmqcluster/wire/frames.py": "import struct\nfrom zmqcluster.runtime.node import Node\n"},

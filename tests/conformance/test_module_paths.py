@@ -2,7 +2,7 @@
 
 A class is named ``module:qualname`` on the wire and in a store, so to move or rename one changes the format: a node of
 another release could not start the child, and a resumed job would not catch its saved error. Leave such a class where
-it is, or set its ``__module__`` to the old path. The tags of messages are frozen in wire_v1_messages.txt.
+it is, or add its module to ``RELEASED_PATHS``. The tags of messages are frozen in wire_v1_messages.txt.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.wire_samples import message_lines
-from zmqcluster.cluster.limits.limit import _server_class
+from zmqcluster.durable.jobs.saved_errors.reader import find_class
+from zmqcluster.durable.limits.limit import _server_class
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.child_spec import child_spec
-from zmqcluster.otp.durable.jobs.saved_errors.reader import find_class
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.remote.exported_functions import _exported, exported_function, function_name
 from zmqcluster.testing import SimulatedStore, Simulation

@@ -20,7 +20,7 @@ import zmqcluster as zc
 from tests.support.accounts import KIND, Entry, accounts, balances
 from tests.support.running import run_real
 from zmqcluster.__main__ import main as command
-from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.otp.state_machine import Elapsed, Event, Next, Result, State
 
 FROZEN = Path(__file__).with_name("saved_formats")  # see tests/support/freeze_store.py

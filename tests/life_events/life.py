@@ -16,8 +16,8 @@ from tests.life_events.owner import define_owner
 from tests.life_events.promises import Outcome
 from tests.life_events.row import Release, Row
 from zmqcluster.__main__ import main
-from zmqcluster.cluster.limits.settings import key_of_limit
-from zmqcluster.otp.durable.state_format import ALARMS, DEADLINE, TIMEOUTS, entry_of
+from zmqcluster.durable.limits.settings import key_of_limit
+from zmqcluster.durable.state.state_format import ALARMS, DEADLINE, TIMEOUTS, entry_of
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation, VirtualLoop

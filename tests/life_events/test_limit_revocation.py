@@ -9,8 +9,8 @@ import pytest
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
 from tests.simulation.limit_faults import restored_revision
-from zmqcluster.cluster.limits import delivery
-from zmqcluster.cluster.limits.delivery import revoke_permits
+from zmqcluster.durable.limits import delivery
+from zmqcluster.durable.limits.delivery import revoke_permits
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
 

@@ -9,9 +9,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
-from zmqcluster.cluster.limits.settings import key_of_limit
-from zmqcluster.otp.durable.cleanup.forgetting import delete_state
-from zmqcluster.otp.durable.state_writer import awake_servers
+from zmqcluster.durable.cleanup.forgetting import delete_state
+from zmqcluster.durable.limits.settings import key_of_limit
+from zmqcluster.durable.state.state_writer import awake_servers
 from zmqcluster.testing import SimulatedStore, Simulation
 
 KIND, KEYS = "deployed limited tasks", [f"k{number}" for number in range(8)]

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from tests import reference
 from tests.support.program_releases import Releases
 from tests.support.values import VALUES, same
+from zmqcluster.durable.state.state_format import decode_state, encode_state
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import codec as compiled
-from zmqcluster.otp.durable.state_format import decode_state, encode_state
 
 HEADS = {
     "message": "@zc.message\n@dataclass(frozen=True, kw_only=True)\nclass {}:",

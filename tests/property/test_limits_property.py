@@ -9,10 +9,10 @@ from unittest.mock import patch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zmqcluster.cluster.limits import backlog as backlog_module
-from zmqcluster.cluster.limits.backlog import PRIORITY_MAX, Backlog, CachedTable, _hash_of
-from zmqcluster.cluster.limits.protocol import RateWindow, Request
-from zmqcluster.otp.durable.rows.stored_format import encode_table_key, encode_value
+from zmqcluster.durable.limits import backlog as backlog_module
+from zmqcluster.durable.limits.backlog import PRIORITY_MAX, Backlog, CachedTable, _hash_of
+from zmqcluster.durable.limits.protocol import RateWindow, Request
+from zmqcluster.durable.rows.stored_format import encode_table_key, encode_value
 
 STEPS_COUNT = 200
 RANDOMS = st.randoms(use_true_random=True)

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.unit.otp.durable.slow_store import SlowStore
-from zmqcluster.otp.durable.rows import garbage, log, table
+from tests.unit.durable.slow_store import SlowStore
+from zmqcluster.durable.rows import garbage, log, table
 from zmqcluster.stores import memory_tables
 
 KEYS = [(owner, number) for owner in ("", "a", "a\0", "ab") for number in (-300, -1, 0, 1, 256)]

@@ -9,8 +9,8 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from zmqcluster.durable.rows.stored_format import decode_table_key, encode_table_key, prefix_range
 from zmqcluster.errors import DecodeError
-from zmqcluster.otp.durable.rows.stored_format import decode_table_key, encode_table_key, prefix_range
 
 TEXTS = st.text("\0\1a\xff\ud800\uffff\U0001f600", max_size=3)
 BYTES = st.lists(st.sampled_from([0, 1, 254, 255]), max_size=3).map(bytes)

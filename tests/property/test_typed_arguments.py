@@ -22,11 +22,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zmqcluster.commands.index_values import readings_of
+from zmqcluster.durable.indexes.keys import TYPE_NAMES, encode_value, first_value
 from zmqcluster.monitoring.readable_state import readable_value, shown
 from zmqcluster.monitoring.typed_arguments import typed_arguments
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.declarations import declare
-from zmqcluster.otp.durable.indexes.keys import TYPE_NAMES, encode_value, first_value
 
 
 class Size(Enum):

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.cluster.workers.waker import InboxScan, Waker
 from zmqcluster.core import current_scheduler
-from zmqcluster.otp.durable.cleanup.forgetting import FencedDeletion, delete_state
-from zmqcluster.otp.durable.letters.body import Body, with_body
-from zmqcluster.otp.durable.letters.inbox import Inbox
-from zmqcluster.otp.durable.server_state import ServerState
-from zmqcluster.otp.durable.state_writer import current_writer
-from zmqcluster.otp.durable.store_requests import ChangeBatch
+from zmqcluster.durable.cleanup.forgetting import FencedDeletion, delete_state
+from zmqcluster.durable.commit.store_requests import ChangeBatch
+from zmqcluster.durable.mail.body import Body, with_body
+from zmqcluster.durable.mail.inbox import Inbox
+from zmqcluster.durable.server.server_state import ServerState
+from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.durable.workers.waker import InboxScan, Waker
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Letter, Page, RowChange
 from zmqcluster.stores.store import Key
@@ -97,11 +97,11 @@ def retry_loses_its_place(patch: pytest.MonkeyPatch) -> None:
     def with_later_id(letter: Letter, body: Body, due_ms: int | None = 0) -> Letter:
         return with_body(letter._replace(id=b"\xff" + letter.id[1:]), body, due_ms)
 
-    patch.setattr("zmqcluster.otp.durable.letters.inbox.with_body", with_later_id)
+    patch.setattr("zmqcluster.durable.mail.inbox.with_body", with_later_id)
 
 
 def delay_is_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("zmqcluster.cluster.workers.on_commit.checked_delay", lambda delay_s: 0.0)
+    patch.setattr("zmqcluster.durable.workers.on_commit.checked_delay", lambda delay_s: 0.0)
 
 
 def rows_of_later_handlers_are_dropped(patch: pytest.MonkeyPatch) -> None:

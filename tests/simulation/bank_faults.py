@@ -23,8 +23,8 @@ from tests.simulation.workload import Workload
 from tests.support import bank
 from tests.support.bank import ACCOUNTS, BOX_KIND, BOXES, KIND, Book, Order
 from zmqcluster.core import decode
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.durable.commit.pending_rows import LIFE
+from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import FaultRun
 from zmqcluster.testing.simulated_store import Commit

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.cluster.workers.send_queue import WorkerRoute
-from zmqcluster.otp.durable.server_state import ServerState
-from zmqcluster.otp.durable.staleness import Staleness
-from zmqcluster.otp.durable.sweeper import Sweeper
+from zmqcluster.durable.cleanup.sweeper import Sweeper
+from zmqcluster.durable.commit.staleness import Staleness
+from zmqcluster.durable.server.server_state import ServerState
+from zmqcluster.durable.workers.send_queue import WorkerRoute
 from zmqcluster.stores.copies.protocol.copy_membership import CopyMembership
 from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum
 from zmqcluster.stores.memory import MemoryStore

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 
 import zmqcluster as zc
 from tests.simulation.faults_under_load import FaultsUnderLoad
-from zmqcluster.otp.durable.state_format import decode_state
+from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.testing import Simulation
 from zmqcluster.testing.simulated_network import short_name
 

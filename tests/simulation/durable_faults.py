@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from tests.simulation.campaigns import run_command, simulated
 from tests.simulation.durable_campaign import JOIN_MS_MAX, KEYS, KIND, TIMING, Account, DurableCampaign
-from zmqcluster.otp.durable.state_writer import CHECK_S
-from zmqcluster.otp.durable.store_requests import RETRY_S_MAX
+from zmqcluster.durable.commit.store_requests import RETRY_S_MAX
+from zmqcluster.durable.state.state_writer import CHECK_S
 from zmqcluster.stores.store import Key, Saved
 from zmqcluster.testing import SimulatedStore, Simulation
 from zmqcluster.testing.simulated_store import LATENCY_S

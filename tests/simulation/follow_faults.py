@@ -17,8 +17,8 @@ import zmqcluster as zc
 from tests.simulation.bank_faults import KEYS, Bank
 from tests.simulation.campaigns import run_command
 from tests.support.bank import ACCOUNTS, KIND, Entry
-from zmqcluster.cluster.workers.follow.follower import CHECK_S, FOLLOWERS
 from zmqcluster.core import STATE_WRITER
+from zmqcluster.durable.workers.follow.follower import CHECK_S, FOLLOWERS
 from zmqcluster.testing import FaultRun
 
 __all__ = ["Followers"]

@@ -18,8 +18,8 @@ import zmqcluster as zc
 from tests.simulation.campaigns import run_command
 from tests.simulation.indexed_orders import INDEXED, KIND, PLAIN, STATUSES, WIDER, keys_of, orders, releases_by_node
 from tests.simulation.workload import Workload
-from zmqcluster.otp.durable.indexes.catalog import Catalog
-from zmqcluster.otp.durable.state_format import encode_state
+from zmqcluster.durable.indexes.catalog import Catalog
+from zmqcluster.durable.state.state_format import encode_state
 from zmqcluster.stores.store import Key, Saved
 from zmqcluster.testing import FaultRun
 from zmqcluster.testing.scenario_run import CALLER
@@ -27,7 +27,7 @@ from zmqcluster.testing.simulated_store import Commit
 
 KEYS = [f"order {number:02}" for number in range(16)]
 CONSTANTS = {  # a lease that many faults outlast
-    "sweeper.CHECK_S": 1.0,
+    "cleanup.sweeper.CHECK_S": 1.0,
     "indexes.backfill.LEASE_S": 2.0,
     "indexes.backfill.MARGIN_S": 0.5,
     "indexes.backfill.STALLED_S": 4.0,
@@ -47,7 +47,7 @@ class Deploys(Workload):
         self._backups: list[Any] = []
         stack.enter_context(releases_by_node())
         for name, value in CONSTANTS.items():
-            stack.enter_context(patch(f"zmqcluster.otp.durable.{name}", value))
+            stack.enter_context(patch(f"zmqcluster.durable.{name}", value))
         for key in KEYS[::2]:
             self.store.rows[Key(KIND, key)] = "", Saved(1, 1, encode_state({"status": "open", "cents": 0}))
 

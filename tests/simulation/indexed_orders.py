@@ -13,11 +13,11 @@ from unittest.mock import patch
 import zmqcluster as zc
 from tests.life_events.life import TIMING
 from zmqcluster.cluster.supervisor import child_processes
-from zmqcluster.cluster.workers.waker import waker_of
-from zmqcluster.otp.durable.indexes import backfill
-from zmqcluster.otp.durable.indexes.catalog import Catalog
-from zmqcluster.otp.durable.indexes.hosts import hosted_classes
-from zmqcluster.otp.durable.state_format import encode_state
+from zmqcluster.durable.indexes import backfill
+from zmqcluster.durable.indexes.catalog import Catalog
+from zmqcluster.durable.indexes.hosts import hosted_classes
+from zmqcluster.durable.state.state_format import encode_state
+from zmqcluster.durable.workers.waker import waker_of
 from zmqcluster.stores.store import Key, Saved
 from zmqcluster.testing import SimulatedStore, Simulation
 

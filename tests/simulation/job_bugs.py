@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from tests.simulation.job_workers import BUILDERS
-from zmqcluster.otp.durable.jobs import api, handles, steps
-from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.handles import BoundJob
-from zmqcluster.otp.durable.jobs.listing import inline_rows, job_rows
-from zmqcluster.otp.durable.jobs.record import JobRecord, StepRecord
-from zmqcluster.otp.durable.jobs.steps import Steps
-from zmqcluster.otp.durable.jobs.tries import RunningStep
+from zmqcluster.durable.jobs import api, handles, steps
+from zmqcluster.durable.jobs.attempt import Attempt
+from zmqcluster.durable.jobs.handles import BoundJob
+from zmqcluster.durable.jobs.listing import inline_rows, job_rows
+from zmqcluster.durable.jobs.record import JobRecord, StepRecord
+from zmqcluster.durable.jobs.steps import Steps
+from zmqcluster.durable.jobs.tries import RunningStep
 
 
 def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
@@ -77,4 +77,4 @@ def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
 
 
 def steps_are_not_deleted(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("zmqcluster.otp.durable.jobs.host.row_range", lambda job_id: (b"", b""))
+    patch.setattr("zmqcluster.durable.jobs.host.row_range", lambda job_id: (b"", b""))

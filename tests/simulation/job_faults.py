@@ -17,7 +17,7 @@ from unittest.mock import patch
 import zmqcluster as zc
 from tests.simulation.campaigns import run_command
 from tests.simulation.job_workers import BUILDERS, KIND, PAYING, RESULT, Builder, Note, Plan, Step, Witness
-from zmqcluster.otp.durable.jobs.record import FAILED
+from zmqcluster.durable.jobs.record import FAILED
 from zmqcluster.testing import FaultRun
 
 __all__ = ["Jobs"]
@@ -38,9 +38,9 @@ class Jobs(Witness):
     def __init__(self, run: FaultRun, stack: ExitStack) -> None:
         super().__init__(run, stack)
         inline_bytes = INLINE_BYTES[self.simulation.seed % len(INLINE_BYTES)]
-        stack.enter_context(patch("zmqcluster.otp.durable.jobs.waits.AWAKE_S_MAX", AWAKE_S_MAX))
-        stack.enter_context(patch("zmqcluster.otp.durable.jobs.steps.AWAKE_S_MAX", AWAKE_S_MAX))
-        stack.enter_context(patch("zmqcluster.otp.durable.jobs.record.INLINE_BYTES_MAX", inline_bytes))
+        stack.enter_context(patch("zmqcluster.durable.jobs.waits.AWAKE_S_MAX", AWAKE_S_MAX))
+        stack.enter_context(patch("zmqcluster.durable.jobs.steps.AWAKE_S_MAX", AWAKE_S_MAX))
+        stack.enter_context(patch("zmqcluster.durable.jobs.record.INLINE_BYTES_MAX", inline_bytes))
         self.acknowledged: set[int] = set()
         self.plans: dict[int, Plan] = {}
         self.told: list[tuple[int, str]] = []  # the outcomes that waiters got, with the number of the job

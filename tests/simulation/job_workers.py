@@ -18,7 +18,7 @@ import zmqcluster as zc
 from tests.simulation.durable_campaign import here
 from tests.simulation.workload import Workload
 from tests.support.bank import CLOCK_ERROR_S
-from zmqcluster.otp.durable.jobs.record import FAILED
+from zmqcluster.durable.jobs.record import FAILED
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import FaultRun

@@ -23,13 +23,13 @@ import zmqcluster as zc
 from tests.simulation.campaigns import run_command
 from tests.simulation.limited_jobs import KIND, SETTINGS, SHAPES, Provider, jobs, steps, tasks
 from tests.simulation.workload import Workload
-from zmqcluster.cluster.limits.protocol import Request, request_of
-from zmqcluster.cluster.limits.server import LimitServer
-from zmqcluster.cluster.limits.settings import key_of_limit
-from zmqcluster.otp.durable.jobs.record import WHOLE_JOB, JobRecord, Permit, records_in
-from zmqcluster.otp.durable.jobs.steps import STEPS
-from zmqcluster.otp.durable.jobs.tries import STEP
-from zmqcluster.otp.durable.rows.stored_format import decode_value
+from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Permit, records_in
+from zmqcluster.durable.jobs.steps import STEPS
+from zmqcluster.durable.jobs.tries import STEP
+from zmqcluster.durable.limits.protocol import Request, request_of
+from zmqcluster.durable.limits.server import LimitServer
+from zmqcluster.durable.limits.settings import key_of_limit
+from zmqcluster.durable.rows.stored_format import decode_value
 from zmqcluster.stores.backup_rows import Restore
 from zmqcluster.stores.row_store import StoredRow
 from zmqcluster.stores.store import Key, Saved
@@ -42,8 +42,8 @@ ROUNDS_COUNT = 10
 STALLED_S = 45.0  # outlasts a call that gets no reply
 NOTHING = "", Saved(0, 0, None)
 CONSTANTS = {  # so that a sleep ends its attempt, and the steps of a ``gather`` take turns to ask
-    "otp.durable.jobs.waits.AWAKE_S_MAX": 1.2,
-    "cluster.limits.permits.ASKED_MAX": 2,
+    "durable.jobs.waits.AWAKE_S_MAX": 1.2,
+    "durable.limits.permits.ASKED_MAX": 2,
 }
 
 

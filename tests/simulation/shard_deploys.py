@@ -24,10 +24,10 @@ from unittest import mock
 import zmqcluster as zc
 from tests.simulation.durable_campaign import JOIN_MS_MAX, here
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
-from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.switch import server
-from zmqcluster.cluster.workers.switch.protocol.agreement import LOST_MS
 from zmqcluster.core import current_scheduler
+from zmqcluster.durable.workers.directory import directory_of
+from zmqcluster.durable.workers.switch import server
+from zmqcluster.durable.workers.switch.protocol.agreement import LOST_MS
 from zmqcluster.testing import Conditions, SimulatedStore, Simulation, checkers
 from zmqcluster.testing.simulation import note
 

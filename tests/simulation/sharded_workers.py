@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, ClassVar
 
 import zmqcluster as zc
-from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.shards.layout import shard_of
+from zmqcluster.durable.workers.directory import directory_of
+from zmqcluster.durable.workers.shards.layout import shard_of
 from zmqcluster.testing import SimulatedStore, Simulation
 
 KIND = "test/sharded"

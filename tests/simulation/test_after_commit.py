@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.otp.durable import after_commit
+from zmqcluster.durable.state import after_commit
 from zmqcluster.testing import SimulatedStore, Simulation
 
 pytestmark = both_layouts

@@ -10,8 +10,8 @@ from itertools import pairwise
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.cluster.workers.waker_server import SCAN_S
 from zmqcluster.core import pending_timers
+from zmqcluster.durable.workers.waker_server import SCAN_S
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import SimulatedStore, Simulation
 

@@ -13,8 +13,8 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.sharded_workers import KEYS, KIND, SHARDS, Meter, meters, running
 from zmqcluster.cluster.registry.server import RegistryServer
-from zmqcluster.otp.durable.saved_state import ASLEEP
-from zmqcluster.otp.durable.state_writer import awake_servers
+from zmqcluster.durable.state.saved_state import ASLEEP
+from zmqcluster.durable.state.state_writer import awake_servers
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change
@@ -64,7 +64,7 @@ def test_bytes_of_a_worker_in_a_shard_and_its_stop(monkeypatch: pytest.MonkeyPat
             tracemalloc.stop()
             monkeypatch.setattr(RegistryServer, "register_now", lambda _, key, *__: named.append(key))
 
-    monkeypatch.setattr("zmqcluster.cluster.workers.shards.shard.GRACE_S", 0.0)
+    monkeypatch.setattr("zmqcluster.durable.workers.shards.shard.GRACE_S", 0.0)
     size_bytes, objects_count = zc.run(main, store=ForgetfulStore())
     assert size_bytes < (1_300 if sys.version_info < (3, 12) else 1_400)  # later Pythons have larger objects
     assert objects_count < 0.1

@@ -347,7 +347,7 @@ def test_alarm_wakes_a_sleeping_worker_once_after_its_node_is_lost(cluster: Simu
 def test_many_alarms_ring_at_once_though_some_workers_cannot_start(
     cluster: Simulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zmqcluster.cluster.workers.api.WOKEN_MAX", 40)
+    monkeypatch.setattr("zmqcluster.durable.workers.api.WOKEN_MAX", 40)
     monkeypatch.setattr(Donor, "init", lambda _: zc.Stop("broken") if zc.own_key().startswith("broken") else None)
     broken = [f"broken{number}" for number in range(40)]
     working = [f"{number}" for number in range(300)]

@@ -13,13 +13,13 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.support.quick_expiry import LAST, quick_expiry
-from zmqcluster.otp.durable.cleanup import row_sweep
-from zmqcluster.otp.durable.cleanup.expiry import ExpiryHost
-from zmqcluster.otp.durable.cleanup.sweep_clock import SWEEPS
-from zmqcluster.otp.durable.jobs.record import ENDED
-from zmqcluster.otp.durable.reply_rows import GENERATIONS
-from zmqcluster.otp.durable.start_gate import StartGate
-from zmqcluster.otp.durable.state_format import REPLIES, entry_of, noted_entries, with_entries
+from zmqcluster.durable.cleanup import row_sweep
+from zmqcluster.durable.cleanup.expiry import ExpiryHost
+from zmqcluster.durable.cleanup.sweep_clock import SWEEPS
+from zmqcluster.durable.jobs.record import ENDED
+from zmqcluster.durable.once.reply_rows import GENERATIONS
+from zmqcluster.durable.state.start_gate import StartGate
+from zmqcluster.durable.state.state_format import REPLIES, entry_of, noted_entries, with_entries
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
 
@@ -248,9 +248,9 @@ def test_nothing_is_edited_during_a_partition(site: Site) -> None:
 def test_a_longer_window_on_another_node_is_respected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.fill()
     with monkeypatch.context() as deploy:
-        deploy.setattr("zmqcluster.otp.durable.cleanup.expiry.window_s_of", lambda _: YEAR_S)
+        deploy.setattr("zmqcluster.durable.cleanup.expiry.window_s_of", lambda _: YEAR_S)
         for module in ("expiry", "row_sweep"):  # the sweep itself keeps the short window
-            deploy.setattr(f"zmqcluster.otp.durable.cleanup.{module}.window_s_of_kind", lambda _: DAY_S)
+            deploy.setattr(f"zmqcluster.durable.cleanup.{module}.window_s_of_kind", lambda _: DAY_S)
         site.run_s(2 * DAY_S)
     assert site.rows()[REPLIES] == MANY
     site.until_expired()

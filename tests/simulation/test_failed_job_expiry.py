@@ -12,10 +12,10 @@ import zmqcluster as zc
 from tests.simulation.test_expiry import TIMING, YEAR_S, Site
 from tests.support.layouts import both_layouts
 from tests.support.quick_expiry import quick_expiry
-from zmqcluster.otp.durable.cleanup import expiry_rules
-from zmqcluster.otp.durable.indexes.server_entries import job_entries_in
-from zmqcluster.otp.durable.jobs.record import FAILED, JOBS
-from zmqcluster.otp.durable.state_format import entry_of
+from zmqcluster.durable.cleanup import expiry_rules
+from zmqcluster.durable.indexes.server_entries import job_entries_in
+from zmqcluster.durable.jobs.record import FAILED, JOBS
+from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore
 

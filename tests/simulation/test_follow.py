@@ -12,9 +12,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.cluster.workers.follow import follower, publisher
-from zmqcluster.cluster.workers.follow.follower import CHECK_S, FOLLOWERS
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.durable.workers.follow import follower, publisher
+from zmqcluster.durable.workers.follow.follower import CHECK_S, FOLLOWERS
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation

@@ -9,9 +9,9 @@ import pytest
 
 from tests.simulation.campaigns import every
 from tests.simulation.follow_faults import Followers
-from zmqcluster.cluster.workers.follow.follower import Feed
-from zmqcluster.cluster.workers.follow.publisher import Publisher
-from zmqcluster.otp.durable.committer import Committer
+from zmqcluster.durable.commit.committer import Committer
+from zmqcluster.durable.workers.follow.follower import Feed
+from zmqcluster.durable.workers.follow.publisher import Publisher
 
 SEEDS_PER_BUG = 200  # at most
 SEEDS_STEP = 10  # a run takes four nodes and a long virtual time, so CI takes every tenth seed

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.otp.durable.agenda import Feature
-from zmqcluster.otp.durable.cleanup.retention import retained_kind
+from zmqcluster.durable.cleanup.retention import retained_kind
+from zmqcluster.durable.state.agenda import Feature
 from zmqcluster.otp.state_machine import Next, Timeout
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store import Change, Key

@@ -25,9 +25,9 @@ from tests.simulation.indexed_orders import (
     orders,
     release,
 )
+from zmqcluster.durable.indexes.backfill import LEASE_S
+from zmqcluster.durable.indexes.hosts import rewrite_here
 from zmqcluster.monitoring.metrics import METRICS
-from zmqcluster.otp.durable.indexes.backfill import LEASE_S
-from zmqcluster.otp.durable.indexes.hosts import rewrite_here
 from zmqcluster.stores.store import Key
 
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tests.simulation.index_faults import Deploys
-from zmqcluster.otp.durable.indexes.catalog import Catalog
-from zmqcluster.otp.durable.indexes.index import Query
+from zmqcluster.durable.indexes.catalog import Catalog
+from zmqcluster.durable.indexes.index import Query
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.memory_tables import EntryTable
 from zmqcluster.stores.store import Key

@@ -15,9 +15,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.indexed_orders import CLIENT, INDEXED, KIND, SAVED_COUNT, Base, Shop, keys_of, orders, release
-from zmqcluster.otp.durable.indexes import backfill
-from zmqcluster.otp.durable.indexes.saved_attributes import DryState
-from zmqcluster.otp.durable.state_format import IMPORTING
+from zmqcluster.durable.indexes import backfill
+from zmqcluster.durable.indexes.saved_attributes import DryState
+from zmqcluster.durable.state.state_format import IMPORTING
 from zmqcluster.stores.store import Key, Saved
 
 

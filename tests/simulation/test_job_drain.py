@@ -11,7 +11,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.cluster.supervisor import departures
-from zmqcluster.otp.durable.jobs import pool
+from zmqcluster.durable.jobs import pool
 from zmqcluster.testing import Simulation
 
 KEYS = [f"k{number}" for number in range(8)]

@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of
-from zmqcluster.otp.durable.jobs.pool import node_jobs
+from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.testing import Simulation
 

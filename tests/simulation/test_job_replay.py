@@ -13,9 +13,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.random_jobs import Program, draw
-from zmqcluster.otp.durable.jobs.history import History, Turn
-from zmqcluster.otp.durable.jobs.pool import node_jobs
-from zmqcluster.otp.durable.jobs.steps import STEPS
+from zmqcluster.durable.jobs.history import History, Turn
+from zmqcluster.durable.jobs.pool import node_jobs
+from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.testing.environments import NodeEnvironment
 from zmqcluster.testing.simulated_store import SimulatedStore
 
@@ -135,5 +135,5 @@ class HistoryByName(History):
 )
 def test_planted_bug_is_found(target: str, bug: object, seed: int, problem: str) -> None:
     """The search begins at a seed that has found the bug."""
-    with patch(f"zmqcluster.otp.durable.jobs.{target}", bug), pytest.raises(AssertionError, match=problem):
+    with patch(f"zmqcluster.durable.jobs.{target}", bug), pytest.raises(AssertionError, match=problem):
         test_a_resumed_job_takes_the_same_branches(range(seed, seed + 500))

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.cluster.workers import job_calls
-from zmqcluster.otp.durable.jobs import record
-from zmqcluster.otp.durable.state_writer import awake_servers
+from zmqcluster.durable.jobs import record
+from zmqcluster.durable.state.state_writer import awake_servers
+from zmqcluster.durable.workers import job_calls
 from zmqcluster.testing import Simulation
 
 EVENTS: list[Any] = []

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from tests.simulation.limit_faults import Limits
-from zmqcluster.cluster.limits.permits import ServerPermits
-from zmqcluster.cluster.limits.protocol import Pace, RateWindow
-from zmqcluster.cluster.limits.server import LimitServer
-from zmqcluster.otp.durable.jobs import commands
+from zmqcluster.durable.jobs import commands
+from zmqcluster.durable.limits.permits import ServerPermits
+from zmqcluster.durable.limits.protocol import Pace, RateWindow
+from zmqcluster.durable.limits.server import LimitServer
 
 SEEDS_COUNT = 28
 SEEDS_PER_BUG = 60  # at most

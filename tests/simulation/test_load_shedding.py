@@ -17,7 +17,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.cluster.workers.call import CallRetries
+from zmqcluster.durable.workers.call import CallRetries
 from zmqcluster.testing import Simulation
 
 pytestmark = both_layouts

@@ -10,8 +10,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.cluster.workers import waker, waker_server
-from zmqcluster.cluster.workers.mail import enqueuer
+from zmqcluster.durable.mail import enqueuer
+from zmqcluster.durable.workers import waker, waker_server
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation

@@ -8,8 +8,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.cluster.workers.follow.follower import UNDECLARED_S_MAX
-from zmqcluster.otp.durable import fields
+from zmqcluster.durable.state import fields
+from zmqcluster.durable.workers.follow.follower import UNDECLARED_S_MAX
 from zmqcluster.testing import Simulation
 
 pytestmark = both_layouts

@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.refusal_model import callbacks, check, make_calls, permits, tills
-from zmqcluster.otp.durable.rows import log
+from zmqcluster.durable.rows import log
 from zmqcluster.testing import SimulatedStore, Simulation
 
 

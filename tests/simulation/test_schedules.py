@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.otp.durable.cleanup.forgetting import delete_state
+from zmqcluster.durable.cleanup.forgetting import delete_state
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation, check_faults
 

@@ -14,13 +14,13 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.shard_deploys import WEB, run_seed
-from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.switch import server
-from zmqcluster.cluster.workers.switch.protocol.agreement import LOST_MS, LayoutReport
-from zmqcluster.cluster.workers.switch.server import LayoutServer
+from zmqcluster.durable.commit.staleness import SETTLE_S
+from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.durable.workers.directory import directory_of
+from zmqcluster.durable.workers.switch import server
+from zmqcluster.durable.workers.switch.protocol.agreement import LOST_MS, LayoutReport
+from zmqcluster.durable.workers.switch.server import LayoutServer
 from zmqcluster.monitoring.metrics import METRICS
-from zmqcluster.otp.durable.staleness import SETTLE_S
-from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.testing import Simulation
 
 KIND = "test switched tills"
@@ -109,7 +109,7 @@ def test_deploys_with_more_seeds(soak_seeds: Iterable[int]) -> None:
 @pytest.mark.usefixtures("quiet")
 def test_a_switch_that_ignores_former_holders_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LayoutServer, "holder_of", lambda self, key: self.agreement.shards)
-    monkeypatch.setattr("zmqcluster.cluster.workers.directory.SwitchingLayout.layout_of", lambda self, _: self._new)
+    monkeypatch.setattr("zmqcluster.durable.workers.directory.SwitchingLayout.layout_of", lambda self, _: self._new)
     with pytest.raises(AssertionError, match="two live instances"):
         for seed in range(0, 10, 2):
             run_seed(seed)

@@ -13,12 +13,12 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import node_of
 from zmqcluster.cluster.supervisor.protocol.shard_placement import shard_id
-from zmqcluster.cluster.workers import waker, waker_server
-from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.starter import WorkerStarter
+from zmqcluster.durable.jobs.pool import node_jobs
+from zmqcluster.durable.workers import waker, waker_server
+from zmqcluster.durable.workers.directory import directory_of
+from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.monitoring import worker_requests
 from zmqcluster.monitoring.typed_arguments import readings_of_json
-from zmqcluster.otp.durable.jobs.pool import node_jobs
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation

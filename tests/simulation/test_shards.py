@@ -26,12 +26,12 @@ from tests.simulation.sharded_workers import (
     starts,
 )
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
-from zmqcluster.cluster.workers.call import CallRetries
-from zmqcluster.cluster.workers.directory import directory_of
-from zmqcluster.cluster.workers.send_queue import current_send_queue
-from zmqcluster.cluster.workers.shards import shard
-from zmqcluster.cluster.workers.shards.layout import ShardedLayout, address_prefix, shard_of
 from zmqcluster.core import STATE_WRITER, encode
+from zmqcluster.durable.workers.call import CallRetries
+from zmqcluster.durable.workers.directory import directory_of
+from zmqcluster.durable.workers.send_queue import current_send_queue
+from zmqcluster.durable.workers.shards import shard
+from zmqcluster.durable.workers.shards.layout import ShardedLayout, address_prefix, shard_of
 from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.testing import Simulation
 

@@ -14,11 +14,11 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from zmqcluster import _core
 from zmqcluster.cluster.supervisor import waiting_starts
-from zmqcluster.cluster.workers import send_queue
-from zmqcluster.cluster.workers.send_queue import current_send_queue
-from zmqcluster.cluster.workers.shards import shard
-from zmqcluster.otp.durable import staleness
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.durable.commit import staleness
+from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.durable.workers import send_queue
+from zmqcluster.durable.workers.send_queue import current_send_queue
+from zmqcluster.durable.workers.shards import shard
 from zmqcluster.testing import SimulatedStore, Simulation
 
 pytestmark = both_layouts

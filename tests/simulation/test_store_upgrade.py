@@ -9,7 +9,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.otp.durable.state_format import decode_entries
+from zmqcluster.durable.state.state_format import decode_entries
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key, Saved

@@ -12,10 +12,10 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, only_without_shards
-from tests.unit.otp.durable.slow_store import saved_fields
-from zmqcluster.cluster.workers.supervisor import WorkersSupervisor
-from zmqcluster.otp.durable import staleness
-from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
+from tests.unit.durable.slow_store import saved_fields
+from zmqcluster.durable.commit import staleness
+from zmqcluster.durable.once.kept_replies import REPLIES_MAX
+from zmqcluster.durable.workers.supervisor import WorkersSupervisor
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.testing import SimulatedStore, Simulation

@@ -13,8 +13,8 @@ from typing import Any, ClassVar
 
 import zmqcluster as zc
 from tests.support.running import run
-from zmqcluster.otp.durable.letters.posting import post
-from zmqcluster.otp.durable.saved_state import own_state
+from zmqcluster.durable.mail.posting import post
+from zmqcluster.durable.state.saved_state import own_state
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 

@@ -6,10 +6,10 @@ import sys
 from collections import Counter
 from contextlib import ExitStack
 from importlib.util import find_spec
-from unittest.mock import patch
 
 import zmqcluster as zc
-from tests.support.quick_expiry import GENERATIONS_MODULE, LAST, SWEEP_MODULE, quick_expiry
+from tests.support.durable_constants import IS_EARLIER_RELEASE, changed_constants
+from tests.support.quick_expiry import LAST, quick_expiry
 from zmqcluster.stores.store import Key
 
 KIND, DAY_S = "test expiring tills", 0.5
@@ -71,10 +71,14 @@ async def serve() -> None:
 def main() -> None:
     store, name, *others = sys.argv[1:]
     with ExitStack() as patches:
-        constants = {f"{GENERATIONS_MODULE}.REPLIES_MAX": LAST}
-        if find_spec("zmqcluster.otp.durable.expiry") or find_spec("zmqcluster.otp.durable.cleanup"):
+        constants = {"once.reply_rows.REPLIES_MAX": LAST}
+        has_expiry = not IS_EARLIER_RELEASE or find_spec("zmqcluster.otp.durable.expiry")  # since 0.3
+        if has_expiry:
             patches.enter_context(quick_expiry(DAY_S))
-            constants = {"sweeper.CHECK_S": 0.05, f"{SWEEP_MODULE}.VISIT_PAUSE_S": 0, "staleness.SETTLE_S": 0.5}
-        for constant, value in constants.items():
-            patches.enter_context(patch(f"zmqcluster.otp.durable.{constant}", value))
+            constants = {
+                "cleanup.sweeper.CHECK_S": 0.05,
+                "cleanup.row_sweep.VISIT_PAUSE_S": 0,
+                "commit.staleness.SETTLE_S": 0.5,
+            }
+        patches.enter_context(changed_constants(constants))
         zc.run(serve, store=store, name=name, topologies=[zc.Static(others)] if others else [])

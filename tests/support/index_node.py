@@ -3,21 +3,18 @@
 import asyncio
 import json
 import sys
-from contextlib import ExitStack
-from importlib.util import find_spec
-from unittest.mock import patch
 
 import zmqcluster as zc
+from tests.support.durable_constants import IS_EARLIER_RELEASE, changed_constants
 
 QUICK = {
-    "sweeper.CHECK_S": 0.1,
+    "cleanup.sweeper.CHECK_S": 0.1,
     "indexes.backfill.LEASE_S": 0.2,
     "indexes.backfill.MARGIN_S": 0.1,
+    "indexes.index.GRACE_S": 0,
 }
-if find_spec("zmqcluster.otp.durable.expiry"):  # release 0.3
-    QUICK |= {"indexes.node_indexes.LEASE_S": 0.2, "indexes.reader.PATIENCE_S": 0}
-else:
-    QUICK |= {"indexes.index.GRACE_S": 0}
+if IS_EARLIER_RELEASE:
+    QUICK["indexes.node_indexes.LEASE_S"] = 0.2
 
 
 class Order(zc.GenServer, durable="test upgraded orders"):
@@ -58,7 +55,5 @@ async def serve() -> None:
 
 def main() -> None:
     store, name, *others = sys.argv[1:]
-    with ExitStack() as patches:
-        for constant, value in QUICK.items():
-            patches.enter_context(patch(f"zmqcluster.otp.durable.{constant}", value))
+    with changed_constants(QUICK):
         zc.run(serve, store=store, name=name, topologies=[zc.Static(others)] if others else [])

@@ -4,8 +4,8 @@ A row of ``ROWS`` imports lower rows only, siblings of a row never import each o
 functions and under ``if TYPE_CHECKING`` count. No module of the package is imported by a string. A folder named
 ``protocol`` holds protocol cores: it imports no I/O, clock or randomness, and nothing of its feature but such folders.
 
-The bus does not know about durability: up to the row of ``cluster``, only durable workers import their own modules or
-a SQL store. ``DURABLE_DOOR`` is the single exception.
+The bus does not know about durability: no row below ``durable`` imports it or a SQL store. ``DURABLE_DOOR`` is the
+single exception. The folders of ``durable`` are ordered like the rows.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from zmqcluster.lazy_imports import DURABLE_PACKAGES, is_durable
+from zmqcluster.lazy_imports import DURABLE_PACKAGE, is_durable
 
 PACKAGE = "zmqcluster"
 ROWS = [
@@ -31,7 +31,9 @@ ROWS = [
     ["wire", "stores"],
     ["runtime"],
     ["otp"],
-    ["cluster", "discovery", "pydantic_ai"],
+    ["cluster", "discovery"],
+    ["durable"],
+    ["pydantic_ai"],
     ["monitoring", "testing", "web"],
     ["program"],
     ["dashboard"],
@@ -40,13 +42,18 @@ ROWS = [
     ["commands"],
     ["__main__", "django"],
 ]
+# The folders of durable workers, from the bottom. Each imports only earlier ones.
+DURABLE_FOLDERS = [
+    *("commit", "state", "rows", "alarms", "once", "mail", "jobs", "indexes", "cleanup"),
+    *("server", "workers", "limits", "assembly"),
+]
 CORE = {"_core", "native"}
 USERS_OF_FACADE = {"demo", "lab"}  # a program that uses the package, and the host of such programs
 DOORS = {f"{PACKAGE}._core": "core", f"{PACKAGE}.native.ids": "ids"}
 ROW_OF = {group: row for row, groups in enumerate(ROWS) for group in groups}
 SQL_STORES = (f"{PACKAGE}.stores.sqlite", f"{PACKAGE}.stores.postgres", "sqlite3", "psycopg")
 # The one import of durable workers from below: in a function of this file, which runs where a class says ``durable=``.
-DURABLE_DOOR = (f"{PACKAGE}/otp/server/durability.py", f"{DURABLE_PACKAGES[0]}.durable_class")
+DURABLE_DOOR = (f"{PACKAGE}/otp/server/durability.py", f"{DURABLE_PACKAGE}.assembly.durable_class")
 IMPURE = {"asyncio", "socket", "time", "random"}
 HOME_OF = {
     "zmq": f"{PACKAGE}/transport/zeromq/sockets.py",
@@ -126,12 +133,24 @@ def broken_rules(each: Import) -> Iterator[str]:
         yield f"{each.target} is imported, not {PACKAGE}.{DOORS[each.target]}"
     if top == PACKAGE:
         yield from _broken_row_rules(importer, each.target)
-    is_bus = ROW_OF.get(importer, len(ROWS)) <= ROW_OF["cluster"] and importer != "pydantic_ai"
-    if is_bus and not is_durable(module_of(each.path)):
-        if is_durable(each.target):
-            yield f"the bus imports {each.target}, of durable workers"
-        if is_sql_store(each.target) and importer != "stores":
-            yield f"the bus imports {each.target}, a SQL store"
+    is_bus = ROW_OF.get(importer, len(ROWS)) < ROW_OF["durable"]
+    if is_bus and importer != "stores" and is_sql_store(each.target):
+        yield f"the bus imports {each.target}, a SQL store"
+    if importer == "durable" and is_durable(each.target):
+        yield from _broken_folder_rules(module_of(each.path), each.target)
+
+
+def _broken_folder_rules(importer: str, target: str) -> Iterator[str]:
+    own_folder = durable_folder_of(importer)
+    imported_folder = durable_folder_of(target)
+    if own_folder not in DURABLE_FOLDERS or imported_folder not in DURABLE_FOLDERS:
+        yield f"{importer} or {target} is in no folder of DURABLE_FOLDERS"
+    elif DURABLE_FOLDERS.index(own_folder) < DURABLE_FOLDERS.index(imported_folder):
+        yield f"durable/{own_folder} imports durable/{imported_folder}, a higher folder"
+
+
+def durable_folder_of(module: str) -> str:
+    return module.removeprefix(f"{DURABLE_PACKAGE}.").split(".")[0]
 
 
 def is_sql_store(module: str) -> bool:

@@ -47,7 +47,7 @@ async def permits() -> int:
 
 
 async def has_limit() -> bool:
-    from zmqcluster.otp.durable.state_writer import awake_servers
+    from zmqcluster.durable.state.state_writer import awake_servers
 
     return awake_servers("zmqcluster.limit:provider").count > 0
 

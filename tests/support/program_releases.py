@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from zmqcluster.durable.state import fields
 from zmqcluster.native import declarations, message_types, notes
-from zmqcluster.otp.durable import fields
 
 PACKAGE = "released_shop"
 IMPORTS = """

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import zmqcluster as zc
 from tests.support.cookie import COOKIE
-from zmqcluster.cluster.workers.directory import directory_of
+from zmqcluster.durable.workers.directory import directory_of
 
 KIND = "test shards of processes"
 TIMING = replace(zc.Timing.lan(), round_trip_ms=100)  # shards move eight of these after a join

@@ -11,7 +11,7 @@ from collections import Counter
 from random import SystemRandom
 from typing import Protocol
 
-from zmqcluster.cluster.workers.api import Workers
+from zmqcluster.durable.workers.api import Workers
 from zmqcluster.otp.gen_server import GenServer, call
 from zmqcluster.otp.supervisor import Supervisor
 

@@ -9,8 +9,8 @@ from typing import Any
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
-from zmqcluster.cluster.workers.directory import Directory
 from zmqcluster.core import current_scheduler
+from zmqcluster.durable.workers.directory import Directory
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.worker_counts import directories
 from zmqcluster.runtime.current_node import node

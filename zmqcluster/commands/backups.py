@@ -19,9 +19,9 @@ from typing import Any
 
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text
 from zmqcluster.commands.restored_catalogs import present_catalogs, withdraw_unknown
+from zmqcluster.durable.state.state_writer import CHECK_S
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.readable_state import is_internal
-from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.program.settings import find_settings
 from zmqcluster.stores.backup_rows import BackupItem, LifeRow
 from zmqcluster.stores.open_store import COPIES, open_store

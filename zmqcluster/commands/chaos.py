@@ -25,8 +25,8 @@ from zmqcluster.chaos.campaign import Campaign, MergedJournal, Report
 from zmqcluster.chaos.faults import CUT, DRAIN, FLOOD, FREEZE, KILL, UPGRADE, faults
 from zmqcluster.chaos.flood import ANSWERED, REFUSED, TIMED_OUT
 from zmqcluster.chaos.node_process import NodeProcess
-from zmqcluster.cluster.workers.api import SHARDS_MAX
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, non_negative, print_remark, print_text
+from zmqcluster.durable.workers.api import SHARDS_MAX
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.load import check_module, search_current_folder
 

@@ -13,8 +13,8 @@ from typing import Any
 
 from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import encode
+from zmqcluster.durable.state.state_format import noted_entries, with_entries
 from zmqcluster.monitoring.readable_state import KeyText, is_internal, readable_state, shown
-from zmqcluster.otp.durable.state_format import noted_entries, with_entries
 from zmqcluster.otp.server.job_info import LATER
 
 __all__ = ["check_unedited", "with_edits"]

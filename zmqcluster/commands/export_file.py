@@ -32,10 +32,10 @@ from zmqcluster.commands.readable_jobs import jobs_with_rows, readable_jobs
 from zmqcluster.commands.readable_letter import values_of_letter
 from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import decode, encode
+from zmqcluster.durable.once.reply_rows import GENERATIONS
+from zmqcluster.durable.state.state_format import ALARMS, JOBS, TIMEOUTS, next_wake_ms, with_entries
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.readable_state import is_internal, readable_state
-from zmqcluster.otp.durable.reply_rows import GENERATIONS
-from zmqcluster.otp.durable.state_format import ALARMS, JOBS, TIMEOUTS, next_wake_ms, with_entries
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key

@@ -18,10 +18,10 @@ from zmqcluster.commands.indexes import listed_in, require_indexes
 from zmqcluster.commands.printed_values import PrintedValues
 from zmqcluster.commands.selection import options_after
 from zmqcluster.commands.state_export import state_line
+from zmqcluster.durable.indexes.catalog import Catalog, Definition, read_catalog
+from zmqcluster.durable.indexes.index import Query
+from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.otp.durable.indexes.catalog import Catalog, Definition, read_catalog
-from zmqcluster.otp.durable.indexes.index import Query
-from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 from zmqcluster.stores.store import Store
 

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import argparse
 
-from zmqcluster.cluster.limits.recovery import check_not_active
-from zmqcluster.cluster.limits.settings import is_limit
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, utf_8_text
+from zmqcluster.durable.cleanup.forgetting import delete_state, remove_rows
+from zmqcluster.durable.limits.recovery import check_not_active
+from zmqcluster.durable.limits.settings import is_limit
+from zmqcluster.durable.mail.inbox_removal import InboxRemoval
+from zmqcluster.durable.state.state_writer import CHECK_S
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.cleanup.forgetting import delete_state, remove_rows
-from zmqcluster.otp.durable.letters.inbox_removal import InboxRemoval
-from zmqcluster.otp.durable.state_writer import CHECK_S
 from zmqcluster.stores.row_store import row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store

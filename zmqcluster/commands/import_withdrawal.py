@@ -12,8 +12,8 @@ from dataclasses import replace
 from functools import partial
 
 from zmqcluster.commands.command import print_remark
-from zmqcluster.otp.durable.indexes.catalog import Catalog, change_catalog
-from zmqcluster.otp.durable.jobs.record import JOBS
+from zmqcluster.durable.indexes.catalog import Catalog, change_catalog
+from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import RowStore
 

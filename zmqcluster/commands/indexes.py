@@ -23,9 +23,9 @@ from zmqcluster.commands.command import (
     print_text,
     utf_8_text,
 )
+from zmqcluster.durable.indexes.catalog import Catalog, Listed, change_catalog
+from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.errors import ConfigError, IndexNotReady
-from zmqcluster.otp.durable.indexes.catalog import Catalog, Listed, change_catalog
-from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import row_store_of
 from zmqcluster.stores.store import Store

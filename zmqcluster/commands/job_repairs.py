@@ -18,13 +18,13 @@ from typing import Any, NamedTuple
 
 from zmqcluster.commands.command import DONE, FAILED, Options, print_remark, print_text, to_json
 from zmqcluster.commands.repair_letters import POLL_S, RepairLetters
+from zmqcluster.durable.indexes.job_search import SavedJob
+from zmqcluster.durable.jobs.host import JOBS_MAX
+from zmqcluster.durable.jobs.record import records_in
+from zmqcluster.durable.jobs.retry import plan_retry
+from zmqcluster.durable.mail.body import describe
+from zmqcluster.durable.once.reply_rows import WINDOW_S
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
-from zmqcluster.otp.durable.indexes.job_search import SavedJob
-from zmqcluster.otp.durable.jobs.host import JOBS_MAX
-from zmqcluster.otp.durable.jobs.record import records_in
-from zmqcluster.otp.durable.jobs.retry import plan_retry
-from zmqcluster.otp.durable.letters.body import describe
-from zmqcluster.otp.durable.reply_rows import WINDOW_S
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key

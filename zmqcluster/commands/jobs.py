@@ -29,8 +29,7 @@ from zmqcluster.commands.job_repairs import JobRepairs
 from zmqcluster.commands.readable_jobs import job_lines
 from zmqcluster.commands.repair_letters import WAIT_S
 from zmqcluster.commands.selection import check_selection
-from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.otp.durable.indexes.job_search import (
+from zmqcluster.durable.indexes.job_search import (
     STATUSES,
     JobFilter,
     JobSearch,
@@ -38,7 +37,8 @@ from zmqcluster.otp.durable.indexes.job_search import (
     jobs_of_worker,
     shown_status,
 )
-from zmqcluster.otp.durable.jobs.signals import checked_signal
+from zmqcluster.durable.jobs.signals import checked_signal
+from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.stores.row_store import RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store

@@ -14,7 +14,6 @@ from dataclasses import asdict
 from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.limits.settings import SHOWN_HOLDERS_MAX, Settings, checked_settings, key_of_limit
 from zmqcluster.commands.chosen_store import add_store, run_with_store
 from zmqcluster.commands.command import (
     DONE,
@@ -30,11 +29,12 @@ from zmqcluster.commands.command import (
 )
 from zmqcluster.commands.readable_jobs import job_lines
 from zmqcluster.commands.repair_letters import POLL_S, WAIT_S, RepairLetters
+from zmqcluster.durable.limits.settings import SHOWN_HOLDERS_MAX, Settings, checked_settings, key_of_limit
+from zmqcluster.durable.mail.body import describe
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.monitoring.text_table import columns, count, duration
-from zmqcluster.otp.durable.letters.body import describe
 from zmqcluster.stores.row_store import RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store

@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 
 from zmqcluster.commands.command import json_or_text, print_remark
 from zmqcluster.commands.index_values import parse_value, readings_of
+from zmqcluster.durable.indexes.definition import MACHINE_STATE
+from zmqcluster.durable.indexes.keys import EncodedValue, encode_value, first_value
+from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS
+from zmqcluster.durable.state.state_format import noted_entries
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import has_member, readable_value, shown
-from zmqcluster.otp.durable.indexes.definition import MACHINE_STATE
-from zmqcluster.otp.durable.indexes.keys import EncodedValue, encode_value, first_value
-from zmqcluster.otp.durable.rows.stored_format import AFTER_ALL_KEYS
-from zmqcluster.otp.durable.state_format import noted_entries
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 
 __all__ = ["PrintedValues"]

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from zmqcluster.otp.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
-from zmqcluster.otp.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps
-from zmqcluster.otp.durable.jobs.record import FAILED, JOBS, FailedJob, records_in, row_range
+from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
+from zmqcluster.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps
+from zmqcluster.durable.jobs.record import FAILED, JOBS, FailedJob, records_in, row_range
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key, Store
 

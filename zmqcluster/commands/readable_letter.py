@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+from zmqcluster.durable.alarms.schedule import time_of
+from zmqcluster.durable.mail.body import body_of, describe, short_id
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import readable_value, shown
-from zmqcluster.otp.durable.alarm_schedule import time_of
-from zmqcluster.otp.durable.letters.body import body_of, describe, short_id
 from zmqcluster.stores.row_store import Letter
 
 __all__ = ["readable_letter", "values_of_letter"]

@@ -5,11 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+from zmqcluster.durable.rows.collection import RowReader
+from zmqcluster.durable.rows.stored_format import LOG, ROWS, Head, heads_of
+from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import readable_value, shown
-from zmqcluster.otp.durable.rows.collection import RowReader
-from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of
-from zmqcluster.otp.durable.state_format import entry_of
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 

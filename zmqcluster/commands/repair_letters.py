@@ -5,10 +5,10 @@ from __future__ import annotations
 import secrets
 from typing import Any
 
-from zmqcluster.cluster.workers.mail.enqueuer import EXPIRY_MS, KIND
 from zmqcluster.core import encode
-from zmqcluster.otp.durable.jobs.commands import REPAIR
-from zmqcluster.otp.durable.letters.posting import new_body, new_letter
+from zmqcluster.durable.jobs.commands import REPAIR
+from zmqcluster.durable.mail.enqueuer import EXPIRY_MS, KIND
+from zmqcluster.durable.mail.posting import new_body, new_letter
 from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Change, Key

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.errors import ConfigError
-from zmqcluster.otp.durable.indexes.catalog import Catalog
 from zmqcluster.stores.backup_rows import BackupItem, LifeRow
 from zmqcluster.stores.open_store import open_store
 

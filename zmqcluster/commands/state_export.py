@@ -19,14 +19,14 @@ from zmqcluster.commands.readable_jobs import jobs_with_rows, jobs_with_steps, r
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.readable_rows import ReadableRows
 from zmqcluster.core import encode
+from zmqcluster.durable.commit.pending_rows import LIFE
+from zmqcluster.durable.jobs.record import COUNT as JOBS_COUNT
+from zmqcluster.durable.once.kept_replies import REPLIES_MAX
+from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations
+from zmqcluster.durable.rows.stored_format import ROWS
+from zmqcluster.durable.state.state_format import REPLIES, is_placeholder
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import is_internal, readable_state, shown
-from zmqcluster.otp.durable.jobs.record import COUNT as JOBS_COUNT
-from zmqcluster.otp.durable.kept_replies import REPLIES_MAX
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.reply_rows import GENERATIONS, Generations
-from zmqcluster.otp.durable.rows.stored_format import ROWS
-from zmqcluster.otp.durable.state_format import REPLIES, is_placeholder
 from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Saved, Store

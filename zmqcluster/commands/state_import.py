@@ -24,11 +24,11 @@ from zmqcluster.commands.command import DONE, FAILED, print_remark
 from zmqcluster.commands.export_file import ExportedLetter, ExportedState, Row, read_export
 from zmqcluster.commands.import_withdrawal import ImportWithdrawal
 from zmqcluster.core import decode, encode
+from zmqcluster.durable.cleanup.row_sweep import IMPORT_MS_MAX, names_a_life, remove_ended_lives
+from zmqcluster.durable.commit.pending_rows import LIFE
+from zmqcluster.durable.state.state_format import FORMER_LIVES, IMPORTING, entry_of, next_wake_ms, with_entries
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.readable_state import readable_state
-from zmqcluster.otp.durable.cleanup.row_sweep import IMPORT_MS_MAX, names_a_life, remove_ended_lives
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.state_format import FORMER_LIVES, IMPORTING, entry_of, next_wake_ms, with_entries
 from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Change, Key, Saved, Store

@@ -24,10 +24,10 @@ from zmqcluster.commands.command import (
     print_text,
     security_of,
 )
+from zmqcluster.durable.server.store_upgrade import change_to_upgraded, is_of_old_release
 from zmqcluster.errors import ClusterError, ConfigError, NoProcessError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
-from zmqcluster.otp.durable.store_upgrade import change_to_upgraded, is_of_old_release
 from zmqcluster.protocol.session.handshake import TOO_OLD, is_too_old
 from zmqcluster.stores.open_store import COPIES
 from zmqcluster.stores.row_store import RowStore, Stage

@@ -21,7 +21,6 @@ from django.dispatch import receiver
 from django.urls import get_resolver
 from django.utils import timezone, translation
 
-from zmqcluster.cluster.workers.mail.transactional.node_lookup import is_on_node
 from zmqcluster.core import is_in_durable
 from zmqcluster.django.execution import execute
 from zmqcluster.django.framework import (
@@ -36,8 +35,9 @@ from zmqcluster.django.lookup import Found, find_task
 from zmqcluster.django.options import Options
 from zmqcluster.django.records import Record, new_request, now_s, result_of, with_attempt
 from zmqcluster.django.submission import Submission, find_uncommitted
+from zmqcluster.durable.jobs.tries import STEP
+from zmqcluster.durable.mail.transactional.node_lookup import is_on_node
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.runtime.django_private import is_django_test
 

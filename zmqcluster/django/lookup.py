@@ -8,10 +8,10 @@ from typing import cast
 from zmqcluster.core import DEFAULT_TIMEOUT_S
 from zmqcluster.django.records import Record
 from zmqcluster.django.worker import KIND
+from zmqcluster.durable.mail.body import body_of
+from zmqcluster.durable.state.state_format import decode_state
+from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import CallTimeout
-from zmqcluster.otp.durable.letters.body import body_of
-from zmqcluster.otp.durable.state_format import decode_state
-from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.stores.row_store import InboxRange, RowStore
 from zmqcluster.stores.store import Key
 

@@ -9,8 +9,8 @@ from typing import Any
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from zmqcluster.cluster.limits.limit import Limit
 from zmqcluster.django.worker import limit_name, task_workers
+from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.background import Background
 from zmqcluster.program.client import Client, Part

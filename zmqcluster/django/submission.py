@@ -11,14 +11,14 @@ from typing import Any
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from zmqcluster.cluster.workers.mail.transactional.django_adapter import after_commit, has_writes, waiting_callbacks
-from zmqcluster.cluster.workers.mail.transactional.pending_letter import OtherDatabase
 from zmqcluster.core import DEFAULT_TIMEOUT_S
 from zmqcluster.django.framework import TaskResult, signals
 from zmqcluster.django.lookup import Found
 from zmqcluster.django.options import Options
 from zmqcluster.django.records import Record, now_s
-from zmqcluster.otp.durable.jobs.tries import STEP
+from zmqcluster.durable.jobs.tries import STEP
+from zmqcluster.durable.mail.transactional.django_adapter import after_commit, has_writes, waiting_callbacks
+from zmqcluster.durable.mail.transactional.send import OtherDatabase
 from zmqcluster.runtime.django_private import has_committed_manually, is_in_atomic, is_manual
 
 __all__ = ["Submission", "find_uncommitted"]

@@ -6,14 +6,14 @@ import asyncio
 from functools import cache
 from typing import Any, ClassVar
 
-from zmqcluster.cluster.limits.limit import Limit
-from zmqcluster.cluster.workers.api import Workers
 from zmqcluster.django.execution import execute, failure
 from zmqcluster.django.framework import InvalidTask
 from zmqcluster.django.records import Record, check_arguments, result_of, with_attempt
+from zmqcluster.durable.jobs.api import current_steps, job, step
+from zmqcluster.durable.limits.limit import Limit
+from zmqcluster.durable.state.saved_state import own_key
+from zmqcluster.durable.workers.api import Workers
 from zmqcluster.errors import JobCancelled, JobFailed
-from zmqcluster.otp.durable.jobs.api import current_steps, job, step
-from zmqcluster.otp.durable.saved_state import own_key
 from zmqcluster.otp.gen_server import GenServer, call
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.current_node import node

@@ -26,17 +26,17 @@ from zmqcluster import constants
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.server import SupervisorServer
-from zmqcluster.cluster.workers.waker import WAKERS, Waker
 from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, THREAD_POOL, PeerConnection
+from zmqcluster.durable.cleanup.retention import RETAINED
+from zmqcluster.durable.indexes.catalog import CATALOGS, Catalog
+from zmqcluster.durable.jobs.pool import NODE_JOBS
+from zmqcluster.durable.jobs.record import JOBS
+from zmqcluster.durable.workers.waker import WAKERS, Waker
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit
 from zmqcluster.monitoring.open_work.survey import COUNTED, Survey
 from zmqcluster.monitoring.open_work.surveys import surveys_of
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
-from zmqcluster.otp.durable.cleanup.retention import RETAINED
-from zmqcluster.otp.durable.indexes.catalog import CATALOGS, Catalog
-from zmqcluster.otp.durable.jobs.pool import NODE_JOBS
-from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.supervision.restart_intensity import RESTARTS
 from zmqcluster.protocol.replication.replicated_map import ReplicatedMap

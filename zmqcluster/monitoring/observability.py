@@ -43,7 +43,7 @@ def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True)
     Raises:
         ConfigError: opentelemetry-api is not installed.
     """
-    from zmqcluster.otp.durable import tracing  # slow to import, unless the program has workers
+    from zmqcluster.durable.state import tracing  # slow to import, unless the program has workers
 
     if enabled:
         with needs_extra("opentelemetry"):

@@ -20,10 +20,10 @@ from opentelemetry.trace import Span, SpanKind, StatusCode, TracerProvider
 
 from zmqcluster import constants
 from zmqcluster.core import Call
+from zmqcluster.durable.jobs.saved_errors import text_of
 from zmqcluster.errors import ConfigError, Refusal, find_process_exit
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import NodeName
-from zmqcluster.otp.durable.jobs.saved_errors import text_of
 
 __all__ = ["SYSTEM", "CallSpan", "CallTracer", "messaging_attributes"]
 

@@ -28,7 +28,7 @@ class KeyText(str):
 
 def readable_state(encoded: bytes) -> dict[str, Any]:
     """Return the entries of a state. Secrets of pydantic are hidden. Raises DecodeError."""
-    from zmqcluster.otp.durable.state_format import noted_entries  # ``node`` does not need it
+    from zmqcluster.durable.state.state_format import noted_entries  # ``node`` does not need it
 
     return {name: _readable(content, 0) for name, content in noted_entries(encoded).items()}
 

@@ -14,19 +14,14 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from zmqcluster.core import decode
-from zmqcluster.errors import DecodeError
-from zmqcluster.monitoring.open_work.repair_commands import job_commands, letter_commands
-from zmqcluster.monitoring.readable_state import is_internal
-from zmqcluster.monitoring.shown_values import ShownValues, sendable
-from zmqcluster.native.codec import split_parts
-from zmqcluster.otp.durable.indexes.job_search import ALL_IDS
-from zmqcluster.otp.durable.jobs.listing import info_of_failed, job_rows, jobs_in
-from zmqcluster.otp.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, records_in, step_name
-from zmqcluster.otp.durable.letters.body import body_of, describe, short_id
-from zmqcluster.otp.durable.pending_rows import LIFE
-from zmqcluster.otp.durable.rows.collection import RowReader
-from zmqcluster.otp.durable.rows.stored_format import LOG, ROWS, Head, heads_of
-from zmqcluster.otp.durable.state_format import (
+from zmqcluster.durable.commit.pending_rows import LIFE
+from zmqcluster.durable.indexes.job_search import ALL_IDS
+from zmqcluster.durable.jobs.listing import info_of_failed, job_rows, jobs_in
+from zmqcluster.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, records_in, step_name
+from zmqcluster.durable.mail.body import body_of, describe, short_id
+from zmqcluster.durable.rows.collection import RowReader
+from zmqcluster.durable.rows.stored_format import LOG, ROWS, Head, heads_of
+from zmqcluster.durable.state.state_format import (
     ALARMS,
     REPEATS,
     RETRIES,
@@ -36,7 +31,12 @@ from zmqcluster.otp.durable.state_format import (
     is_placeholder,
     noted_entries,
 )
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.errors import DecodeError
+from zmqcluster.monitoring.open_work.repair_commands import job_commands, letter_commands
+from zmqcluster.monitoring.readable_state import is_internal
+from zmqcluster.monitoring.shown_values import ShownValues, sendable
+from zmqcluster.native.codec import split_parts
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter, RowStore, Stage
@@ -192,7 +192,7 @@ async def _step(name: str, step: StepRecord, values: ShownValues) -> Fields:
     names = (name, name.rpartition(" (wait ")[0])  # a signal may have the name of a secret
     shown = values.value(step.value, *names) if step.status in ("done", "signal") else None
     if step.status == "failed":
-        error: Any = decode(step.value)  # see otp/durable/jobs/saved_errors/
+        error: Any = decode(step.value)  # see durable/jobs/saved_errors/
         shown = values.error(f"{re.split(r'[.:]', error[0][0])[-1]}: {error[1]}")
     return {
         "name": sendable(name),

@@ -1,4 +1,4 @@
-"""Spans of letters, jobs, steps, signals and alarms, for OpenTelemetry: the Tracer of otp/durable/tracing.py.
+"""Spans of letters, jobs, steps, signals and alarms, for OpenTelemetry: the Tracer of durable/state/tracing.py.
 
     handler ──> span PRODUCER ──the store──> span CONSUMER, for each attempt ──> span INTERNAL, for each try of a step
 
@@ -33,11 +33,11 @@ from opentelemetry.trace import (
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from zmqcluster import constants
+from zmqcluster.durable.jobs.saved_errors import text_of
+from zmqcluster.durable.state.tracing import Destination
 from zmqcluster.errors import Refusal, find_process_exit
 from zmqcluster.exits import is_expected
 from zmqcluster.monitoring.opentelemetry import SYSTEM, messaging_attributes
-from zmqcluster.otp.durable.jobs.saved_errors import text_of
-from zmqcluster.otp.durable.tracing import Destination
 
 __all__ = ["WorkTracer"]
 

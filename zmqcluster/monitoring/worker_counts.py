@@ -9,7 +9,7 @@ from zmqcluster.core import Scheduler
 from zmqcluster.ids import Pid
 
 if TYPE_CHECKING:
-    from zmqcluster.cluster.workers.directory import Directory
+    from zmqcluster.durable.workers.directory import Directory
 
 __all__ = ["KindCounts", "directories", "kind_counts", "listed_pids", "shards_setting"]
 
@@ -45,10 +45,10 @@ def shards_setting(shards: int) -> str:
 
 def directories(scheduler: Scheduler) -> list[Directory]:
     """Return the directory of each kind. A program without ``Workers`` is spared their import, which is slow."""
-    if "zmqcluster.cluster.workers.directory" not in sys.modules:
+    if "zmqcluster.durable.workers.directory" not in sys.modules:
         return []
-    from zmqcluster.cluster.workers.directory import Directory
-    from zmqcluster.cluster.workers.via import DIRECTORIES
+    from zmqcluster.durable.workers.directory import Directory
+    from zmqcluster.durable.workers.via import DIRECTORIES
 
     return [each for _, each in DIRECTORIES.items(scheduler.node_local) if isinstance(each, Directory)]
 
@@ -67,8 +67,8 @@ def kind_counts(scheduler: Scheduler) -> list[KindCounts]:
 def _counts(scheduler: Scheduler, directory: Directory) -> KindCounts | None:
     from zmqcluster.cluster.replica import running_replica
     from zmqcluster.cluster.replica_keys import SUPERVISORS
-    from zmqcluster.cluster.workers.switch.server import LayoutServer
-    from zmqcluster.otp.durable.state_writer import AWAKE
+    from zmqcluster.durable.state.state_writer import AWAKE
+    from zmqcluster.durable.workers.switch.server import LayoutServer
 
     starter = directory.starter
     replica = running_replica(scheduler, SUPERVISORS.prefix + starter.supervisor.scope)

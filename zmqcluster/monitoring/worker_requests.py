@@ -21,14 +21,15 @@ from inspect import signature
 from typing import Any
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
-from zmqcluster.cluster.workers.call import WorkerCall
-from zmqcluster.cluster.workers.directory import SwitchingLayout
-from zmqcluster.cluster.workers.send_queue import current_send_queue
-from zmqcluster.cluster.workers.shards.layout import ShardedLayout
-from zmqcluster.cluster.workers.starter import WorkerStarter
-from zmqcluster.cluster.workers.via import Layout, WorkerVia
-from zmqcluster.cluster.workers.waker import WAKERS
 from zmqcluster.core import STATE_WRITER, CallMethod, CastMethod, current_scheduler
+from zmqcluster.durable.state.state_writer import StateWriter, current_writer
+from zmqcluster.durable.workers.call import WorkerCall
+from zmqcluster.durable.workers.directory import SwitchingLayout
+from zmqcluster.durable.workers.send_queue import current_send_queue
+from zmqcluster.durable.workers.shards.layout import ShardedLayout
+from zmqcluster.durable.workers.starter import WorkerStarter
+from zmqcluster.durable.workers.via import Layout, WorkerVia
+from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError
 from zmqcluster.monitoring.masking import masked_text
 from zmqcluster.monitoring.open_work.answers import incidents_count, work_counts, work_lists
@@ -40,7 +41,6 @@ from zmqcluster.monitoring.typed_arguments import Readings, readings_of_json, re
 from zmqcluster.monitoring.typed_values import Misfit
 from zmqcluster.monitoring.worker_counts import kind_counts
 from zmqcluster.native.codec import encode_noted
-from zmqcluster.otp.durable.state_writer import StateWriter, current_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.store import Key
 

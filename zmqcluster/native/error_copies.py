@@ -103,7 +103,7 @@ def _refusal(
 ) -> Exception:
     """Return ``refused`` as an instance of the first of ``classes`` that can be built."""
     fields = {**vars(refused), **attributes, "_refused_text": refused.text}
-    node = getattr(refused.server, "node", None)  # of a pid; for workers see cluster/workers/call.py
+    node = getattr(refused.server, "node", None)  # of a pid; for workers see durable/workers/call.py
     if node and refused.kind == "TypeError" and MISFIT.match(refused.text):
         notes = [*notes, f"If the arguments fit the method of this program, {node} runs another release."]
     for cls in classes:

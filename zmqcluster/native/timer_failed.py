@@ -14,7 +14,7 @@ __all__ = ["TimerFailed"]
 class TimerFailed(Crashed):
     """A crash that supervisors neither log nor count in ``max_restarts``. Other nodes get it as ``Crashed``.
 
-    The server has logged it, and has saved a pause before the next attempt: see otp/durable/agenda.py.
+    The server has logged it, and has saved a pause before the next attempt: see durable/state/agenda.py.
     """
 
 

@@ -6,9 +6,18 @@ import os
 import sys
 from typing import Any
 
-__all__ = ["wire_name"]
+__all__ = ["present_module", "wire_name"]
 
 MAIN = ("__main__", "__mp_main__")  # the second in an OS process that multiprocessing has spawned
+
+# These modules have classes whose names are sent or stored. Their wire names keep the path that they had in 0.3.0.
+RELEASED_PATHS = {
+    "zmqcluster.durable.limits.limit": "zmqcluster.cluster.limits.handle",
+    "zmqcluster.durable.mail.transactional.send": "zmqcluster.cluster.workers.mail.transactional.pending_letter",
+    "zmqcluster.durable.workers.job_calls": "zmqcluster.cluster.workers.job_calls",
+    "zmqcluster.durable.workers.shards.shard": "zmqcluster.cluster.workers.shards.shard",
+    "zmqcluster.durable.workers.via": "zmqcluster.cluster.workers.via",
+}
 
 
 def wire_name(defined: Any) -> str:
@@ -17,7 +26,16 @@ def wire_name(defined: Any) -> str:
     The module ``__main__`` of ``python worker.py`` is ``worker`` for programs that import it, so that name is used. In
     an interactive session and with ``python -c`` it stays ``__main__``, because nobody can import it.
     """
-    return f"{_importable(defined.__module__)}:{defined.__qualname__}"
+    module = RELEASED_PATHS.get(defined.__module__) or _importable(defined.__module__)
+    return f"{module}:{defined.__qualname__}"
+
+
+def present_module(path: str) -> str:
+    """Return the module that the first part of a wire name stands for."""
+    for module, released_path in RELEASED_PATHS.items():
+        if released_path == path:
+            return module
+    return path
 
 
 def _importable(module: str) -> str:

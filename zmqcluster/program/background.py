@@ -100,7 +100,7 @@ class _NodeThread:
         """Wait a while for the casts to workers. Those that take longer are left to ``stop``."""
         if not uses_durable():
             return
-        from zmqcluster.cluster.workers.send_queue import current_send_queue
+        from zmqcluster.durable.workers.send_queue import current_send_queue
 
         limit_s, confirmed = min(self.shutdown_s, FINISH_S_MAX), threading.Event()
 

@@ -4,7 +4,7 @@
     client.run(...) without either ───────────────> it runs in a thread of its own, as ``Background``
 
 Its node has the registries of the workers, so calls go straight to them. Other nodes start workers for it: see
-cluster/workers/starter.py.
+durable/workers/starter.py.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import NodeOptions
 
 if TYPE_CHECKING:
-    from zmqcluster.cluster.limits.limit import Limit
     from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-    from zmqcluster.cluster.workers.api import Workers
+    from zmqcluster.durable.limits.limit import Limit
+    from zmqcluster.durable.workers.api import Workers
 
 __all__ = ["Client", "client"]
 
@@ -175,8 +175,8 @@ def _is_part(part: object) -> bool:
 def _is_durable(part: object) -> TypeGuard[Workers[Any] | Limit]:
     if not uses_durable():
         return False
-    from zmqcluster.cluster.limits.limit import Limit
-    from zmqcluster.cluster.workers.api import Workers
+    from zmqcluster.durable.limits.limit import Limit
+    from zmqcluster.durable.workers.api import Workers
 
     return isinstance(part, Workers | Limit)
 
@@ -184,7 +184,7 @@ def _is_durable(part: object) -> TypeGuard[Workers[Any] | Limit]:
 def _is_workers(part: object) -> TypeGuard[Workers[Any]]:
     if not uses_durable():
         return False
-    from zmqcluster.cluster.workers.api import Workers
+    from zmqcluster.durable.workers.api import Workers
 
     return isinstance(part, Workers)
 

@@ -15,10 +15,10 @@ from pydantic_ai.models import Model
 from pydantic_ai.tools import AgentDepsT
 
 from zmqcluster.core import THREAD_POOL, current_scheduler
+from zmqcluster.durable.jobs.api import check_tries, sleep
+from zmqcluster.durable.jobs.attempt import HasTerms, Terms, terms_of
+from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.jobs.api import check_tries, sleep
-from zmqcluster.otp.durable.jobs.attempt import HasTerms, Terms, terms_of
-from zmqcluster.otp.durable.jobs.steps import STEPS
 from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.operation import StepBackend
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name

@@ -20,7 +20,7 @@ from typing import Any, ClassVar
 
 from pydantic_ai import AgentRun, RunContext
 
-from zmqcluster.otp.durable.jobs.awaited_tasks import Waits, is_timeout, waits_of
+from zmqcluster.durable.jobs.awaited_tasks import Waits, is_timeout, waits_of
 from zmqcluster.private_names import changed_in
 from zmqcluster.runtime.introspection import chain_of, held_by, module_of
 

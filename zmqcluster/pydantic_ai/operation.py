@@ -13,9 +13,9 @@ from pydantic_ai import RetryPromptPart, RunContext, ToolReturnPart
 from pydantic_ai import durable_exec as durable
 from pydantic_ai.exceptions import FallbackExceptionGroup, ModelHTTPError
 
+from zmqcluster.durable.jobs.api import current_job, current_steps, step
+from zmqcluster.durable.jobs.attempt import HasTerms
 from zmqcluster.errors import ConfigError
-from zmqcluster.otp.durable.jobs.api import current_job, current_steps, step
-from zmqcluster.otp.durable.jobs.attempt import HasTerms
 from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
 

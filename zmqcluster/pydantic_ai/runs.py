@@ -23,11 +23,11 @@ from weakref import WeakKeyDictionary
 from pydantic_ai import RunContext, UserPromptPart
 
 from zmqcluster.core import encode
+from zmqcluster.durable.jobs.api import current_steps, step
+from zmqcluster.durable.jobs.attempt import Attempt
+from zmqcluster.durable.jobs.history import fingerprint
+from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.errors import UsageError
-from zmqcluster.otp.durable.jobs.api import current_steps, step
-from zmqcluster.otp.durable.jobs.attempt import Attempt
-from zmqcluster.otp.durable.jobs.history import fingerprint
-from zmqcluster.otp.durable.jobs.tries import STEP
 from zmqcluster.pydantic_ai.idle_runs import IdleRuns
 
 __all__ = ["Runs", "current_runs", "unused_name"]

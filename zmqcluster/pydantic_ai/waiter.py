@@ -10,7 +10,7 @@ from pydantic import JsonValue
 from pydantic_ai.durable_exec import ExternalEventError, ExternalEventWaiter
 from pydantic_core import to_jsonable_python
 
-from zmqcluster.otp.durable.jobs.api import step, step_key, wait
+from zmqcluster.durable.jobs.api import step, step_key, wait
 from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
 

@@ -1,7 +1,7 @@
 """Interface of a store with secondary indexes. It is optional: without it, only a class with an ``Index`` is refused.
 
     entries   (kind, name, index, key)   -> columns, as JSON     found by (kind, index, key, name)
-    catalog   kind                       -> a JSON text          which indexes are complete: otp/durable/indexes/
+    catalog   kind                       -> a JSON text          which indexes are complete: durable/indexes/
 
 Entries are derived from the state, so they belong to no life, and writing them needs no new revision. The methods of
 ``RowStore`` show neither entries nor catalogs. ``Store.save`` has two more rules:

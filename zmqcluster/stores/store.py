@@ -17,12 +17,12 @@ terminates the servers that wait for the request, and so does a TimeoutError tha
 
 Our stores declare what else they can do by optional attributes, so that nobody asks for their class:
 
-    forget_step                  makes a deletion a compare-and-swap: otp/durable/cleanup/forgetting.py
+    forget_step                  makes a deletion a compare-and-swap: durable/cleanup/forgetting.py
     batch_count                  the best size of a transaction
     count_parked                 counts parked letters without reading the others: monitoring/open_work/survey.py
     kinds                        lists the kinds that have or had a state: commands/limits.py
     has_last_commit              an empty check detects a restore: last_commit.py
-    unconfirmed_s                after how long an instance may have missed its tombstone: otp/durable/store_requests.py
+    unconfirmed_s                after how long an instance may have missed its tombstone: store_requests.py
     is_in_cluster                it is the memory of the nodes, which no other cluster or later release can open
     load_each, check_reachable   a single state may be unreachable
     next_commit, first_due_ms    a node in virtual time need not poll it

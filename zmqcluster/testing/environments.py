@@ -12,10 +12,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from zmqcluster.core import Down
+from zmqcluster.durable.jobs.pool import NODE_JOBS
 from zmqcluster.errors import ProcessExit, ServerExited
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.durable.jobs.pool import NODE_JOBS
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import exit, monitor, receive
 from zmqcluster.stores.memory import MemoryStore

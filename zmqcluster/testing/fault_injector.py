@@ -11,9 +11,9 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from zmqcluster.cluster.limits.settings import KIND_PREFIX
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
-from zmqcluster.otp.durable.cleanup.sweep_clock import SWEEPS
+from zmqcluster.durable.cleanup.sweep_clock import SWEEPS
+from zmqcluster.durable.limits.settings import KIND_PREFIX
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change
 from zmqcluster.testing.fault_plan import Fault

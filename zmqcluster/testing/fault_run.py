@@ -17,11 +17,11 @@ from functools import partial
 from typing import Any
 
 from zmqcluster import errors
-from zmqcluster.cluster.limits.settings import KIND_PREFIX
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
-from zmqcluster.cluster.workers.send_queue import current_send_queue
+from zmqcluster.durable.limits.settings import KIND_PREFIX
+from zmqcluster.durable.state.state_format import decode_state, is_placeholder
+from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.exits import Crashed
-from zmqcluster.otp.durable.state_format import decode_state, is_placeholder
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.testing.fault_injector import FaultInjector
 from zmqcluster.testing.fault_plan import Fault

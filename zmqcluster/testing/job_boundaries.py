@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from zmqcluster.core import decode
-from zmqcluster.otp.durable.jobs.record import ENDED, JOBS, Outcome, StepRecord, Tries, records_in, step_name
-from zmqcluster.otp.durable.jobs.signals import signal_of
-from zmqcluster.otp.durable.jobs.tries import RunningStep
+from zmqcluster.durable.jobs.record import ENDED, JOBS, Outcome, StepRecord, Tries, records_in, step_name
+from zmqcluster.durable.jobs.signals import signal_of
+from zmqcluster.durable.jobs.tries import RunningStep
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing.simulated_store import Commit, Failure

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
-from zmqcluster.otp.durable.rows.saved_rows import SavedLog, SavedTable, states
+from zmqcluster.durable.rows.saved_rows import SavedLog, SavedTable, states
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.stores.store import Key
 from zmqcluster.testing.job_boundaries import Boundary, JobBoundaries, name_of

@@ -11,13 +11,13 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
-from zmqcluster.cluster.limits.limit import Limit
-from zmqcluster.cluster.limits.settings import key_of_limit
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
-from zmqcluster.cluster.workers.api import Workers
+from zmqcluster.durable.jobs.tries import STEP, RunningStep
+from zmqcluster.durable.limits.limit import Limit
+from zmqcluster.durable.limits.settings import key_of_limit
+from zmqcluster.durable.once.kept_replies import STEP_KEY
+from zmqcluster.durable.workers.api import Workers
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.otp.durable.jobs.tries import STEP, RunningStep
-from zmqcluster.otp.durable.kept_replies import STEP_KEY
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.stores.store import Key

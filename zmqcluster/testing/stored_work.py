@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
-from zmqcluster.cluster.limits.settings import KIND_PREFIX
-from zmqcluster.otp.durable.jobs.listing import info_of
-from zmqcluster.otp.durable.jobs.record import JobRecord, records_in
-from zmqcluster.otp.durable.state_format import ALARMS, REPEATS, TIMEOUTS, decode_entries
+from zmqcluster.durable.jobs.listing import info_of
+from zmqcluster.durable.jobs.record import JobRecord, records_in
+from zmqcluster.durable.limits.settings import KIND_PREFIX
+from zmqcluster.durable.state.state_format import ALARMS, REPEATS, TIMEOUTS, decode_entries
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key
 from zmqcluster.testing.job_boundaries import name_of

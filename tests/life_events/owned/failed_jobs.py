@@ -2,7 +2,7 @@
 
 import zmqcluster as zc
 from tests.life_events.owned.jobs import Jobs
-from zmqcluster.otp.durable.jobs.record import INLINE_BYTES_MAX
+from zmqcluster.durable.jobs.record import INLINE_BYTES_MAX
 
 
 async def quote() -> bytes:

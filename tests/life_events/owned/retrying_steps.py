@@ -20,7 +20,7 @@ class RetryingSteps(Jobs):
 
     async def begin(self) -> None:
         """The first pause lasts until the handler is due."""
-        with patch("zmqcluster.otp.durable.jobs.steps.backoff_ms", lambda _: int(self.life.left_s * 1000)):
+        with patch("zmqcluster.durable.jobs.steps.backoff_ms", lambda _: int(self.life.left_s * 1000)):
             await super().begin()
             while [job.status for job in await self.life.worker.add_both.list()] != ["retrying"]:
                 await asyncio.sleep(0.02)

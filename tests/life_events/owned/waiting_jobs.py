@@ -2,7 +2,7 @@
 
 import zmqcluster as zc
 from tests.life_events.owned.jobs import Jobs
-from zmqcluster.otp.durable.jobs.commands import REPAIR
+from zmqcluster.durable.jobs.commands import REPAIR
 
 
 class WaitingJobs(Jobs):

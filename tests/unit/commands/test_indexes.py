@@ -16,7 +16,7 @@ from tests.support.running import run
 from tests.unit.commands.stored_business import Terminal
 from zmqcluster.commands import find, indexes
 from zmqcluster.commands.index_values import parse_value
-from zmqcluster.otp.durable.indexes.catalog import Catalog
+from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.stores.sqlite import SqliteStore
 
 KIND = "test found orders"

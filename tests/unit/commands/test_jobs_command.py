@@ -8,7 +8,7 @@ import pytest
 from tests.support.checkouts import ERROR, KIND, PLANS, Checkout, listed, run_checkouts, start, world
 from tests.support.running import run
 from zmqcluster.commands import chosen_store, job_repairs, jobs
-from zmqcluster.otp.durable.jobs import host
+from zmqcluster.durable.jobs import host
 from zmqcluster.runtime.wall_clock import wall_clock
 
 

@@ -10,8 +10,8 @@ import zmqcluster as zc
 from tests.support.limited_reports import CHILDREN, GROUP, KEY, KIND, reports, start_five
 from tests.support.postgres_server import new_database
 from tests.support.running import run
-from zmqcluster.cluster.limits.settings import key_of_limit
 from zmqcluster.commands import chosen_store, forget, limits, repair_letters
+from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.runtime.wall_clock import wall_clock
 
 

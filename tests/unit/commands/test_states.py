@@ -18,7 +18,7 @@ from pydantic import BaseModel, SecretStr
 
 import zmqcluster as zc
 from zmqcluster.__main__ import main
-from zmqcluster.otp.durable.state_format import encode_state
+from zmqcluster.durable.state.state_format import encode_state
 from zmqcluster.stores.sqlite.store import SqliteStore
 from zmqcluster.stores.store import Change, Key, Saved
 

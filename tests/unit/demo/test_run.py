@@ -6,7 +6,7 @@ from decimal import Decimal
 
 from zmqcluster.demo.finance import Donation
 from zmqcluster.demo.run import REPLIES_MAX, DemoRun, Unfinished
-from zmqcluster.otp.durable import kept_replies
+from zmqcluster.durable.once import kept_replies
 
 DONATION = Donation("DON-1", "D-1", "Gulf", Decimal("1.00"), "AED")
 

@@ -3,8 +3,8 @@
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.durable.mail.body import encode_arguments
 from zmqcluster.lab.code_place import with_place
-from zmqcluster.otp.durable.letters.body import encode_arguments
 
 
 def test_our_compiled_files_are_not_the_users_code() -> None:

@@ -20,10 +20,10 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 import zmqcluster as zc
 from zmqcluster.core import decode
+from zmqcluster.durable.alarms import alarms
+from zmqcluster.durable.jobs import pool
+from zmqcluster.durable.state.tracing import Destination
 from zmqcluster.monitoring import work_tracer
-from zmqcluster.otp.durable import alarms
-from zmqcluster.otp.durable.jobs import pool
-from zmqcluster.otp.durable.tracing import Destination
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
 
@@ -371,4 +371,4 @@ def test_without_the_switch_nothing_is_stored_or_called(shop: Shop) -> None:
     assert seen.keys() == everywhere("x", 0).keys()
     assert b"x letter" in shop.stored() and f"{trace_id:032x}".encode() not in shop.stored()
     assert b"trace" not in shop.stored().replace(KIND.encode(), b"")
-    assert [code for code in called if "/otp/durable/" in code.co_filename and "trace" in code.co_name] == []
+    assert [code for code in called if "/durable/" in code.co_filename and "trace" in code.co_name] == []

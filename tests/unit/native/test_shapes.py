@@ -27,10 +27,10 @@ from typing_extensions import TypedDict
 
 import zmqcluster as zc
 from tests import reference
+from zmqcluster.durable.state.state_format import decode_state, encode_state
 from zmqcluster.native import codec as compiled
 from zmqcluster.native.notes import DETAIL, warn_once
 from zmqcluster.native.shapes.library_shape import library_shape
-from zmqcluster.otp.durable.state_format import decode_state, encode_state
 from zmqcluster.protocol.replication.keys import encode_key
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
-from zmqcluster.otp.durable.state_writer import current_writer
+from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.pydantic_ai import JobDurability, idle_runs, runs
 from zmqcluster.testing import SimulatedStore, Simulation, check_jobs
 

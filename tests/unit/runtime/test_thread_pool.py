@@ -16,9 +16,9 @@ import zmqcluster as zc
 from tests.support.busy_threads import busy_threads
 from tests.support.node_process import free_port
 from zmqcluster.core import THREAD_POOL
+from zmqcluster.durable.jobs.tries import run_in_thread
 from zmqcluster.host_lookup import look_up
 from zmqcluster.monitoring.metrics import METRICS
-from zmqcluster.otp.durable.jobs.tries import run_in_thread
 from zmqcluster.runtime import thread_pool
 
 

@@ -19,7 +19,7 @@ from tests.support.postgres_server import WITHIN_S, as_superuser, new_hosted_dat
 from tests.support.released_schema import STATES_DDL
 from tests.support.running import run_real, until
 from zmqcluster.__main__ import main as command
-from zmqcluster.otp.durable import store_requests
+from zmqcluster.durable.commit import store_requests
 from zmqcluster.stores.postgres import PostgresStore, backup, batch, client, connection
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowWrites
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack

@@ -18,7 +18,7 @@ def test_the_parts_together_have_every_file() -> None:
 def test_only_what_depends_on_the_interpreter_is_in_both_parts() -> None:
     both = {path.relative_to(ROOT).as_posix() for path in files_of_part(1, 2) & files_of_part(2, 2)}
     assert [prefix for prefix in IN_EACH_PART if not any(name.startswith(prefix) for name in both)] == []
-    assert {"tests/unit/native/test_codec.py", "tests/unit/otp/durable/test_fields.py"} <= both
+    assert {"tests/unit/native/test_codec.py", "tests/unit/durable/server/test_fields.py"} <= both
     assert not {"tests/simulation/test_bank.py", "tests/unit/otp/test_supervisor.py"} & both
 
 

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from zmqcluster.cluster.workers.waker import WAKERS
 from zmqcluster.core import current_scheduler
+from zmqcluster.durable.indexes.hosts import hosted_classes
+from zmqcluster.durable.jobs.pool import NODE_JOBS
+from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.monitoring.open_work.repair_commands import commands_for_all, limit_commands
 from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit
@@ -13,9 +16,6 @@ from zmqcluster.monitoring.open_work.survey import SHOWN_MAX, Survey, first_park
 from zmqcluster.monitoring.open_work.surveys import surveys_of
 from zmqcluster.monitoring.saved_worker import shown_job, shown_letter
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
-from zmqcluster.otp.durable.indexes.hosts import hosted_classes
-from zmqcluster.otp.durable.jobs.pool import NODE_JOBS
-from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.row_store import RowStore

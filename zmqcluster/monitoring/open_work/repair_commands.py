@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from zmqcluster.otp.durable.indexes.job_search import shown_status
+from zmqcluster.durable.indexes.job_search import shown_status
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key
 

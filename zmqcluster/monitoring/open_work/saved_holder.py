@@ -1,15 +1,15 @@
-"""SavedHolder: the holder of a permit, with its job, as the store has them. See cluster/limits/server.py."""
+"""SavedHolder: the holder of a permit, with its job, as the store has them. See durable/limits/server.py."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from zmqcluster.cluster.limits.protocol import request_of
-from zmqcluster.cluster.limits.settings import key_of_limit
-from zmqcluster.otp.durable.jobs.listing import info_of
-from zmqcluster.otp.durable.jobs.record import records_in
-from zmqcluster.otp.durable.rows.collection import RowReader
-from zmqcluster.otp.durable.rows.stored_format import decode_value, saved_heads
+from zmqcluster.durable.jobs.listing import info_of
+from zmqcluster.durable.jobs.record import records_in
+from zmqcluster.durable.limits.protocol import request_of
+from zmqcluster.durable.limits.settings import key_of_limit
+from zmqcluster.durable.rows.collection import RowReader
+from zmqcluster.durable.rows.stored_format import decode_value, saved_heads
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key

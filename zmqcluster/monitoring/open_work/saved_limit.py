@@ -1,14 +1,14 @@
-"""SavedLimit: the last commit of a limit (cluster/limits/server.py). Reading it needs no node."""
+"""SavedLimit: the last commit of a limit (durable/limits/server.py). Reading it needs no node."""
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from zmqcluster.cluster.limits.protocol import STALLED_MS
-from zmqcluster.cluster.limits.settings import KIND_PREFIX, key_of_limit
+from zmqcluster.durable.limits.protocol import STALLED_MS
+from zmqcluster.durable.limits.settings import KIND_PREFIX, key_of_limit
+from zmqcluster.durable.mail.body import time_of
+from zmqcluster.durable.state.state_format import ALARMS
 from zmqcluster.monitoring.readable_state import is_internal, readable_state
-from zmqcluster.otp.durable.letters.body import time_of
-from zmqcluster.otp.durable.state_format import ALARMS
 from zmqcluster.stores.row_store import InboxRange, RowStore
 
 __all__ = ["SavedLimit", "limit_name", "read_limit"]

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
+from zmqcluster.durable.indexes.hosts import wanted_here
+from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, shown_status
+from zmqcluster.durable.indexes.server_entries import job_entries_in
+from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.errors import IndexNotReady
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
-from zmqcluster.otp.durable.indexes.catalog import Catalog, read_catalog
-from zmqcluster.otp.durable.indexes.hosts import wanted_here
-from zmqcluster.otp.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, shown_status
-from zmqcluster.otp.durable.indexes.server_entries import job_entries_in
-from zmqcluster.otp.durable.jobs.record import JOBS
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import Letter, RowStore, row_store_of

@@ -11,11 +11,11 @@ import math
 from contextlib import suppress
 
 from zmqcluster.core import Scheduler
+from zmqcluster.durable.indexes.hosts import HOSTED
+from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.monitoring.open_work.survey import Survey
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.durable.indexes.hosts import HOSTED
-from zmqcluster.otp.durable.state_writer import current_writer
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 
 __all__ = ["Surveys", "surveys_of"]

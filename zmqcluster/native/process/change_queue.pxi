@@ -1,4 +1,4 @@
-# The queue of durable servers that wait for the next transaction. Its subclass, in otp/durable/committer.py, talks
+# The queue of durable servers that wait for the next transaction. Its subclass, in durable/commit/committer.py, talks
 # to the store. See durable_server.pxi for the whole path of a commit.
 
 cdef class ChangeQueue:

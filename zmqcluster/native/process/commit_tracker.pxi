@@ -22,7 +22,7 @@ cdef inline bint has_same_objects(dict some, dict attributes) except -1:
 cdef class CommitTracker(UseEntry):
     """The state of a durable server after its last message, and the replies that wait for its commit.
 
-    The subclass in otp/durable/server_state.py loads the state, and stops the server if the store refuses it.
+    The subclass in durable/server/server_state.py loads the state, and stops the server if the store refuses it.
     """
     cdef readonly object fields         # the DurableFields of the server class
     cdef readonly object store_key
@@ -30,9 +30,9 @@ cdef class CommitTracker(UseEntry):
     cdef readonly object loaded_revision
     cdef readonly ChangeQueue writer
     cdef public dict extra_fields       # saved with the fields: alarms, stored replies, unknown attributes
-    cdef public object rows             # the PendingRows of otp/durable/pending_rows.py; None until it has any
+    cdef public object rows             # the PendingRows of durable/commit/pending_rows.py; None until it has any
     cdef public dict indexed            # the attributes from which its index entries were made; None without an index
-    cdef public dict entries            # of indexes, for the next commit: see otp/durable/indexes/server_entries.py
+    cdef public dict entries            # of indexes, for the next commit: see durable/indexes/server_entries.py
     cdef readonly bytes encoded         # the last settled state
     cdef object wake_ms                 # when the server must be started if it sleeps, or None
     cdef readonly uint64_t change_number
@@ -54,7 +54,7 @@ cdef class CommitTracker(UseEntry):
     cdef readonly Flag is_refused       # the store has refused a change: nothing is saved any more
     cdef readonly Flag has_served       # it has taken a call or a cast
     cdef public Flag ends_by_itself     # by an exception or a Stop, other than in an alarm
-    cdef Flag has_notes                 # a state had some, which otp/durable/state_format.py must move
+    cdef Flag has_notes                 # a state had some, which durable/state/state_format.py must move
     cdef Flag is_hurried                # see draining.pxi, also for the next two
     cdef int drain_count                # messages left to handle
     cdef readonly object drain_reason   # None unless it drains

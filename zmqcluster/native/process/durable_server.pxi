@@ -11,7 +11,7 @@
 # The memory that they hold meanwhile is bounded: see durable_backlog.pxi.
 #
 # A server that may be stale waits there even without a change, so that the writer checks its revision before it
-# replies. That check is numbered like a change. See otp/durable/staleness.py for when this applies.
+# replies. That check is numbered like a change. See durable/commit/staleness.py for when this applies.
 
 STATE_WRITER = "durable.state_writer"       # its key in ``node_local``
 
@@ -45,7 +45,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
         call = message
     try:
         if state.rows is not None and state.rows.reads is not None:
-            state.rows.reads.check(value)       # see otp/durable/rows/server_rows.py
+            state.rows.reads.check(value)       # see durable/rows/collection.py
         if call is not None and PySet_Contains(process.behaviour.read_only, call.method):
             is_held = settle_read(process, state, call, value)
         else:

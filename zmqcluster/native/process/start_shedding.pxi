@@ -1,4 +1,4 @@
-# What the core does for the load shedding of starts, which cluster/workers/start_queue.py decides.
+# What the core does for the load shedding of starts, which durable/workers/start_queue.py decides.
 
 cdef str SLOW_STARTS = "more workers are to start than can start in time"
 SLOW_STARTS_CAUSE = SLOW_STARTS

@@ -3,7 +3,7 @@
 #    UseOrder ─ s ─ s ─ cursor ─ s ─ cursor ─ s ─ s ─ UseOrder          longest idle first
 #
 # A cursor that stays a fixed time behind the clock meets each server once when it has been idle that long, so nothing
-# has to walk over all of them. See otp/durable/awake_servers.py.
+# has to walk over all of them. See durable/state/state_writer.py.
 #
 # The links are borrowed pointers: an entry leaves the ring when it is freed.
 

@@ -80,7 +80,7 @@ cdef class Scheduler(FrameReceiver):
     cdef Mutex table_lock               # held to change the table or counts_by_method, and by other threads to read
     cdef public bint hides_processes    # from the garbage collector, for a node that will be stopped in any case
     cdef dict names                     # str -> Process
-    cdef public object addresses        # finds or starts the workers of shards: see cluster/workers/directory.py
+    cdef public object addresses        # finds or starts the workers of shards: see durable/workers/directory.py
     cdef public uint32_t long_start_queues_count    # of its shards; without one, no start is refused
     cdef dict aliases                   # Ref -> (Process, AliasEnd)
 

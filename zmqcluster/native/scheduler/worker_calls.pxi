@@ -1,8 +1,8 @@
 # Fast path of ``await workers[key].method()``: binding the method, finding the worker, and the first attempt.
 #
-#    handle ── WorkerMethod ──> WorkerCall ──> WorkerRequest, in a coroutine of cluster/workers/call.py
+#    handle ── WorkerMethod ──> WorkerCall ──> WorkerRequest, in a coroutine of durable/workers/call.py
 #                                                  ├─> its worker or shard is known, and nothing waits for it ──> Call
-#                                                  └─> else, and after any failure: cluster/workers/call.py
+#                                                  └─> else, and after any failure: durable/workers/call.py
 #
 # No place is remembered between two calls, so a worker that moves, or another layout, needs no invalidation.
 
@@ -58,7 +58,7 @@ cdef class WorkerMethod:
 
 
 cdef class WorkerLookup:
-    """What a first attempt needs of one kind on one node. Its subclass is in cluster/workers/directory.py.
+    """What a first attempt needs of one kind on one node. Its subclass is in durable/workers/directory.py.
 
     Args:
         names_key: of the kind's registry, in ``node_local``.

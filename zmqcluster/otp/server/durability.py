@@ -204,7 +204,7 @@ def durability_of(cls: type[Any], kind: str | None, base: type[Any], local: Scop
     """
     if kind is None and not _may_lack_durable(cls, base, local):
         return None
-    from zmqcluster.otp.durable.durable_class import define_class
+    from zmqcluster.durable.assembly.durable_class import define_class
 
     return define_class(cls, kind, base, local)
 
@@ -215,7 +215,7 @@ def start_state_writer() -> Any:
     Raises:
         ConfigError: the node has no store.
     """
-    from zmqcluster.otp.durable.durable_class import start_writer
+    from zmqcluster.durable.assembly.durable_class import start_writer
 
     return start_writer()
 

@@ -4,7 +4,7 @@
     Unfinished    it was cancelled or cut off: either the server has an outage, or this request is at fault
     OSError       an outage, even if small requests still succeed, as on a full disk
 
-A node tells the two causes of ``Unfinished`` apart with a probe, see otp/durable/store_requests.py.
+A node tells the two causes of ``Unfinished`` apart with a probe, see durable/commit/store_requests.py.
 """
 
 from __future__ import annotations

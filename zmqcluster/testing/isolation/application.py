@@ -8,8 +8,8 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.workers.starter import WorkerStarter
-from zmqcluster.cluster.workers.supervisor import RUNNING, STAND_INS
+from zmqcluster.durable.workers.starter import WorkerStarter
+from zmqcluster.durable.workers.supervisor import RUNNING, STAND_INS
 from zmqcluster.exits import Shutdown
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.lifecycle.first_process import run_tree

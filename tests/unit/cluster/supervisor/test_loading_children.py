@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from tests.support.running import run
 from zmqcluster.cluster.supervisor.loading_children import LoadingChildren, StatesLoaded
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_CHILDREN_MAX
-from zmqcluster.otp.durable.durable_class import LoadingChild
+from zmqcluster.durable.assembly.durable_class import LoadingChild
 from zmqcluster.runtime.process import receive
 from zmqcluster.stores.store import Key, Saved
 

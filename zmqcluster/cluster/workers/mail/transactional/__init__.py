@@ -1,4 +1,0 @@
-"""Transactional enqueue: ``enqueue.using(connection)`` inserts a letter in the user's own transaction.
-
-pending_letter.py makes the send, node_lookup.py finds the node for it, and each library has an adapter.
-"""

@@ -1,0 +1,553 @@
+"""Alarms of a durable server: timers that are saved with its state.
+
+    set ──> saved ──the agenda's timer──> handle_info ──returns──> removed, or moved to its next time
+                                               └──it raises, or is lost with its node──> retried after a pause
+
+An alarm *rings* when its handler is called, and each ring is an *attempt*. The alarm stays saved until the handler has
+returned. An attempt may be what kills its node, so one that may not be the first commits a *mark* before it begins.
+The next instance then knows that the attempt was lost, and pauses before the next one.
+
+An alarm that comes due while its server runs has had no attempt yet. It needs no mark, and costs one commit. The alarms
+that were overdue at the server's start are marked together, and after a loss one by one.
+
+    set_alarm, cancel_alarm, get_alarm   the functions for handlers
+    DurableTimers                        marks and retries, which the timeouts of a state machine share
+    Alarms                               the alarms of one running server
+    trace_of, save_trace                 the traces that alarms continue
+
+state_format.py has the stored tables, but for TRACES: ``{name: [the first time for which the alarm was set, trace]}``.
+Release 0.2 may have moved an alarm without changing its trace, so the time shows whether an entry still applies.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from datetime import datetime
+from functools import partial
+from itertools import islice
+from types import CoroutineType
+from typing import Any, ClassVar
+
+from zmqcluster.constants import STATE_BYTES_MAX
+from zmqcluster.core import hide_from_collector
+from zmqcluster.durable.alarms.schedule import Schedule, time_of, unix_ms_of
+from zmqcluster.durable.state import tracing
+from zmqcluster.durable.state.agenda import (
+    BACKOFF_MS_MAX,
+    SKEW_MS,
+    Feature,
+    Work,
+    backoff_ms,
+    is_failure,
+    spread_backoff_ms,
+)
+from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_state
+from zmqcluster.durable.state.state_format import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
+from zmqcluster.errors import CommitTooLarge, ConfigError
+from zmqcluster.exits import Crashed
+from zmqcluster.otp.server.callback_arguments import Alarm
+from zmqcluster.runtime.wall_clock import DELAY_S_MAX, wall_clock
+
+__all__ = [
+    "TRACES",
+    "Alarm",
+    "Alarms",
+    "DurableTimers",
+    "cancel_alarm",
+    "drop_stale_traces",
+    "get_alarm",
+    "save_trace",
+    "set_alarm",
+    "trace_of",
+]
+
+log = logging.getLogger("zmqcluster.durable")
+
+EVERY_S_MIN = 0.001
+
+MARKED_MAX = 100  # in one commit
+LOGGED_EVERY = 100  # attempts between two log lines: about eight hours
+FAILED = (
+    "%s %r: attempt %d of the %s %r has failed, and is retried with pauses that grow to %d s. "
+    "Such errors of other servers are not logged for a minute: %r\n%s"
+)
+LOST = "%s %r: the %s %r was lost with its worker or node %d times, and may be the cause. It is retried in %d s"
+
+LOOP_MS = 1_000  # an alarm that is set for so soon after a restart may crash its server in a loop
+SEARCHED_MAX = 100  # with more alarms, a change does not search for the first one, so the timer may be early
+ALARM_BYTES = 10  # in the saved state, beside its name
+TOO_MANY = "the alarms of a server are part of its state, which has at most {} bytes"
+HELD = "%s %r: the alarm %r waits for a release in which %s has a method handle_info, or until it is cancelled"
+CONTINUED = "%s %r: the repeating alarm %r continues, after a node of an older release has rung or cancelled it"
+
+TRACES = "zc.alarms.traces"
+TRACES_MAX = 100  # of one server: a trace takes several times the room of its alarm, and each commit writes it
+
+
+def set_alarm(
+    name: str, after_s: float | None = None, *, at: datetime | None = None, every_s: float | None = None
+) -> None:
+    """Schedule ``Alarm(name)`` for the running server's ``handle_info``, on whichever node the server runs by then.
+
+    A sleeping worker of ``Workers`` is started for its alarm, at most 5 s late. If the handler raises, or the server
+    exits before it returns, the alarm rings again. An alarm replaces an earlier one of the same name. In ``init`` it
+    does not move an alarm that is due or being retried, or, unless ``at`` is given, one that repeats with the same
+    ``every_s``.
+
+    Args:
+        after_s: seconds until the alarm first rings. If negative, the alarm rings at once.
+        at: the first time, as an aware datetime. If it is in the past, a repeating alarm starts with its next scheduled
+            time, and any other alarm rings at once.
+        every_s: repeat with this period until cancelled, by default starting after one period. Missed times ring only
+            once. A period of whole days keeps the local time of ``at`` across daylight saving time.
+    Raises:
+        ConfigError: no time is given, or both ``after_s`` and ``at``, or one is invalid. The alarm stays as it was.
+        CommitTooLarge: the alarms alone would exceed the limit of a state. This one is not set.
+    """
+    alarms = own_state("set_alarm()").feature(Alarms)
+    clock = wall_clock()
+    _check_time(after_s, at, every_s)
+    every_ms = None if every_s is None else round(min(every_s, DELAY_S_MAX) * 1000)
+    if at is None:
+        period_s = (every_ms or 0) / 1000
+        wake_ms = clock.unix_ms_after(period_s if after_s is None else after_s)
+        schedule = None if every_ms is None else Schedule(every_ms, wake_ms)
+    else:
+        schedule = None if every_ms is None else Schedule.starting(at, every_ms)
+        wake_ms = max(0, unix_ms_of(at)) if schedule is None else schedule.next_after(clock.unix_ms())
+        wake_ms = min(wake_ms, clock.unix_ms_after(DELAY_S_MAX))
+    alarms.arm(name, wake_ms, schedule, is_relative=at is None)
+
+
+def cancel_alarm(name: str) -> None:
+    """Cancel an alarm of the running server, if it is set. A repeating alarm stops repeating."""
+    own_state("cancel_alarm()").feature(Alarms).cancel(name)
+
+
+def get_alarm(name: str) -> datetime | None:
+    """Return when an alarm of the running server rings next, in UTC; None if it is not set.
+
+    In the alarm's own handler, the result is the time after the current ring.
+    """
+    wake_ms = own_state("get_alarm()").feature(Alarms).next_ms(name)
+    return None if wake_ms is None else time_of(wake_ms)
+
+
+def _check_time(after_s: Any, at: Any, every_s: Any) -> None:
+    if after_s is not None and at is not None:
+        raise ConfigError("an alarm rings after_s= or at=, not both")
+    needs_delay = after_s is not None or (at is None and every_s is None)
+    if needs_delay and not _is_number(after_s):
+        hint = ": write at=..." if isinstance(after_s, datetime) else ""
+        raise ConfigError(f"an alarm rings after a number of seconds, not {after_s!r}{hint}")
+    if at is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
+        raise ConfigError(
+            f'at= is a datetime with a time zone, such as zc.now(zoneinfo.ZoneInfo("Europe/Berlin")), not {at!r}'
+        )
+    if every_s is not None and not (_is_number(every_s) and every_s >= EVERY_S_MIN):
+        raise ConfigError(f"every_s= is a number of seconds of at least {EVERY_S_MIN}, not {every_s!r}")
+
+
+def _is_number(value: Any) -> bool:
+    if isinstance(value, float):
+        return not math.isnan(value)
+    return isinstance(value, int) and not isinstance(value, bool)
+
+
+class DurableTimers(Feature):
+    """Base class for saved timers: it marks their attempts, and retries those that fail or are lost.
+
+    Attributes:
+        table: the entry of the state that has the timers.
+        noun: what the log calls one of them.
+    """
+
+    __slots__ = ("_attempted", "_may_loop", "_overdue", "_state")
+    table: ClassVar[str]
+    noun: ClassVar[str]
+
+    def __init__(self, state: SavedState) -> None:
+        self._state = state
+        self._overdue: dict[str, bool] | None = None  # the timers overdue at the start: whether each is marked
+        self._attempted: tuple[str, int] | None = None  # the name and the time of the last timer that was attempted
+        # Whether each restart may set the failing timer anew. Its retries then have no pause, so the supervisor must
+        # count these crashes.
+        self._may_loop = False
+
+    @property
+    def _saved(self) -> dict[str, Any]:
+        saved: dict[str, Any] = self._state.extra_fields.get(self.table, {})
+        return saved
+
+    def _due_ms(self, name: str) -> int:
+        due_ms: int = self._saved[name] if self.table == ALARMS else self._saved[name][0]
+        return due_ms
+
+    def begin(self) -> None:
+        """Drop the retries and marks that no longer belong to a timer, and note which timers are overdue."""
+        state = self._state
+        now_ms = state.writer.clock.unix_ms()
+        for table in (RETRIES[self.table], MARKS[self.table]):  # an older release may have left them behind
+            for name, (due_ms, *_) in list(state.extra_fields.get(table, {}).items()):
+                if name not in self._saved or self._due_ms(name) != due_ms:
+                    state.put(table, name, None)
+        overdue = [name for name in self._saved if self._due_ms(name) <= now_ms]
+        self._overdue = dict.fromkeys(sorted(overdue, key=self._due_ms), False) or None
+
+    def _reset(self, name: str, entry: Any) -> None:
+        """Set a timer anew, without its earlier attempts. None removes it."""
+        self._state.put(self.table, name, entry)
+        self._forget_attempts(name)
+
+    def _forget_attempts(self, name: str) -> None:
+        for table in (RETRIES[self.table], MARKS[self.table]):
+            if table in self._state.extra_fields:
+                self._state.put(table, name, None)
+        if self._overdue:
+            self._overdue.pop(name, None)
+
+    # --- before an attempt
+
+    def _needs_mark(self, name: str) -> bool:
+        """Whether the next attempt of a timer may not be its first, and this instance has not marked it yet."""
+        if self._overdue and name in self._overdue:
+            return not self._overdue[name]
+        return name in self._state.extra_fields.get(MARKS[self.table], ())
+
+    async def _prepare(self, server: Any, name: str) -> bool:
+        """Commit the timer's mark if it needs one, or else check the revision. Return whether the attempt may begin."""
+        state = self._state
+        table = MARKS[self.table]
+        if self._needs_mark(name):
+            marks = state.extra_fields.get(table, {})
+            _, losses, has_begun = marks.get(name, (0, 0, False))[:3]
+            if has_begun:  # the attempt of another instance was lost, or runs on the other side of a partition
+                if state.agenda.yields():
+                    return False
+                if not state.agenda.has_rival:
+                    losses += 1
+                delay_ms = spread_backoff_ms(losses, (state.key, name))
+                if delay_ms:
+                    self._on_lost(name, losses, delay_ms)
+                    return False
+            overdue = self._overdue or {}
+            marked = [name]
+            if name not in marks:  # no loss is known, so the other overdue timers share this commit
+                unmarked = (each for each in overdue if not overdue[each] and each not in marks)
+                marked += islice(unmarked, MARKED_MAX)
+            for each in marked:
+                state.put(table, each, [self._due_ms(each), losses, True])
+                overdue[each] = True
+            state.take_state(server)
+        return await state.is_current()
+
+    def _on_attempt(self, name: str) -> None:
+        self._attempted = name, self._due_ms(name)
+        agenda = self._state.agenda
+        agenda.attempting = self
+        agenda.has_attempted = True
+
+    # --- after an attempt that has not returned
+
+    def _on_lost(self, name: str, losses: int, delay_ms: int) -> None:
+        state = self._state
+        self._retry_after(name, delay_ms, 0)
+        state.put(MARKS[self.table], name, [self._due_ms(name), losses, False])
+        if state.writer.may_log((state.store_key.kind, LOST)):
+            log.warning(LOST, *state.store_key, self.noun, name, losses, round(delay_ms / 1000))
+
+    def on_failure(self, server: Any, reason: Any) -> Any:
+        """If the handler of a timer has crashed the server, commit a retry of that timer. Return the exit reason."""
+        if self._attempted is None or not is_failure(reason):
+            return reason
+        state = self._state
+        name, due_ms = self._attempted
+        settled = state.agenda.roll_back(server)
+        if name not in self._saved or self._due_ms(name) != due_ms:
+            return reason  # the timer was handled; the crash has another cause
+        _, failures = attempts_of(state.extra_fields, self.table, name, due_ms)
+        attempt = failures + 1
+        self._retry_after(name, backoff_ms(attempt), 1)
+        uncounted_reason = state.agenda.commit_failure(settled, reason)
+        if type(reason) is not Crashed or (attempt == 1 and self._may_loop):
+            return reason
+        is_worth_logging = attempt == 1 or attempt % LOGGED_EVERY == 0
+        if is_worth_logging and state.writer.may_log((state.store_key.kind, reason.kind)):
+            log.error(FAILED, *state.store_key, attempt, self.noun, name, BACKOFF_MS_MAX // 1000, reason, reason.trace)
+        return uncounted_reason
+
+    def _retry_after(self, name: str, delay_ms: int, new_failures: int) -> None:
+        """Move a timer to its retry, and save its original time and the number of its failures."""
+        state = self._state
+        at_ms, failures = attempts_of(state.extra_fields, self.table, name, self._due_ms(name))
+        retry_ms = state.writer.clock.unix_ms() + delay_ms
+        self._saved[name] = retry_ms if self.table == ALARMS else (retry_ms, self._saved[name][1])
+        self._forget_attempts(name)
+        state.put(RETRIES[self.table], name, [retry_ms, at_ms, failures + new_failures])
+
+
+class Alarms(DurableTimers):
+    """The alarms of one running server. No alarm rings before ``init`` has returned.
+
+    If the server's class has no ``handle_info``, its alarms are *held*: they stay saved, and are tried again later.
+    """
+
+    __slots__ = ("_held_count", "_held_until_ms", "_loaded", "_postponed", "_restarted_ms", "_ringing", "_size_bytes")
+    table = ALARMS
+    noun = "alarm"
+
+    def __init__(self, state: SavedState) -> None:
+        super().__init__(state)
+        self._loaded: set[str] | None = None  # while ``init`` runs: the saved alarms that it has not touched
+        self._held_count = 0  # how often an alarm has found no handler
+        self._held_until_ms = 0
+        self._postponed: set[str] | None = None  # see ``postpone``
+        self._ringing: str | None = None  # the alarm whose handler runs, until that sets it again
+        self._restarted_ms = 0  # when this process began, if that was after a failed attempt
+        self._size_bytes = sum(map(_bytes_of, self._saved))
+        if state.is_awake:
+            hide_from_collector(self)
+        if not state.has_begun:
+            self._adopt()
+
+    def _adopt(self) -> None:
+        """Take over the loaded tables, whose alarms a node of an older release may have rung, moved or cancelled."""
+        state = self._state
+        now_ms = state.writer.clock.unix_ms()
+        if RETRIES[ALARMS] in state.extra_fields:
+            self._restarted_ms = now_ms
+        for name in stalled_repeats(state.extra_fields):
+            at_ms, *schedule = state.extra_fields[REPEATS][name]
+            if now_ms < at_ms - SKEW_MS:  # it cannot have rung yet, so it was cancelled
+                self.cancel(name)
+            else:
+                log.warning(CONTINUED, *state.store_key, name)
+                self._put(name, Schedule(*schedule).next_after(at_ms), Schedule(*schedule))
+        if TRACES in state.extra_fields:
+            drop_stale_traces(state)
+        self._loaded = set(self._saved)
+
+    def begin(self) -> None:
+        self._loaded = None
+        super().begin()
+        self._state.agenda.plan()
+        hide_from_collector(self)
+
+    # --- called by its handlers
+
+    def arm(self, name: str, wake_ms: int, schedule: Schedule | None, *, is_relative: bool) -> None:
+        """Schedule ``Alarm(name)``. ``is_relative``: the caller has given a delay or a period, and no time."""
+        if self._size_bytes + _bytes_of(name) > STATE_BYTES_MAX and name not in self._saved:
+            raise CommitTooLarge(f"the alarm {name!r:.80}", TOO_MANY.format(STATE_BYTES_MAX))
+        # ``init`` runs at each start, so it must not postpone a saved alarm that repeats, is due, or is being retried.
+        if self._loaded and name in self._loaded:
+            before = self._schedule(name)
+            has_same_period = schedule is not None and before is not None and before.every_ms == schedule.every_ms
+            if is_relative and has_same_period:
+                return
+            at_ms, failures = attempts_of(self._state.extra_fields, ALARMS, name, self._saved[name])
+            if failures or at_ms <= self._state.writer.clock.unix_ms():
+                self._state.put(REPEATS, name, schedule and [at_ms, *schedule])
+                return
+        if self._restarted_ms > 0 and wake_ms < self._restarted_ms + LOOP_MS:
+            self._may_loop = True
+        is_ringing = name == self._ringing
+        self._put(name, wake_ms, schedule)
+        if tracing.tracer is not None or TRACES in self._state.extra_fields:
+            save_trace(self._state, name, is_ringing)
+
+    def cancel(self, name: str) -> None:
+        self._put(name, None, None)
+
+    def next_ms(self, name: str) -> int | None:
+        """Return when an alarm rings next."""
+        return self._following_ms(name) if name == self._ringing else self._saved.get(name)
+
+    def _schedule(self, name: str) -> Schedule | None:
+        entry = self._state.extra_fields.get(REPEATS, {}).get(name)
+        return None if entry is None else Schedule(*entry[1:])
+
+    def _following_ms(self, name: str) -> int | None:
+        """Return the next time of a ringing alarm. An early or moved ring counts as the nearest scheduled one."""
+        schedule = self._schedule(name)
+        if schedule is None:
+            return None
+        at_ms, _ = attempts_of(self._state.extra_fields, ALARMS, name, self._saved[name])
+        return schedule.next_after(max(self._state.writer.clock.unix_ms(), at_ms + schedule.every_ms // 2))
+
+    def _put(self, name: str, wake_ms: int | None, schedule: Schedule | None) -> None:
+        """Set an alarm, or remove it if ``wake_ms`` is None, and adjust the agenda's timer."""
+        state = self._state
+        if state.undo_log is not None:
+            is_postponed = name in (self._postponed or ())
+            is_marked = (self._overdue or {}).get(name)
+            state.undo_log.append(partial(self._undo_put, name, self._size_bytes, is_postponed, is_marked))
+        if self._postponed:
+            self._postponed.discard(name)
+        is_ringing = name == self._ringing
+        if is_ringing:
+            self._ringing = None
+        if self._loaded:
+            self._loaded.discard(name)
+        saved = self._saved
+        may_be_first = name in saved and not is_ringing and len(saved) <= SEARCHED_MAX
+        added_count = (wake_ms is not None) - (name in saved)  # 1, 0 or -1
+        self._size_bytes += added_count * _bytes_of(name)
+        self._reset(name, wake_ms)
+        state.put(REPEATS, name, schedule and [wake_ms, *schedule])
+        if wake_ms is None and TRACES in state.extra_fields:
+            state.put(TRACES, name, None)
+        if not state.has_begun:
+            return
+        if may_be_first:  # the timer may have been set for this alarm's old time
+            state.agenda.plan()
+        elif wake_ms is not None:
+            state.agenda.plan(wake_ms)
+
+    def _undo_put(self, name: str, size_bytes: int, is_postponed: bool, is_marked: bool | None) -> None:
+        """Restore what ``_put`` has changed outside of the state, when a refusal rolls its handler back."""
+        self._size_bytes = size_bytes
+        if is_postponed and self._postponed is not None:
+            self._postponed.add(name)
+        if is_marked is not None and self._overdue is not None:
+            self._overdue[name] = is_marked
+
+    # --- attempts
+
+    def _waiting(self) -> dict[str, int]:
+        """Return the times of the alarms that are neither ringing nor postponed."""
+        if not self._postponed and self._ringing is None:
+            return self._saved
+        taken = {self._ringing, *(self._postponed or ())}
+        return {name: wake_ms for name, wake_ms in self._saved.items() if name not in taken}
+
+    def next_due_ms(self) -> int | None:
+        waiting = self._waiting()
+        if not waiting:
+            return None
+        return max(min(waiting.values()), self._held_until_ms)
+
+    def due_work(self, now_ms: int) -> list[Work]:
+        if self._held_until_ms > now_ms:
+            return []
+        due = [(name, wake_ms) for name, wake_ms in self._waiting().items() if wake_ms <= now_ms]
+        # They ring in the order of their original times, so a retry keeps its place.
+        due.sort(key=lambda each: attempts_of(self._state.extra_fields, ALARMS, *each)[0])
+        return [partial(self._run, name, wake_ms, now_ms) for name, wake_ms in due]
+
+    def on_shutdown(self, reason: Any) -> None:
+        """Move the held alarms of a server that falls asleep into the future, or each scan would start it for them."""
+        now_ms = self._state.writer.clock.unix_ms()
+        if not self._held_count or reason != ASLEEP:
+            return
+        for name, wake_ms in list(self._saved.items()):
+            if wake_ms <= now_ms:
+                at_ms, _ = attempts_of(self._state.extra_fields, ALARMS, name, wake_ms)
+                self._retry_after(name, min(now_ms - at_ms, BACKOFF_MS_MAX), 0)
+
+    def _run(self, name: str, wake_ms: int, now_ms: int, server: Any) -> Any:
+        """Make one attempt of a due alarm. Return what its handler returns, or a coroutine of that."""
+        if self._saved.get(name) != wake_ms or self._held_until_ms > now_ms:
+            return None  # an earlier alarm of this round has cancelled or moved this one, or was held
+        if not server._handles_info():
+            self._held_count += 1
+            self._held_until_ms = now_ms + backoff_ms(self._held_count + 1)
+            if self._state.writer.may_log((self._state.store_key.kind, HELD)):
+                log.warning(HELD, *self._state.store_key, name, type(server).__qualname__)
+            return None
+        if self._needs_mark(name) or self._state.may_be_stale():
+            return self._ring_later(server, name, None)
+        result = self._ring(server, name)
+        if isinstance(result, CoroutineType):
+            return self._ring_later(server, name, result)
+        return self._finish(result)
+
+    async def _ring_later(self, server: Any, name: str, result: Any) -> Any:
+        """Finish an attempt that must wait. ``result`` is the handler's coroutine, or None if the store comes first."""
+        if result is None and await self._prepare(server, name):
+            result = self._ring(server, name)
+        if isinstance(result, CoroutineType):
+            if len(self._saved) <= SEARCHED_MAX:
+                self._state.agenda.plan()  # so that the next alarm gets its place among the messages
+            result = await self._state.agenda.watch(server, result)
+        self._finish(result)
+        self._state.agenda.proceed()
+        return result
+
+    def _ring(self, server: Any, name: str) -> Any:
+        """Call the server's handler, in the trace of the alarm if it has one."""
+        self._on_attempt(name)
+        self._ringing = name
+        at_ms, failures = attempts_of(self._state.extra_fields, ALARMS, name, self._saved[name])
+        alarm = Alarm(name, at_ms, failures + 1)
+        tracer = tracing.tracer
+        trace = "" if tracer is None else trace_of(self._state, name)
+        if tracer is None or not trace:
+            return server.handle_info(alarm)
+        to = tracing.Destination("alarm", self._state.store_key, name, attempt=alarm.attempt)
+        return tracer.process(to, trace, partial(server.handle_info, alarm))
+
+    def _finish(self, result: Any) -> Any:
+        """Remove or advance the alarm after its handler has returned, unless the handler has reset or postponed it."""
+        name = self._ringing
+        if self._postponed and name in self._postponed:
+            self._attempted = self._ringing = None
+            self._state.put(MARKS[ALARMS], name, None)
+        elif name is not None:
+            self._advance(name)
+        return result
+
+    def postpone(self, alarm: Alarm) -> None:
+        """Keep the ringing alarm saved, and silent, until ``release``: a state machine may handle it later."""
+        if alarm.name == self._ringing:
+            self._postponed = {alarm.name, *(self._postponed or ())}
+
+    def release(self, alarm: Alarm) -> None:
+        """Remove or advance a postponed alarm after it was handled, unless it has been set again."""
+        name = alarm.name
+        if name in (self._postponed or ()):
+            at_ms, _ = attempts_of(self._state.extra_fields, ALARMS, name, self._saved[name])
+            if at_ms == alarm.at_ms:
+                self._advance(name)
+
+    def _advance(self, name: str) -> None:
+        self._put(name, self._following_ms(name), self._schedule(name))
+
+
+def _bytes_of(name: object) -> int:
+    return ALARM_BYTES + len(str(name))
+
+
+def trace_of(state: SavedState, name: str) -> str:
+    """Return the saved trace of an alarm; "" if it has none that still applies."""
+    entry = state.extra_fields.get(TRACES, {}).get(name)
+    return entry[1] if entry is not None and entry[0] == _first_ms(state, name) else ""
+
+
+def save_trace(state: SavedState, name: str, is_ringing: bool) -> None:
+    """Save the current trace for an alarm that the running handler has set."""
+    if trace_of(state, name) and not is_ringing:
+        return  # an alarm that keeps its time keeps its trace, and so needs no commit
+    state.put(TRACES, name, None)
+    tracer = tracing.tracer
+    if tracer is not None and len(state.extra_fields.get(TRACES, ())) < TRACES_MAX:
+        repeats = is_ringing or name in state.extra_fields.get(REPEATS, ())
+        trace = tracer.send(tracing.Destination("alarm", state.store_key, name), is_linked=repeats)
+        if trace:
+            state.put(TRACES, name, [_first_ms(state, name), trace])
+
+
+def drop_stale_traces(state: SavedState) -> None:
+    for name in [each for each in state.extra_fields[TRACES] if not trace_of(state, each)]:
+        state.put(TRACES, name, None)
+
+
+def _first_ms(state: SavedState, name: str) -> int | None:
+    """Return the first time for which an alarm was set, before any repetition or retry; None if it is not set."""
+    entries = state.extra_fields
+    if name not in entries.get(ALARMS, ()):
+        return None
+    if name in entries.get(REPEATS, ()):
+        return Schedule(*entries[REPEATS][name][1:]).first_ms
+    return attempts_of(entries, ALARMS, name, entries[ALARMS][name])[0]

@@ -1,0 +1,80 @@
+"""Timeouts of a durable state machine: they are saved with its state, and started again with it.
+
+    Timeout(60) ──> the machine ends after 20 s, and is started 10 s later ──> Elapsed comes after 30 s more
+
+A timeout whose handler raises, or is lost with its node, is retried as an alarm is. Unlike an alarm, each timeout has a
+timer of its own, because a machine must get its timeouts and its messages in the order in which they happened.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zmqcluster.durable.alarms.alarms import DurableTimers
+from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.durable.state.state_format import TIMEOUTS
+from zmqcluster.otp.state_machine_events import StateTimers, Timeout, TimeoutFired
+from zmqcluster.runtime.process import cancel_timer, send_after
+
+__all__ = ["SavedTimers"]
+
+
+class SavedTimers(StateTimers, DurableTimers):
+    """The timers of one machine."""
+
+    table = TIMEOUTS
+    noun = "timeout"
+
+    def __init__(self, state: SavedState) -> None:
+        StateTimers.__init__(self)
+        DurableTimers.__init__(self, state)
+        self._queued_at: int | None = None  # the number of the last change when a timeout of 0 s was set
+
+    def resume(self) -> list[TimeoutFired]:
+        """Start the timers that were saved; return the messages of those that are due, the earliest first."""
+        due = []
+        for name in sorted(self._saved, key=self._due_ms):
+            _, content = self._saved[name]
+            fired = self._start(name, self._left_s(name), content)
+            if fired:
+                due.append(fired)
+        return due
+
+    def on_clock_jump(self) -> None:
+        for name in sorted(self._saved.keys() & self._running, key=lambda name: (self._due_ms(name), name)):
+            ref = self._running[name].ref
+            if ref is not None and cancel_timer(ref) is not None:
+                self._restart(name)
+
+    def set(self, timeout: Timeout) -> TimeoutFired | None:
+        fired = super().set(timeout)
+        if timeout.delay_s is not None:
+            self._reset(timeout.name, (self._state.writer.clock.unix_ms_after(timeout.delay_s), timeout.content))
+        if fired is not None:
+            self._queued_at = self._state.change_number
+        return fired
+
+    def cancel(self, name: str) -> None:
+        super().cancel(name)
+        self._reset(name, None)
+
+    async def admit(self, machine: Any, name: str) -> bool:
+        """Return whether the machine may handle a timeout now. If not, it fires again later."""
+        is_checked = self._running[name].ref is not None and self._state.may_be_stale()
+        if (is_checked or self._needs_mark(name)) and not await self._prepare(machine, name):
+            if not self._state.is_refused:
+                self._restart(name)
+            return False
+        # If nothing was settled since a timeout of 0 s was set, a crash counts against the event that has set it.
+        if self._queued_at != self._state.change_number:
+            self._on_attempt(name)
+        return True
+
+    def _left_s(self, name: str) -> float:
+        due_ms = max(self._due_ms(name), self._state.agenda.yields_until_ms)
+        return max(0, due_ms - self._state.writer.clock.unix_ms()) / 1000
+
+    def _restart(self, name: str) -> None:
+        timer = self._running[name]
+        ref = send_after(self._left_s(name), self._state.pid, TimeoutFired(name, timer.serial))
+        self._running[name] = timer._replace(ref=ref)

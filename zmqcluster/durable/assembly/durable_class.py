@@ -1,0 +1,286 @@
+"""DurableClass: the object that a class with ``durable=`` gets as its ``_durable``, and the checks of such a class.
+
+Servers, supervisors and streams reach durability only through this object. Its interface is ``Durability``, in
+otp/server/durability.py, which documents each method. Here each method is passed on to the feature that implements it.
+The *kind* of a class is its argument ``durable=``: its name in the store.
+
+This is the only durable module that the bus imports, so it also passes on ``start_writer``, which assembles a node.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, ClassVar, get_origin
+
+from zmqcluster.core import new_pair
+from zmqcluster.durable.alarms.alarms import Alarms
+from zmqcluster.durable.alarms.saved_timers import SavedTimers
+from zmqcluster.durable.assembly.writer_process import start_writer
+from zmqcluster.durable.indexes.definition import Hints
+from zmqcluster.durable.indexes.index import Index, indexes_in, install_indexes
+from zmqcluster.durable.jobs.commands import add_durable_methods, is_repair
+from zmqcluster.durable.jobs.host import ServerJobs
+from zmqcluster.durable.jobs.outcomes import keep_s_of, warn_of_unusable_handler
+from zmqcluster.durable.limits.permits import GRANT_METHOD
+from zmqcluster.durable.once.once import call_once
+from zmqcluster.durable.rows.declarations import CollectionAttribute, changing_code, install_collections
+from zmqcluster.durable.server.server_state import (
+    ServerState,
+    begin_to_end,
+    handle_info,
+    load_state,
+    restore_state,
+    wait_until_saved,
+    with_savepoint,
+)
+from zmqcluster.durable.server.settled_state import SettledState
+from zmqcluster.durable.state.fields import DurableFields, claim_kind, warn_of_annotations_in_init
+from zmqcluster.durable.state.state_writer import StateWriter, current_writer
+from zmqcluster.errors import ConfigError, StateUnreachable
+from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
+from zmqcluster.native.declarations import declare
+from zmqcluster.otp.server.callback_arguments import Alarm
+from zmqcluster.otp.server.durability import Handlers, StateReceiver
+from zmqcluster.otp.server.near_misses import DURABLE_SETTINGS, SETTINGS
+from zmqcluster.stores.store import Key, Saved
+
+__all__ = ["DurableClass", "LoadingChild", "define_class", "start_writer"]
+
+CLASS_VARIABLE = re.compile(r"(\w+\.)?ClassVar\b")  # in an annotation that is text
+
+
+def define_class(cls: type[Any], kind: str | None, base: type[Any], local: Scope) -> DurableClass | None:
+    """Check a server class that is being defined, and give it the attributes and methods of a durable one.
+
+    Return None if it has no ``kind``. Its Logs and Tables then raise an error when they are used.
+
+    Args:
+        base: GenServer.
+        local: the names around the definition of the class.
+    Raises:
+        ConfigError: the class has nothing to save, or its name in the store is missing or taken.
+    """
+    hints = _annotations(cls, base, local)
+    collections = install_collections(cls, hints, is_durable=kind is not None)
+    if kind is None:
+        _check_no_durable_parent(cls)
+        return None
+    claim_kind(kind, cls)
+    for each in _own_classes(cls, base):
+        declare(each, local, tuple(hints))  # so the classes that its annotations name need no ``@message``
+    _remove_indexes(cls, hints)
+    has_state = hints or collections or cls._has_jobs or _has_only_alarms(cls, base)
+    if not has_state:
+        raise ConfigError(
+            f"{cls.__qualname__} is durable and has nothing to save: annotate its state, as in `total: int = 0`"
+        )
+    has_init = hasattr(cls, "initial") or cls.init is not base.init
+    durable = DurableClass(cls, kind, hints, has_init, collections)
+    add_durable_methods(cls)
+    setattr(cls, GRANT_METHOD.name, GRANT_METHOD)
+    keep_s_of(durable)  # raises ConfigError if the setting is invalid
+    return durable
+
+
+def _own_classes(cls: type[Any], base: type[Any]) -> list[type[Any]]:
+    """Return ``cls`` and its parents, except ``base`` and the parents of ``base``."""
+    return [each for each in cls.__mro__ if each not in base.__mro__]
+
+
+def _annotations(cls: type[Any], base: type[Any], local: Scope) -> dict[str, tuple[Any, Scope]]:
+    """Return the annotations of the class and its parents, each with the scope of its names. ClassVars are omitted."""
+    found: dict[str, tuple[Any, Scope]] = {}
+    for each in reversed(_own_classes(cls, base)):
+        for name, hint in annotations_of(each).items():
+            found[name] = hint, scope_of(each, local)
+    return {name: (hint, scope) for name, (hint, scope) in found.items() if not _is_class_variable(hint)}
+
+
+def _is_class_variable(hint: Any) -> bool:
+    text = getattr(hint, "__forward_arg__", hint)  # from Python 3.14 on, a ForwardRef stands for unknown names
+    if isinstance(text, str):
+        return CLASS_VARIABLE.match(text) is not None
+    return hint is ClassVar or get_origin(hint) is ClassVar
+
+
+def _check_no_durable_parent(cls: type[Any]) -> None:
+    for parent in cls.__mro__[1:]:
+        if getattr(parent, "_durable", None) is not None:
+            raise ConfigError(
+                f"{cls.__qualname__} has a durable parent, and needs a name of its own in the store: "
+                f'class {cls.__name__}({parent.__name__}, durable="...")'
+            )
+
+
+def _remove_indexes(cls: type[Any], hints: dict[str, tuple[Any, Scope]]) -> None:
+    """Remove the annotations of indexes from ``hints``, because an index is not a saved attribute."""
+    for name in indexes_in(cls).keys() & hints.keys():
+        hint, scope = hints.pop(name)
+        if Index not in named_by(hint, scope):
+            raise ConfigError(f"{cls.__qualname__}.{name} is an attribute and an Index: name the index by_{name}")
+
+
+def _has_only_alarms(cls: type[Any], base: type[Any]) -> bool:
+    """Return whether the class handles alarms, and has nothing like ``total = 0``, which may lack its annotation."""
+    if cls.handle_info is base.handle_info:
+        return False
+    variables = {
+        name
+        for each in _own_classes(cls, base)
+        for name, value in vars(each).items()
+        if name[:1].islower() and not hasattr(value, "__get__")
+    }
+    return variables <= {*SETTINGS, *DURABLE_SETTINGS}
+
+
+class DurableClass(DurableFields):
+    """The fields of one durable class, with the methods of ``Durability``."""
+
+    __slots__ = ()
+
+    def __init__(
+        self, cls: type[Any], kind: str, hints: Hints, has_init: bool, collections: dict[str, CollectionAttribute]
+    ) -> None:
+        names = tuple(name for name in hints if name not in collections)
+        super().__init__(cls, kind, names, has_init, collections)
+        self.indexes = install_indexes(self, hints)
+        self.indexed_names = tuple(dict.fromkeys(name for index in self.indexes for name in index.names))
+
+    # --- the class
+
+    @property
+    def attribute_names(self) -> tuple[str, ...]:
+        return (*self.names, *self.collections)
+
+    def check_class(self, base: type[Any]) -> None:
+        cls = self.cls
+        attempts = cls.max_delivery_attempts
+        if type(attempts) is not int or attempts < 1:
+            raise ConfigError(f"{cls.__qualname__}.max_delivery_attempts is an int of at least 1, not {attempts!r}")
+        if cls._has_jobs:
+            warn_of_unusable_handler(cls, base)
+        warn_of_annotations_in_init(cls, self.names_set)
+
+    def wrap_handlers(self, handlers: Handlers, read_only: Collection[str]) -> Handlers:
+        calls: dict[str, Callable[..., Any]] = {**handlers.calls, "@once": partial(call_once, handlers.calls)}
+        handle_call = handlers.handle_call
+        if self.roll_back_refusals:
+            calls |= {name: with_savepoint(function) for name, function in calls.items() if name not in read_only}
+            handle_call = with_savepoint(handle_call)
+        return Handlers(calls, handle_call, handle_info, on_exit=wait_until_saved)
+
+    def is_own_call(self, name: str) -> bool:
+        return is_repair(name)
+
+    # --- the life of a server
+
+    load_state = staticmethod(load_state)
+    restore_state = staticmethod(restore_state)
+    begin_to_end = staticmethod(begin_to_end)
+
+    def preload(self, name: str, receiver: StateReceiver, run: int) -> None:
+        writer = current_writer()
+        key = new_pair(Key, self.kind, name)
+        writer.gate.load(key, LoadingChild(receiver, run, writer, key, self.version))
+
+    def begin(self, server: Any) -> None:
+        server._saved.begin(server)
+
+    def changing_class(self, server: Any) -> AbstractContextManager[None]:
+        server._saved.restore_unknown(server)
+        self.set_defaults(server)
+        return changing_code(server)
+
+    def may_sleep(self, server: Any) -> bool:
+        return not server._saved.is_busy
+
+    # --- draining a server that moves to another node
+
+    def set_moving(self, server: Any, is_moving: bool) -> None:
+        jobs = _jobs_of(server)
+        if jobs is not None:
+            jobs.set_moving(is_moving)
+
+    def runs_jobs(self, server: Any) -> bool:
+        jobs = _jobs_of(server)
+        return jobs is not None and any(each.is_launched and not each.has_exited for each in jobs.attempts.values())
+
+    def count_result_waiters(self, server: Any) -> int:
+        jobs = _jobs_of(server)
+        return 0 if jobs is None else jobs.outcomes.count_waiting()
+
+    def waits_for_store(self, server: Any) -> bool:
+        state = _state_of(server)
+        return state is not None and state.has_unsaved() and bool(state.writer.problem())
+
+    # --- streams
+
+    def stream_state(self, server: Any, stream: str) -> SettledState:
+        return SettledState(server._saved, stream)
+
+    # --- state machines
+
+    def timers_of(self, machine: Any) -> SavedTimers:
+        state: ServerState = machine._saved
+        return state.feature(SavedTimers)
+
+    def admit_timeout(self, machine: Any, name: str) -> Awaitable[bool]:
+        return self.timers_of(machine).admit(machine, name)
+
+    def postpone_alarm(self, machine: Any, alarm: Alarm) -> None:
+        machine._saved.feature(Alarms).postpone(alarm)
+
+    def release_alarm(self, machine: Any, alarm: Alarm) -> None:
+        machine._saved.feature(Alarms).release(alarm)
+
+    def settle(self, machine: Any) -> None:
+        machine._saved.settle(machine, None, None)
+
+
+def _state_of(server: Any) -> ServerState | None:
+    """Return the state of a server; None until its load has begun."""
+    return getattr(server, "_saved", None)
+
+
+def _jobs_of(server: Any) -> ServerJobs | None:
+    """Return the jobs of a server; None if it has never had one."""
+    state = _state_of(server)
+    return None if state is None else state.find(ServerJobs)
+
+
+class LoadingChild:
+    """The load of the state of a child that has no process yet. It takes the store's answer, as a future does.
+
+    A state of another version may take several turns to convert, and one that cannot be loaded needs a crash report. In
+    both cases the receiver gets None, and the child's own process loads the state again.
+    """
+
+    __slots__ = ("_asked_s", "_key", "_receiver", "_run", "_version", "_writer")
+
+    def __init__(self, receiver: StateReceiver, run: int, writer: StateWriter, key: Key, version: int) -> None:
+        self._receiver = receiver
+        self._run = run
+        self._writer = writer
+        self._key = key
+        self._version = version
+        self._asked_s = writer.now_s()
+
+    def done(self) -> bool:
+        return not self._receiver.is_waiting_for(self._run)
+
+    def set_result(self, saved: Saved) -> None:
+        has_other_version = saved.state is not None and saved.version != self._version
+        loaded = None if has_other_version else (self._writer, self._key, saved, self._asked_s)
+        self._receiver.on_loaded(self._run, loaded)
+
+    def set_exception(self, error: BaseException) -> None:
+        if isinstance(error, StateUnreachable):  # no other node could start the child either, so it has not failed
+            self._receiver.retry_later(self._load_again)
+        else:
+            self._receiver.on_loaded(self._run, None)
+
+    def _load_again(self) -> None:
+        self._writer.gate.load(self._key, self)

@@ -1,0 +1,343 @@
+"""``forget``: deletes the saved state of a server.
+
+    write a tombstone ──> each node checks the instance that it runs ──> remove the rows
+
+A *tombstone* is a change without a state. An *instance* is a running copy of the server. It is *stale* if somebody else
+has committed since it loaded its state; the tombstone makes each instance stale, so it stops. A deletion that an
+instance itself asks for is *fenced*: like any of its changes, it is refused if the instance is stale.
+
+The *letters* in a server's inbox belong to its key and not to its state, so they stay unless the caller asks for
+``mail=True``. An InboxRemoval then removes the first of them in the commit of the tombstone, and the rest afterwards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+from uuid import uuid4
+
+from zmqcluster.core import current_scheduler, dictionary
+from zmqcluster.core import self as current_pid
+from zmqcluster.durable.cleanup.row_sweep import names_a_life, remove_ended_lives
+from zmqcluster.durable.jobs.steps import STEPS
+from zmqcluster.durable.mail.inbox import Inbox, pause_inbox
+from zmqcluster.durable.mail.inbox_removal import InboxRemoval
+from zmqcluster.durable.state.after_commit import start_after_deletion
+from zmqcluster.durable.state.peer_requests import ask_all
+from zmqcluster.durable.state.saved_state import OWN_KEY, SavedState
+from zmqcluster.durable.state.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
+from zmqcluster.durable.state.workers_interface import NODE_WORKERS
+from zmqcluster.errors import CallTimeout, ClusterError, NotInProcess, ProcessExit, UsageError
+from zmqcluster.exits import Kill, Superseded
+from zmqcluster.ids import Pid
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.process import exit, spawn
+from zmqcluster.stores.row_store import RowChange, RowWrites, Stage, row_store_of
+from zmqcluster.stores.store import Change, Key, Saved, Store
+
+__all__ = ["FencedDeletion", "delete_state", "forget", "remove_rows"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+PAUSE_ANSWER_S = 1.0
+IN_LETTER = (
+    "a worker cannot forget itself while it handles a message of on_commit() or enqueue(), which would then arrive "
+    'again. Nothing was deleted: call zc.set_alarm("forget", 0) instead, and forget in handle_info'
+)
+
+
+class Caller(NamedTuple):
+    """How the caller of ``forget`` is related to the server. A caller from outside has neither field set."""
+
+    own: SavedState | None  # the state of the caller, if it is the server itself, also in ``init``
+    is_beside: bool  # whether it is a job or a stream of the server, which ends when the server does
+
+    @property
+    def is_outside(self) -> bool:
+        return self.own is None and not self.is_beside
+
+
+async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
+    """Delete the saved state of a server, with its Logs and Tables; return whether there was one.
+
+    When this returns, the running instance has stopped if its node is reachable, and the next message starts from the
+    defaults. A server that forgets itself stops after the current handler, whose changes are not saved; its rows
+    are removed in the background. Messages of ``on_commit`` and ``enqueue`` that wait for it are still delivered.
+
+    With ``mail=True`` its inbox is emptied in the same commit. Messages from other workers, also delayed and parked
+    ones, return to their senders as ``Undelivered``. The others are deleted, and their number is logged.
+
+    If a server forgets itself, or its job does, the deletion is like any of its changes: it waits for the store during
+    an outage, and a stale instance deletes nothing, and stops here.
+
+    Raises:
+        ConfigError: this node has no store. OSError: the store is unreachable; the state may have been deleted.
+        UsageError: a server forgets itself in the handler of a letter, or the state is that of a Limit in use.
+    """
+    writer = current_writer()
+    key = Key(kind, name)
+    await writer.limits.check_forgettable(key)
+    caller = _identify_caller(key)
+    own = caller.own
+    if own is not None and _is_handling_letter(own):
+        raise UsageError(IN_LETTER)
+    workers = current_scheduler().node_local.get(NODE_WORKERS)
+    if own is None and workers is not None:
+        await workers.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
+
+    removal = await _begin_removal(writer, key) if mail else None
+    deleted = await _delete(writer, key, caller, removal)
+    had_state = deleted.state is not None
+
+    # A caller that ends with the server could not finish the rest, so that runs in processes of its own.
+    if removal is not None:
+        if had_state and not caller.is_outside:
+            spawn(_finish_removal, writer, key, removal)
+        else:
+            await _finish_removal(writer, key, removal)
+    if caller.is_beside or (own is not None and _may_have_rows(deleted)):
+        spawn(remove_rows, writer.store, key, deleted, writer.clock.unix_ms())
+
+    if own is not None:
+        if had_state:
+            own.end_after_handler()
+            start_after_deletion(own)
+            await _end_on_other_nodes(key)
+        return had_state
+    has_removed_mail = removal is not None and removal.has_removed
+    if had_state or has_removed_mail:
+        await _end_on_other_nodes(key)
+        await writer.end_if_stale(key)  # after the others, because the caller may end with this node's instance
+    await remove_rows(writer.store, key, deleted, writer.clock.unix_ms())
+    return had_state
+
+
+def _identify_caller(key: Key) -> Caller:
+    steps = STEPS.get()
+    if steps is not None and steps.attempt.key == key:
+        return Caller(None, is_beside=True)
+    try:
+        state: SavedState | None = getattr(current_scheduler().server_of(current_pid()), "_saved", None)
+        is_beside = dictionary().get(OWN_KEY) == key
+    except NotInProcess:
+        return Caller(None, is_beside=False)
+    is_server = state is not None and state.store_key == key
+    return Caller(state if is_server else None, is_beside)
+
+
+def _is_handling_letter(state: SavedState) -> bool:
+    inbox = state.find(Inbox)
+    return inbox is not None and inbox.running is not None
+
+
+# --- the tombstone
+
+
+async def _delete(writer: StateWriter, key: Key, caller: Caller, removal: InboxRemoval | None) -> Saved:
+    """Write the tombstone, fenced by the instance that may be asking for it. Return what was saved before.
+
+    Any caller may be a task that a running handler awaits. If the instance is stale, such a task is cancelled with the
+    handler. A caller that outlives the instance is outside of it, and its deletion is unconditional.
+    """
+    if caller.is_beside:
+        await wait_until(lambda: writer.instance_of(key) is not None, END_S_MAX)  # the server may be restarting
+    instance = caller.own or writer.instance_of(key) or writer.refused.get(key)
+    if instance is not None:
+        may_be_asking = not caller.is_outside or current_scheduler().coroutine_at(instance.pid) is not None
+        if instance.has_forgotten_itself:
+            if caller.own is not None:
+                return Saved(0, 0, None)
+        elif may_be_asking:
+            deletion = FencedDeletion(instance) if removal is None else _FencedDeletionWithMail(instance, removal)
+            deleted = await deletion.run()
+            if deleted is not None:
+                return deleted
+            if caller.own is None:
+                await _end_stale(instance.pid)
+    if not caller.is_outside:
+        raise ProcessExit(Superseded(*key))
+    if removal is None:
+        return await delete_state(writer.store, key)
+    return await removal.delete_with_state(partial(_pause_on_all_nodes, key))
+
+
+async def delete_state(store: Store, key: Key) -> Saved:
+    """Write the tombstone of ``key`` if it has a state, without fencing. Return what was saved before."""
+    (found,) = await store.load([key])
+    if found.state is not None:
+        await store.save([Change(key, f"forget {uuid4()}", found.revision, found.version, None)])
+    return found
+
+
+class FencedDeletion:
+    """Writes the tombstone of a running instance, unless that instance is stale.
+
+        load the revision ──> check that it is the instance's ──> write the tombstone, if the revision is still the same
+
+    A store accepts a deletion from anybody, unless its row is ``forget_step`` revisions or more ahead of the revision
+    that the deletion has ``loaded``. A ``loaded`` that is one less than that behind the row therefore makes the
+    deletion a compare-and-swap. A store that does not declare its ``forget_step`` loses a change that another instance
+    commits between the last two requests.
+    """
+
+    def __init__(self, instance: SavedState) -> None:
+        self._instance = instance
+        self._found = Saved(0, 0, None)
+        self._tombstone: Change | None = None  # from its first try on
+
+    async def run(self) -> Saved | None:
+        """Return what was saved before; None if the instance is stale, and stops.
+
+        The deletion is a query of the state writer, so it follows the instance's commits and waits out an outage.
+        """
+        return self._result(await self._instance.writer.queries.ask(self._delete, self._instance.store_key))
+
+    async def run_batched(self) -> Saved | None:
+        """As ``run``, for an instance that handles no call and changes nothing meanwhile.
+
+        Each step joins the node's next batch, so thousands of deletions at once do not hold up its commits.
+        """
+        instance = self._instance
+        self._found = await instance.writer.read(instance.store_key)
+        if not await instance.is_current():
+            return None
+        if self._found.state is None:
+            return self._found
+        return self._result(await instance.writer.submit(await self._new_tombstone()))
+
+    def _result(self, is_deleted: bool | None) -> Saved | None:
+        """Return what ``run`` returns. After a refusal, stop the instance as a stale one."""
+        if is_deleted:
+            return self._found
+        if not self._instance.is_refused:
+            self._instance.on_answer(False)
+        return None
+
+    async def _delete(self, keys: list[Key]) -> list[bool | None]:
+        """Run the three requests. A retry after a lost answer only sends the same tombstone again."""
+        instance = self._instance
+        store = instance.writer.store
+        if self._tombstone is None:
+            own = instance.last_change(Change)
+            (self._found,) = await store.load(keys)
+            if instance.is_refused or not (await store.check([own]))[0]:
+                return [False]
+            if self._found.state is None:
+                return [True]
+            self._tombstone = await self._new_tombstone()
+        answer: bool | None = None
+        try:
+            (answer,) = await store.save([self._tombstone])
+        finally:
+            if answer is not False:  # without an answer, the tombstone may have been written too
+                instance.on_deleting()
+        return [answer]
+
+    async def _new_tombstone(self) -> Change:
+        own = self._instance.last_change(Change)
+        loaded = self._found.revision - getattr(self._instance.writer.store, "forget_step", 1) + 1
+        return await self._complete(Change(own.key, f"forget {own.writer}", loaded, self._found.version, None))
+
+    async def _complete(self, tombstone: Change) -> Change:
+        """Return the change to save. A subclass adds to it."""
+        return tombstone
+
+
+# --- the inbox, with ``mail=True``
+
+
+class _FencedDeletionWithMail(FencedDeletion):
+    """Also empties the inbox. No commit of this node comes between the last read of the inbox and the tombstone."""
+
+    def __init__(self, instance: SavedState, removal: InboxRemoval) -> None:
+        super().__init__(instance)
+        self._removal = removal
+
+    async def run(self) -> Saved | None:
+        if await self._instance.is_current():
+            if self._instance.is_stored:  # else there is no tombstone to end the instance, and with it the pause
+                pause_inbox(*self._instance.store_key)
+            with suppress(OSError):  # the second read waits for the store
+                await self._removal.read()  # shrinks a large inbox while the other servers of the node can commit
+        deleted = await super().run()
+        if deleted is not None and deleted.state is not None:
+            self._removal.on_committed()
+        return deleted
+
+    async def _complete(self, tombstone: Change) -> Change:
+        await self._removal.read()
+        return self._removal.attach(tombstone)
+
+
+async def _begin_removal(writer: StateWriter, key: Key) -> InboxRemoval | None:
+    """Return the removal of the inbox, or None if the store has no mail."""
+    has_instance = writer.instance_of(key) is not None or key in writer.refused
+    if has_instance:  # then the node knows the stage of its store, and an outage must raise no error in the instance
+        rows = None if writer.stage is Stage.NO_ROWS else writer.row_store
+    else:
+        rows = await row_store_of(writer.store)
+    return None if rows is None else InboxRemoval(rows, key, writer.clock.unix_ms)
+
+
+async def _pause_on_all_nodes(key: Key) -> None:
+    """Stop the delivery of the inbox. A node that does not answer only makes the deletion take more tries."""
+    pause_inbox(*key)
+    await ask_all(pause_inbox, *key, timeout_s=PAUSE_ANSWER_S)
+
+
+async def _finish_removal(writer: StateWriter, key: Key, removal: InboxRemoval) -> None:
+    """Remove the letters that did not fit the commit of the tombstone, and notify the senders that get one back."""
+    try:
+        await removal.remove_rest()
+    finally:
+        if removal.has_removed:
+            log.log(logging.WARNING if removal.deleted_count else logging.INFO, "%s %r is forgotten: %s", *key, removal)
+    # The subscriber sends the hints. Without one, the scan finds a letter.
+    writer.publish_mail([RowChange.of(Change(key, "", 0, 0, None), RowWrites(1, 1, sent=removal.returns))])
+
+
+# --- the instances
+
+
+async def _end_stale(pid: Pid) -> None:
+    """Wait until a stale instance has exited. One that traps exits may be waiting for the caller, and is killed."""
+    scheduler = current_scheduler()
+    await wait_until(lambda: not scheduler.is_alive(pid), END_S_MAX)
+    if scheduler.is_alive(pid):
+        exit(pid, Kill())
+        await wait_until(lambda: not scheduler.is_alive(pid), END_S_MAX)
+
+
+async def _end_on_other_nodes(key: Key) -> None:
+    """Have each node check its instance. One that does not answer finds the tombstone at its next change or check."""
+    calls = []
+    for peer in node().nodes():
+        try:
+            calls.append(current_scheduler().call((LISTENER, peer), tuple(key), END_S_MAX))
+        except ClusterError as error:
+            log.warning("%s %r is forgotten, and %s could not be notified: %s", *key, peer, error)
+    for answer in await asyncio.gather(*calls, return_exceptions=True):
+        if isinstance(answer, CallTimeout):  # after any other error, that node has no durable servers, or is lost
+            log.warning("%s %r is forgotten, and may still run: %s", *key, answer)
+
+
+# --- the rows
+
+
+async def remove_rows(store: Store, key: Key, deleted: Saved, now_ms: int) -> None:
+    """Remove the rows of a state that ``delete_state`` has returned. The sweep finds those that a failure leaves."""
+    if not _may_have_rows(deleted):
+        return
+    rows = await row_store_of(store)
+    if rows is not None:
+        await remove_ended_lives(rows, key, now_ms)
+
+
+def _may_have_rows(deleted: Saved) -> bool:
+    if deleted.state is None:
+        return deleted.revision != 0  # a tombstone may be that of a ``forget`` that was interrupted
+    return names_a_life(deleted.state)

@@ -1,0 +1,607 @@
+"""Committer: commits the changes of all durable servers of a node in one transaction (group commit).
+
+    changes ── store.save([...]) ──> the replies that waited are sent ──> loads ──> queries
+        more changes meanwhile ──────> the next transaction
+
+A *change* is the new state of one server, with the rows and letters that it has written. A *load* reads the state of a
+server that starts. A *query* is any other read, such as a page of rows or of an inbox.
+
+A node sends its store one request at a time, so a load or a query sees all changes that were made before it. While the
+store is unreachable, the committer retries and the servers keep running. Their callers wait until their calls time
+out, or are refused if the backlog is too large (native/process/durable_backlog.pxi).
+
+If the store refuses a change because another instance of the server has committed one, this instance is *stale*, and
+stops. A *revision check* asks the store the same question without saving anything. It runs before each reply while the
+instance may be stale (staleness.py).
+
+    Committer      the queue of changes and loads, and one pass over it
+    StoreQueries   the queue of queries
+    StoreStage     how far the store is migrated, as this node knows it
+    LoadBatches    how many states one request loads
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections import deque
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from typing import Any, Protocol, TypeVar, cast
+
+from zmqcluster.core import (
+    ChangeQueue,
+    CommitTracker,
+    LocalMessage,
+    current_scheduler,
+    on_confirmed_all,
+    on_saved_all,
+    on_store_late,
+)
+from zmqcluster.durable.commit.staleness import Staleness
+from zmqcluster.durable.commit.store_requests import ChangeBatch, Lease, LockedChanges, Request, StoreRequests, key_of
+from zmqcluster.ids import Pid
+from zmqcluster.node_log import RateLimit
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.process import send
+from zmqcluster.runtime.wall_clock import wall_clock
+from zmqcluster.stores.row_store import RowChange, RowStore, Stage
+from zmqcluster.stores.sql_store import RowLocked
+from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
+
+__all__ = ["POLL_S", "ROWS_MAX", "Committer", "LoadBatches", "Receiver", "StoreQueries", "StoreStage", "Wake"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+S = TypeVar("S", bound=CommitTracker)
+R = TypeVar("R")
+T = TypeVar("T")
+T_contra = TypeVar("T_contra", contravariant=True)
+
+COMMITS_MAX = 200  # the latest commits, which the dashboard sums up
+DEFER_TURNS_MAX = 8  # turns of the event loop for which ``defer_commit`` can delay a commit
+FEW_STARTS = 32  # so many loaded servers commit their first changes together; more overlap with their commits
+LETTERS_PER_TURN = 8  # see ``_gather_changes``: the fewest that a turn of the event loop is expected to handle
+GATHER_S_MAX = 0.025  # longest delay of a commit by ``_gather_changes``
+END_PAUSE_S = 0.002  # between two commits of a node that stops
+ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
+SAVED_BYTES_MAX = 16 * 1024 * 1024  # per transaction, plus one state, so that it fits the store's timeout
+STARTED_BYTES_MAX = 1024 * 1024  # loaded states handed to their servers per turn of the loop: a few milliseconds
+START_BYTES = 8 * 1024  # fixed cost of starting a server, as a size of state
+LOCKED = "%r: %s %r waits until another transaction unlocks its row, see pg_stat_activity. Other servers continue"
+WENT_BACK = (
+    "%r has gone back in time: %s. A backup was restored, rows were deleted, or a failover has lost commits. The %d "
+    "durable servers of this node end, and restart from the current contents of the store"
+)
+
+POLL_S = 30.0  # between two reads of the stage of a store that is not fully migrated
+
+COUNT_MIN = 16  # states in the smallest batch of loads
+ROWS_S = 0.1  # what the rows of a batch of loads may take beyond the latency
+
+
+class Wake(LocalMessage):
+    """Message to the committer's process: there is something to save, to load or to ask."""
+
+
+class Committer(ChangeQueue):
+    """The queue of one node. The base class, in the core, holds the servers that have a change or need a check.
+
+    The process ``pid`` calls ``save_and_load`` whenever it gets a ``Wake``.
+
+    Args:
+        lease: must be valid for each commit.
+        awake: returns the servers that run on this node.
+        on_problem: called with a description after each failure of the store.
+    Attributes:
+        row_store: the same store, for use unless ``stage`` is NO_ROWS.
+        followed: the callbacks that were passed to ``follow``.
+        kinds_with_rows: the kinds of servers whose rows this node helps to sweep.
+        trusted_from_s: before this time, each reply waits for a revision check.
+        awake_until_s: if the clock passes this time, the node was paused.
+    """
+
+    pid: Pid
+
+    def __init__(
+        self,
+        store: Store,
+        lease: Lease,
+        awake: Callable[[], Sequence[CommitTracker]],
+        on_problem: Callable[[str], None],
+    ) -> None:
+        self.store = store
+        self.row_store = cast("RowStore", store)
+        self.clock = wall_clock()
+        self.now_s: Callable[[], float] = current_scheduler().loop.time
+        self.requests = StoreRequests(store, self.clock.unix_ms, on_problem, self._on_late)
+        self._lease = lease
+        self._awake = awake
+        self._is_woken = False  # whether a Wake is in the mailbox
+        self._locked = LockedChanges(self.wake)
+        self.queries = StoreQueries(self.requests, self._locked, self.wake, ROWS_MAX)
+        self.stages = StoreStage(store, self.queries, self.now_s)
+        self._no_changes = self._batch([], [])
+        self._unanswered = self._no_changes  # the changes of the open request
+        self._checking: list[CommitTracker] = []  # the servers of the open request that have no change
+        self._loads: list[Load] = []
+        self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
+        self._load_batches = LoadBatches(ROWS_MAX)
+        self.load_s = 0.0  # how long the last batch of loads has kept commits waiting
+        self.commits: deque[tuple[float, float, int]] = deque(maxlen=COMMITS_MAX)  # start, end, number of changes
+        self.kinds_with_rows: set[str] = set()
+        self._on_mail: Callable[[list[RowChange]], None] | None = None
+        self._defers_commit: Callable[[], bool] | None = None
+        self._letters_count = 0  # letters read, and changes with letters committed, since the last pass began
+        self.followed: dict[Key, Callable[[Any, Any], None]] = {}
+        self.trusted_from_s = -math.inf
+        self.awake_until_s = math.inf
+        self._staleness = None if node().links is None else Staleness(self, node())
+        self._logged = RateLimit()
+
+    def is_cut_off_since(self, since_s: float) -> bool:
+        """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
+        return self._staleness is not None and self._staleness.is_cut_off_since(since_s)
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self.queued_count or self._loads or self.queries.has_waiting or self._locked.is_due)
+
+    @property
+    def stage(self) -> Stage:
+        """The upgrade stage of the store. It is read before the first load."""
+        return self.stages.present
+
+    @property
+    def has_loads(self) -> bool:
+        """Whether servers wait for their states."""
+        return self._is_loading or bool(self._loads)
+
+    @property
+    def backlog_count(self) -> int:
+        """How many servers wait for a commit or a revision check."""
+        return len({*self.queued(), *self._unanswered.states, *self._locked.states()})
+
+    def problem(self) -> str:
+        """Return what is wrong with the store, for the error of a call without a reply; "" if nothing is known."""
+        return self.requests.problem()
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Say whether the node's periodic checks are paused. If so, the core calls ``on_pause`` at the next message."""
+        self.awake_until_s = -math.inf if is_paused else math.inf
+
+    def may_log(self, topic: Hashable) -> bool:
+        """Whether a warning about ``topic`` may be logged now, which is the case once a minute."""
+        return self._logged.allows(topic, self.clock.unix_ms())
+
+    # --- called by the servers of the node
+
+    def load(self, key: Key, loaded: Receiver[Saved]) -> None:
+        """Give ``loaded`` the saved state of ``key``, after all changes that were made before this call."""
+        self._loads.append((key, loaded))
+        if len(self._loads) == 1:
+            self.wake()
+
+    def read(self, key: Key) -> asyncio.Future[Saved]:
+        """Return a future of the saved state of a key that belongs to no server."""
+        loaded: asyncio.Future[Saved] = asyncio.get_running_loop().create_future()
+        self.load(key, loaded)
+        return loaded
+
+    def submit(self, change: Change) -> asyncio.Future[bool]:
+        """Add a change that no server has made to the next transaction. The result says whether it was accepted."""
+        answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        letters = change.rows.sent if isinstance(change, RowChange) else ()
+        self.add_change(change, len(change.state or b"") + sum(len(letter.body) for letter in letters), answer)
+        return answer
+
+    # --- for those who watch commits, or influence their timing
+
+    def subscribe_to_mail(self, on_mail: Callable[[list[RowChange]], None]) -> None:
+        """Call ``on_mail`` after each transaction with those of its changes that have letters."""
+        self._on_mail = on_mail
+
+    def publish_mail(self, changes: list[RowChange]) -> None:
+        """Tell the subscriber, if there is one, of letters that were committed by a request of their own."""
+        if self._on_mail is not None:
+            self._on_mail(changes)
+
+    def follow(self, key: Key, on_commit: Callable[[Any, Any], None]) -> None:
+        """Call ``on_commit`` with the server's state and its write set whenever rows of ``key`` are committed."""
+        self.followed[key] = on_commit
+
+    def unfollow(self, key: Key) -> None:
+        del self.followed[key]
+
+    def on_letters_read(self, count: int) -> None:
+        """An inbox has read so many letters. The next commit gives their handlers time to run first."""
+        self._letters_count += count
+
+    def defer_commit(self, is_early: Callable[[], bool]) -> None:
+        """Delay the next commit for a few turns of the event loop while ``is_early()``, which saves a second one."""
+        self._defers_commit = is_early
+
+    # --- the process and the requests
+
+    def _on_late(self, is_late: bool) -> None:
+        """While the store does not answer, drop the replies and loads that nobody waits for any more."""
+        self.is_late = is_late
+        if is_late:
+            on_store_late([*self._unanswered.states, *self._checking, *self.queued()])
+            self._loads = [(key, loaded) for key, loaded in self._loads if not loaded.done()]
+
+    def wake(self) -> None:
+        """Tell the process that there is something to save, to load or to ask."""
+        if not self._is_woken:
+            self._is_woken = True
+            send(self.pid, Wake())
+
+    async def save_last_changes(self, has_servers: Callable[[], bool]) -> None:
+        """Commit until all servers of a stopping node have exited, and log the changes that are left unsaved."""
+        self.discard({state for state in self.queued() if state.only_checks and not state.is_awake})
+        try:
+            if self._unanswered.states:  # the store may have committed an interrupted request, so repeat it unchanged
+                await self._save_and_check(self._unanswered, self._no_changes)
+            while has_servers() or self.queued_count or self._locked or self.backlogs:
+                self.queries.take()
+                await self._save_changes()
+                await self._answer_queries()
+                await asyncio.sleep(END_PAUSE_S)
+        finally:
+            if self._staleness is not None:
+                self._staleness.close()
+            self._locked.close()
+            changed = (state for state in self.queued() if not state.only_checks)
+            unsaved = {*self._unanswered.states, *self._locked.states(), *changed}
+            if unsaved:
+                text = "%r: the node ends before it has saved the last changes of %d servers"
+                log.error(text, self.store, len(unsaved))
+
+    async def save_and_load(self) -> None:
+        """Make one pass: commit the queued changes, then load, then answer the queries.
+
+        Under load the queue never empties. What arrives during the pass therefore waits for the next ``Wake``, behind
+        the other messages of the process.
+        """
+        if self._defers_commit is not None:
+            await self._defer(self._defers_commit)
+        turns_count = self._letters_count // LETTERS_PER_TURN
+        self._letters_count = 0
+        # A store with a ``batch_count`` commits in parts, and the servers already run during each part.
+        if turns_count and not hasattr(self.store, "batch_count"):
+            await self._gather_changes(turns_count)
+        # The loads and queries are selected before the commit, so that it includes all changes that preceded them.
+        loads = self._loads
+        self._loads = []
+        self._is_loading = bool(loads)
+        self.queries.take()
+        await self._save_changes()
+        if self._loads:
+            loads += self._take_independent_loads()
+            self._is_loading = bool(loads)
+        if loads:
+            await self._load(loads)
+            self._is_loading = False
+        if self.queries.has_waiting:
+            await self._answer_queries()
+        if self.queued_count or self._loads or self.queries.has_waiting:
+            self.wake()
+
+    async def _defer(self, is_early: Callable[[], bool]) -> None:
+        self._defers_commit = None
+        for _ in range(DEFER_TURNS_MAX):
+            if not is_early():
+                return
+            await asyncio.sleep(0)
+
+    async def _gather_changes(self, turns_max: int) -> None:
+        """Let the ready processes run, so that a server commits its letters and its next calls as one change."""
+        scheduler = current_scheduler()
+        until_s = self.now_s() + GATHER_S_MAX
+        await asyncio.sleep(0)  # the scheduler's turn that runs this process asks for the next turn only at its end
+        for _ in range(turns_max):
+            turns_before = scheduler.turns
+            await asyncio.sleep(0)
+            if scheduler.turns == turns_before or self.now_s() > until_s:
+                return
+
+    async def _answer_queries(self) -> None:
+        try:
+            await self.queries.answer()
+        except RevisionsWentBack as error:  # from the check of a ``FencedDeletion``
+            self._end_all(error, [])
+
+    def _take_independent_loads(self) -> list[Load]:
+        """Take the loads that came during a commit, except those that must follow a change that is still queued."""
+        changed = {state.store_key for state in self.queued()}
+        independent = [load for load in self._loads if load[0] not in changed]
+        self._loads = [load for load in self._loads if load[0] in changed]
+        return independent
+
+    async def check_revisions(self, states: list[S]) -> list[S]:
+        """Return the stale ones among these servers. An empty list still lets the store detect a restore."""
+        if self._locked:  # the next try of a locked change checks its server
+            states = [state for state in states if state.store_key not in self._locked]
+        asked_s = self.now_s()
+        batch = self._batch([*states], [state.last_change(Change) for state in states])
+        try:
+            answers = await self.requests.ask(batch.check, batch.changes)
+        except RevisionsWentBack as error:
+            self._end_all(error, [])
+            return []
+        on_confirmed_all([state for state, answer in zip(states, answers, strict=True) if answer is True], asked_s)
+        return [state for state, answer in zip(states, answers, strict=True) if not answer]
+
+    async def _save_changes(self) -> None:
+        """Save all that has changed until now, in one transaction unless it would be too large.
+
+        A store with a ``batch_count`` gets smaller transactions, so that it commits one while the servers of the
+        previous one continue.
+        """
+        for batch in self._locked.take_due():
+            if not await self._save_and_check(batch, self._no_changes):
+                return
+        left_count = self.queued_count
+        while left_count > 0 and self._count_unlocked():
+            count_max = min(ROWS_MAX, getattr(self.store, "batch_count", ROWS_MAX))
+            if count_max < ROWS_MAX:  # equal parts overlap best
+                count_max = math.ceil(self.queued_count / math.ceil(self.queued_count / count_max))
+            states, changes, unchanged, checks = self.take_changes(count_max, SAVED_BYTES_MAX, Change)
+            left_count -= len(states) + len(unchanged)
+            if not await self._save_and_check(self._batch(states, changes), self._batch(unchanged, checks)):
+                return
+
+    def _count_unlocked(self) -> int:
+        """Take the servers that wait for a locked row out of the queue, and return how many servers are left."""
+        if self._locked:
+            deferred = set()
+            for state in self.queued():
+                if self._locked.defers(state.store_key, partial(self.put_back, [state])):
+                    deferred.add(state)
+            self.discard(deferred)
+        return self.queued_count
+
+    def _batch(self, states: list[CommitTracker], changes: list[Change]) -> ChangeBatch:
+        return ChangeBatch(self.store, self._lease, self.now_s, states, changes)
+
+    async def _save_and_check(self, saving: ChangeBatch, checking: ChangeBatch) -> bool:
+        """Commit one batch, and check the revisions of another. Return False if the store has gone back in time."""
+        self.asked_s = self.now_s()
+        self._unanswered = saving
+        self._checking = checking.states
+        try:
+            if saving.states:
+                self._on_answers(saving, await self.requests.ask(saving.save, saving.changes))
+                self.commits.append((self.asked_s, self.now_s(), len(saving.states)))
+            self._unanswered = self._no_changes
+            if checking.states:
+                self._on_answers(checking, await self.requests.ask(checking.check, checking.changes))
+        except RevisionsWentBack as error:
+            self._end_all(error, checking.states)
+            return False
+        except BaseException:  # the node stops
+            self.put_back(checking.states)
+            raise
+        finally:
+            self._checking = []
+        return True
+
+    def _end_all(self, error: RevisionsWentBack, checked: list[CommitTracker]) -> None:
+        """Stop every server, because its next change would overwrite the restored backup."""
+        awake = self._awake()
+        saving = self._unanswered
+        self._unanswered = self._no_changes
+        log.error(WENT_BACK, self.store, error, len(awake))
+        self._lease.expire()
+        locked = self._locked.take_all()
+        states = [*saving.states, *checked, *self.queued(), *awake]
+        # False tells a server that its change is not saved, and None that nobody knows.
+        answers: dict[CommitTracker, bool | None] = dict.fromkeys(states, False)
+        if saving.has_failed:  # an earlier try, or a part of it, may be in the backup
+            answers.update(dict.fromkeys(saving.states, None))
+        answers.update(dict.fromkeys(locked, None))
+        self.discard(answers)
+        for state, answer in answers.items():
+            state.on_answer(answer)
+
+    def _on_answers(self, batch: ChangeBatch, answers: list[bool | Exception | None]) -> None:
+        """Publish the committed letters of a batch, and give each of its servers the store's answer."""
+        if self._on_mail is not None and RowChange in map(type, batch.changes):
+            sent = zip(batch.changes, answers, strict=True)
+            mail = [each for each, answer in sent if type(each) is RowChange and each.rows.sent and answer is True]
+            if mail:
+                self._letters_count += len(mail)
+                self._on_mail(mail)
+        if answers.count(True) == len(batch.states):
+            on_saved_all(batch.states)
+            return
+        refused = set()
+        for position, (state, answer) in enumerate(zip(batch.states, answers, strict=True)):
+            if isinstance(answer, RowLocked):
+                self._locked.keep(batch, position)
+                if self.may_log(LOCKED):
+                    log.warning(LOCKED, self.store, *state.store_key)
+                continue
+            state.on_answer(answer, is_unsure=batch.has_lost_answer)
+            if isinstance(answer, Exception) or not answer:
+                refused.add(state)
+        self.discard(refused)  # their later changes build on the refused one
+
+    async def _load(self, loads: list[Load]) -> None:
+        """Load one batch of states. The other loads wait for the next pass, so that commits get their turn."""
+        count = self._load_batches.count
+        began_s = self.now_s()
+        part = loads[:count]
+        self._loads[:0] = loads[count:]
+        if self._locked:
+            wanted = (each for each in part if not each[1].done())
+            part = [each for each in wanted if not self._locked.defers(each[0], partial(self.load, *each))]
+        if not part:
+            return
+        load = getattr(self.store, "load_each", self.store.load)
+        found = await self.requests.ask(load, [key for key, _ in part])
+        self._load_batches.on_loaded(len(part), self.now_s() - began_s)
+        left_bytes = STARTED_BYTES_MAX
+        for (_, loaded), saved in zip(part, found, strict=True):
+            if loaded.done():
+                continue  # its server was killed
+            if isinstance(saved, Exception):
+                loaded.set_exception(saved)
+                continue
+            loaded.set_result(saved)
+            left_bytes -= START_BYTES + len(saved.state or b"")
+            if left_bytes < 0:
+                await asyncio.sleep(0)
+                left_bytes = STARTED_BYTES_MAX
+        self.load_s = self.now_s() - began_s
+        started_count = len(part)
+        if 1 < started_count <= FEW_STARTS:  # when some of these servers have a change, wait briefly for the others
+            self._defers_commit = lambda: 0 < self.queued_count < started_count
+
+
+class Receiver(Protocol[T_contra]):
+    """Waits for one answer of the store: an ``asyncio.Future``, or a cheaper equivalent."""
+
+    def done(self) -> bool: ...
+
+    def set_result(self, result: T_contra, /) -> None: ...
+
+    def set_exception(self, error: BaseException, /) -> None: ...
+
+
+Load = tuple[Key, Receiver[Saved]]
+Waiting = dict[Request[Any, Any], list[tuple[Any, Receiver[Any]]]]
+
+
+class StoreQueries:
+    """The waiting queries of a node. All queries for one function of the store go out in one request.
+
+    The committer sends them between its commits. A query therefore sees each change that was settled before it was
+    asked, and no commit of this node is in flight while it runs.
+
+    Args:
+        wake: tells the committer that a query waits.
+        count_max: the most queries in one request.
+    """
+
+    def __init__(
+        self, requests: StoreRequests, locked: LockedChanges, wake: Callable[[], None], count_max: int
+    ) -> None:
+        self._requests = requests
+        self._locked = locked
+        self._wake = wake
+        self._count_max = count_max
+        self._waiting: Waiting = {}
+        self._taken: Waiting = {}
+        self.is_answering = False  # if not, each unanswered query will see all that is committed now
+
+    @property
+    def has_waiting(self) -> bool:
+        return bool(self._waiting or self._taken)
+
+    def ask(self, request: Request[R, T], query: R) -> asyncio.Future[T]:
+        """Return a future of what ``request``, a method of the store, answers to ``query``. It waits out an outage."""
+        answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self.add(request, query, answer)
+        return answer
+
+    def add(self, request: Request[R, T], query: R, answer: Receiver[T]) -> None:
+        """As ``ask``, with a receiver in place of the future."""
+        if not answer.done():
+            self._waiting.setdefault(request, []).append((query, answer))
+            self._wake()
+
+    def take(self) -> None:
+        """Select the queries that ``answer`` sends. Those that are asked later wait for the commit after that."""
+        waiting = self._waiting
+        self._waiting = {}
+        for request, queries in waiting.items():
+            self._taken.setdefault(request, []).extend(queries)
+
+    async def answer(self) -> None:
+        """Send the selected queries. If this is interrupted, the next call sends those that have no answer."""
+        self.is_answering = True
+        for request, queries in self._taken.items():
+            if self._locked:
+                queries[:] = [each for each in queries if not self._defers(request, *each)]
+            for first in range(0, len(queries), self._count_max):
+                part = [each for each in queries[first : first + self._count_max] if not each[1].done()]
+                if part:
+                    await self._send(request, part)
+        self._taken = {}
+        self.is_answering = False
+
+    def _defers(self, request: Request[R, T], query: R, answer: Receiver[T]) -> bool:
+        """Return whether a query must wait for a locked change of its server. If so, it is added again later."""
+        return self._locked.defers(key_of(query), partial(self.add, request, query, answer))
+
+    async def _send(self, request: Request[R, T], queries: list[tuple[R, Receiver[T]]]) -> None:
+        results = await self._requests.ask(request, [query for query, _ in queries])
+        for (_, answer), result in zip(queries, results, strict=True):
+            if answer.done():
+                continue  # its process was cancelled
+            if isinstance(result, Exception):
+                answer.set_exception(result)
+            else:
+                answer.set_result(result)
+
+
+class StoreStage:
+    """How far the node's store is migrated, as the node has last read it.
+
+    The node may know an earlier stage than the store has. That is safe: it then writes the replies of ``once`` twice.
+
+    Attributes:
+        may_have_rows: the store is of a kind that has rows, even if its tables are missing.
+    """
+
+    def __init__(self, store: Store, queries: StoreQueries, now_s: Callable[[], float]) -> None:
+        self.present = Stage.NO_ROWS
+        self._store = store if isinstance(store, RowStore) else None
+        self.may_have_rows = self._store is not None
+        self._queries = queries
+        self._now_s = now_s
+        self._polled_s = now_s()
+
+    async def update(self, requests: list[None]) -> list[Stage]:
+        """Read the stage. This is a request to the store, for the state writer."""
+        if self._store is not None:
+            self.present = await self._store.stage()
+        return [self.present] * len(requests)
+
+    def refresh(self) -> asyncio.Future[Stage]:
+        """Run ``update`` with the node's next requests."""
+        self._polled_s = self._now_s()
+        stage = self._queries.ask(self.update, None)
+        stage.add_done_callback(lambda done: done.cancelled() or done.exception())  # it is logged; ``poll`` retries
+        return stage
+
+    def poll(self) -> None:
+        """Read the stage again if that is due, to notice a migration by another node or by an administrator."""
+        if self.may_have_rows and self.present is not Stage.UPGRADED and self._now_s() - self._polled_s >= POLL_S:
+            self.refresh()
+
+
+class LoadBatches:
+    """Chooses ``count``, the number of states that the next request loads.
+
+    Commits wait for a load, so it must not take long on a store that is slow per row. A request may take twice as long
+    as the quickest one, which stands for the latency, plus ROWS_S. Only a request that takes over twice as long makes
+    the next ones smaller, so a store that is merely far away gets full batches.
+    """
+
+    def __init__(self, count_max: int) -> None:
+        self.count = self._count_max = count_max
+        self._quickest_s = math.inf
+
+    def on_loaded(self, count: int, took_s: float) -> None:
+        if self.count == COUNT_MIN:  # at the smallest size, measure the latency anew
+            self._quickest_s = took_s
+        else:
+            self._quickest_s = min(self._quickest_s, took_s)
+        allowed_s = 2 * self._quickest_s + ROWS_S
+        fitting_count = count * allowed_s / took_s if took_s else math.inf
+        was_slow = took_s > 2 * self._quickest_s
+        at_least = COUNT_MIN if was_slow else self.count
+        self.count = int(min(max(fitting_count, at_least), self._count_max))

@@ -1,0 +1,213 @@
+"""The index entries of a server, which are committed with its state.
+
+An entry is a key under which an index finds the server. The entries of a class's own indexes come from its attributes.
+The core compares the attributes in ``state.indexed`` by identity at each change, and calls ``update_entries`` if one
+differs. Changed entries wait in ``state.entries`` for the next commit. An instance assumes that the entries of the
+state that it has loaded are right. Making them so is the backfill's work.
+
+Every class also maintains the built-in index "zc.jobs", even if a release has removed its last job. Its entries depend
+only on the ``zc.*`` entries of a state:
+
+    status NUL | hash of the method | hash of an awaited signal     one for each distinct triple of a worker
+    "+" status NUL | surplus, 4 bytes                               if it has more or fewer jobs than such entries
+
+So the jobs of a status are counted without their states, and the entry that finds a job stays while others come and go.
+A running job has no entry, because ``Store.due`` finds its worker: a job that just succeeds writes none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from hashlib import blake2b
+from typing import Any, NamedTuple
+
+from zmqcluster.core import CommitTracker
+from zmqcluster.durable.indexes.catalog import Definition
+from zmqcluster.durable.indexes.keys import json_of
+from zmqcluster.durable.jobs.record import FAILED, JOBS, all_just_run, encode_name, records_of
+from zmqcluster.durable.state.state_format import entry_of, split_entries
+from zmqcluster.errors import DecodeError
+from zmqcluster.stores.row_store import IndexedChange
+from zmqcluster.stores.store import Change
+
+__all__ = [
+    "HASH_BYTES", "JOBS_DEFINITION", "JobEntries",
+    "assume_entries", "attach_entries", "entry_key", "job_entries", "job_entries_in", "name_hash", "rewrite_entries",
+    "status_prefix", "surplus_of", "surplus_prefix", "update_entries",
+]
+
+MUTABLE = (list, dict, tuple)
+UNKNOWN = object()
+
+JOBS_DEFINITION: Definition = {
+    "attributes": [[name, ["str"]] for name in ("status", "method", "signal")], "columns": [], "fingerprint": "jobs-1",
+}
+HASH_BYTES, SURPLUS_BYTES = 8, 4
+OUTDATED = ""  # in the ``entries`` of a running server: its JobEntries, until the next commit
+FEW_JOBS = 4  # to go through so many after a message is faster than to decode a state
+NO_COLUMNS = b"{}"
+
+
+class Snapshot(NamedTuple):
+    """Stands for a value that may change in place. It is never that value, so each change compares them."""
+
+    text: object
+
+
+def rewrite_entries(state: CommitTracker) -> None:
+    """Have the next change write all entries of the class's own indexes."""
+    before = state.indexed or {}
+    state.indexed = {JOBS: before[JOBS]} if JOBS in before else {"": UNKNOWN}
+
+
+def assume_entries(state: CommitTracker, server: Any, loaded: bytes) -> None:
+    """Remember the attributes as they were loaded."""
+    fields, attributes = state.fields, vars(server)
+    made = fields.factories.keys() & fields.indexed_names
+    if not made or made <= split_entries(loaded).keys():  # else the backfill has had another default
+        state.indexed = {name: _remembered(attributes.get(name)) for name in fields.indexed_names}
+
+
+def update_entries(state: CommitTracker, server: Any) -> None:
+    """Add the entries that have changed to the next commit. If it raises StateNotEncodable, it has added none."""
+    fields, attributes, before = state.fields, vars(server), state.indexed or {}
+    now, changed = {}, set()
+    for name in fields.indexed_names:
+        old, value = before.get(name, UNKNOWN), attributes[name]
+        if old is not value:
+            if isinstance(value, MUTABLE):
+                value = _remembered(value)
+            if type(old) is not type(value) or not _is_same(old, value):
+                changed.add(name)
+        now[name] = value
+    if changed:
+        entries = dict(state.entries or ())
+        for index in fields.indexes:
+            if not changed.isdisjoint(index.names):
+                entries[index.name] = index.entries_of(attributes)
+        state.entries = entries
+    if JOBS in before:  # a job has changed, and this is the JobEntries
+        before[JOBS].on_settled(state)
+    state.indexed = now or None
+
+
+def attach_entries(state: CommitTracker, change: Change) -> IndexedChange:
+    """Return the change for the next request, with the entries that have waited for it."""
+    made = tuple.__new__(IndexedChange, change)
+    entries: dict[str, Any] = state.entries or {}
+    if OUTDATED in entries:
+        entries.pop(OUTDATED).add_to(entries, change.state)
+    made.entries, state.entries = entries, None
+    return made
+
+
+def _remembered(value: object) -> object:
+    if not isinstance(value, MUTABLE):
+        return value
+    try:
+        return Snapshot((json_of(value), repr(value) if isinstance(value, tuple) else ""))
+    except ValueError:  # ``entries_of`` reports it, with the name of the attribute
+        return Snapshot(object())
+
+
+def _is_same(old: object, new: object) -> bool:
+    """``==`` is not enough for the digits of a Decimal, or for a local time that occurs twice."""
+    return old == new if type(old) in (str, int, Snapshot) else repr(old) == repr(new)
+
+
+# --- the built-in index of jobs
+
+
+@lru_cache(1024)
+def name_hash(name: str) -> bytes:
+    return blake2b(encode_name(name), digest_size=HASH_BYTES).digest()
+
+
+def status_prefix(status: str) -> bytes:
+    return f"{status}\0".encode()
+
+
+def surplus_prefix(status: str) -> bytes:
+    return b"+" + status_prefix(status)
+
+
+def surplus_of(key: bytes) -> int:
+    return int.from_bytes(key[-SURPLUS_BYTES:], signed=True)
+
+
+def entry_key(status: str, method: str, signal: str) -> bytes:
+    return status_prefix(status) + name_hash(method) + name_hash(signal)
+
+
+def job_entries(internal: Mapping[str, Any]) -> dict[bytes, bytes]:
+    """Return the entries in the index JOBS of a state that has these decoded ``zc.*`` entries."""
+    triples: set[tuple[str, str, str]] = set()
+    surplus: dict[str, int] = {}
+    for method, count in (internal.get(FAILED) or {}).items():
+        triples.add(("failed", method, ""))
+        surplus["failed"] = surplus.get("failed", 0) + count
+    for record in records_of(internal).values():
+        status: str = record.shown_status
+        if status != "running":
+            surplus[status] = surplus.get(status, 0) + 1
+            for signal in record.awaited_signals or ("",):
+                triples.add((status, record.name, signal))
+    if not triples:
+        return {}
+    for status, _, _ in triples:
+        surplus[status] -= 1
+    keys = [entry_key(*triple) for triple in triples]
+    keys += [surplus_prefix(status) + n.to_bytes(SURPLUS_BYTES, signed=True) for status, n in surplus.items() if n]
+    return dict.fromkeys(sorted(keys), NO_COLUMNS)
+
+
+def job_entries_in(state: bytes | None) -> dict[bytes, bytes]:
+    """As ``job_entries``, for a stored state. A corrupt one has no job that could be listed."""
+    try:
+        return job_entries({name: entry_of(state, name) for name in (JOBS, FAILED)})
+    except DecodeError:
+        return {}
+
+
+class JobEntries:
+    """The entries of a running server in the index of jobs. Make it before the first change of a job.
+
+    They are computed from a settled state, so a handler that is rolled back leaves none. A server with many jobs
+    computes them only once for each commit.
+    """
+
+    __slots__ = ("_is_outdated", "_sent")
+
+    def __init__(self, state: CommitTracker) -> None:
+        internal = state.extra_fields
+        self._sent = job_entries(internal) if JOBS in internal or FAILED in internal else None
+        self._is_outdated = False
+
+    def on_change(self, state: CommitTracker) -> None:
+        """Have ``update_entries`` call ``on_settled`` with the next change, unless all jobs just run."""
+        internal = state.extra_fields
+        if not (self._sent or self._is_outdated or FAILED in internal) and all_just_run(internal):
+            return
+        state.indexed = {**(state.indexed or {}), JOBS: self}
+
+    def on_settled(self, state: Any) -> None:
+        """Add the entries to the next commit if they have changed. With many jobs, leave that to ``add_to``."""
+        if state.writer.indexes.store is None:
+            return
+        if self._is_outdated or len(state.extra_fields.get(JOBS, ())) > FEW_JOBS:
+            self._is_outdated = True
+            state.entries = {**(state.entries or {}), OUTDATED: self}
+            return
+        own = job_entries(state.extra_fields)
+        if own != (self._sent or {}):
+            self._sent = own or None
+            state.entries = {**(state.entries or {}), JOBS: own}
+
+    def add_to(self, entries: dict[str, Any], state: bytes | None) -> None:
+        """Add them to the ``entries`` of a commit if they have changed, or if a backfill has asked for them."""
+        own = job_entries_in(state)
+        if JOBS in entries or own != (self._sent or {}):
+            entries[JOBS] = own
+        self._sent = own or None
+        self._is_outdated = False

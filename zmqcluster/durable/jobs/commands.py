@@ -1,0 +1,262 @@
+"""Commands to the existing jobs of a server: cancel, signal, accept, retry and discard.
+
+Each command runs in a handler of that server, and is a part of the handler's change. Its argument ``method`` is the
+name of a job's method, or None for any. A command arrives in one of three ways:
+
+    self.pay.cancel()                  a handler calls the function
+    await order.pay.cancel()           a caller uses a typed method that ``@job`` adds to the class
+    the command line, for any job      an operator's repair uses REPAIR, which every durable class has
+
+A held job is one that the running release cannot run, because its saved steps or arguments do not fit the code.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from zmqcluster.core import CallMethod, CastMethod, encode
+from zmqcluster.durable.jobs.attempt import ASK, RELEASE, Terms
+from zmqcluster.durable.jobs.host import HOST_METHODS, ServerJobs, named
+from zmqcluster.durable.jobs.listing import infos_of
+from zmqcluster.durable.jobs.outcomes import TELL_END, discard_failed, find_failed
+from zmqcluster.durable.jobs.record import (
+    WAIT,
+    FailedJob,
+    Job,
+    Outcome,
+    StepRecord,
+    encode_bounded,
+    encode_name,
+    record_of,
+    row_name,
+)
+from zmqcluster.durable.jobs.retry import reopen_failed
+from zmqcluster.durable.jobs.signals import EARLY_MAX, checked_signal
+from zmqcluster.durable.state import tracing
+from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.errors import ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError
+from zmqcluster.otp.server.job_info import JobInfo
+
+__all__ = [
+    "CANCEL", "LIST", "OWN_METHODS", "REFUSED", "REPAIR",
+    "accept", "add_durable_methods", "cancel", "check_id", "discard", "is_repair", "retry", "signal",
+]
+
+log = logging.getLogger("zmqcluster.durable")
+
+# Typed methods, under names that no attribute can have.
+CANCEL = "@job cancel"
+LIST = "@job list"
+REPAIR = "@job repair"
+
+REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
+TOO_EARLY = "%s %r: the job %s (%s) keeps %d signals for which it has not waited yet, and does not take %r"
+
+
+def check_id(job_id: object) -> None:
+    """Raise ConfigError unless this can be the id of a job."""
+    if not isinstance(job_id, str):
+        raise ConfigError(f"a job is named by the id that start() has returned, a str, not {job_id!r:.80}")
+
+
+def _is_of_method(cls: type[Any], saved_name: str, method: str | None) -> bool:
+    """Return whether a saved job is one of ``method``. A renamed job has its former name as an alias."""
+    return method in (None, saved_name) or getattr(cls, saved_name, 0) is getattr(cls, method or "", None)
+
+
+def _unfinished(state: SavedState, method: str | None, job_id: str | None) -> list[Job]:
+    """Return the unfinished jobs that a command is meant for."""
+    if job_id is None:
+        jobs = Job.all(state.extra_fields)
+    else:
+        check_id(job_id)
+        job = Job.find(state.extra_fields, job_id)
+        jobs = [] if job is None else [job]
+    return [job for job in jobs if _is_of_method(state.fields.cls, job.name, method)]
+
+
+def cancel(state: SavedState, method: str | None, job_id: str | None = None) -> bool:
+    """End an unfinished job, or all of them; return whether there was one."""
+    host = state.feature(ServerJobs)
+    jobs = _unfinished(state, method, job_id)
+    for job in jobs:
+        host.end(job, Outcome(job.name, "cancelled"), host.attempts.get(job.id))
+    host.on_change()
+    return bool(jobs)
+
+
+def signal(state: SavedState, method: str | None, name: str, value: object = None, job_id: str | None = None) -> bool:
+    """Give a signal to one unfinished job, or to all; return whether one has taken it."""
+    name = checked_signal(name)
+    host = state.feature(ServerJobs)
+    now_ms = state.writer.clock.unix_ms()
+    record = StepRecord("signal", 0, WAIT, now_ms, encode_bounded("the value of the signal {!r}", name, value))
+    takers = [job for job in _unfinished(state, method, job_id) if _takes(state, job, name, now_ms)]
+    if not takers:  # nothing has changed, so a letter can be refused without a restart
+        return False
+    writes = state.pending_rows().reserve(len(takers) * len(record.value), "the signal", name)
+    if tracing.tracer is not None:
+        record = record._replace(trace=tracing.tracer.send(tracing.Destination("signal", state.store_key, name)))
+    row = encode(tuple(record) if record.trace else record[:5])
+    for job in takers:
+        is_awaited = name in job.awaited_signals
+        step = job.take_signal(name)
+        host.put_row(job, encode_name(row_name("signal", step)), row)
+        writes.callbacks.append(partial(host.on_signal, job.id, step, record))
+        if is_awaited and job.status == "suspended":
+            host.resume_soon(job)
+    host.on_change()
+    return True
+
+
+def _takes(state: SavedState, job: Job, name: str, now_ms: int) -> bool:
+    if not job.has_no_room_for(name):
+        return job.takes_signal(name, now_ms)
+    if state.writer.may_log((state.store_key.kind, job.name, TOO_EARLY)):
+        log.warning(TOO_EARLY, *state.store_key, job.name, job.id, EARLY_MAX, name)
+    return False
+
+
+def accept(state: SavedState, method: str | None, job_id: str | None = None) -> bool:
+    """Resume a held job, or all, with the saved results whatever their arguments were; return whether there was one."""
+    host = state.feature(ServerJobs)
+    held = [job for job in _unfinished(state, method, job_id) if job.was_held]
+    for job in held:
+        job.accept_steps()
+        if job.status == "waiting":  # else it is making another try
+            host.resume_soon(job)
+    host.on_change()
+    return bool(held)
+
+
+async def retry(
+    state: SavedState, method: str | None, job_id: str, from_step: str | None = None, force: bool = False
+) -> bool:
+    """Continue a failed job; return whether there was one. Raises ConfigError, UsageError and TooManyJobs."""
+    if not isinstance(from_step, str | None) or not isinstance(force, bool):
+        raise ConfigError(f"from_step is the name of a step, and force a bool, not {from_step!r:.80} and {force!r:.80}")
+    failed = await _failed(state, method, job_id)
+    if failed is None:
+        return False
+    host = state.feature(ServerJobs)
+    host.check_room()
+    job = await reopen_failed(state, job_id, failed, from_step, force)
+    if job is None:
+        return False
+    host.resume_soon(job)
+    host.on_change()
+    return True
+
+
+async def discard(state: SavedState, method: str | None, job_id: str) -> bool:
+    """Delete a failed job; return whether there was one."""
+    failed = await _failed(state, method, job_id)
+    if failed is None:
+        return False
+    discard_failed(state, job_id, failed)
+    state.feature(ServerJobs).on_change()
+    return True
+
+
+async def _failed(state: SavedState, method: str | None, job_id: str) -> FailedJob | None:
+    """Return the failed job that a command is meant for."""
+    check_id(job_id)
+    failed = await find_failed(state, job_id)
+    if failed is None or not _is_of_method(state.fields.cls, failed.record.name, method):
+        return None
+    return failed
+
+
+# --- the typed methods
+
+REPAIRS: dict[str, Callable[..., Any]] = {
+    "accept": accept, "cancel": cancel, "discard": discard, "retry": retry, "signal": signal,
+}
+
+
+async def _repair(
+    server: Any, command: str, job_id: str, /, *, attempt: int | None = None, wait: int | None = None, **keywords: Any
+) -> Any:
+    """Run a command for an operator, on a job of any method.
+
+    The job may have moved on since it was listed. So ``attempt`` names the failure that is meant, and ``wait`` the
+    number of the wait. If the job has another, nothing is done, and the reply is False.
+    """
+    if not isinstance(command, str) or command not in REPAIRS:
+        raise UsageError(f"this release has no repair {command!r:.80} of a job")
+    state = server._saved
+    function = REPAIRS[command]
+    check_id(job_id)
+    try:
+        inspect.signature(function).bind(state, None, job_id=job_id, **keywords)
+    except TypeError as error:
+        raise UsageError(f"the repair {command!r} of a job did not run: {error}") from None
+    if attempt is not None:
+        failed = await find_failed(state, job_id)
+        if failed is None or failed.record.attempt != attempt:
+            return False
+    if wait is not None:
+        name = checked_signal(keywords.get("name"))
+        record = record_of(state.extra_fields, job_id)
+        if record is None or record.last_wait(name) != wait:
+            return False
+    reply = function(state, None, job_id=job_id, **keywords)
+    return await reply if inspect.iscoroutine(reply) else reply
+
+
+def _cancel(server: Any, name: str, job_id: str | None) -> None:
+    cancel(server._saved, name, job_id)
+
+
+def _list(server: Any, name: str) -> list[JobInfo]:
+    return [job for job in infos_of(server._saved.extra_fields) if _is_of_method(type(server), job.name, name)]
+
+
+def _ended(server: Any, job: JobInfo) -> Any:
+    return server.handle_job_ended(job)
+
+
+def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...]) -> int:
+    jobs: ServerJobs = server._saved.feature(ServerJobs)
+    job = jobs.running(job_id, number)
+    recheck_ms = jobs.permits(job).acquire(step, Terms(*terms))
+    jobs.on_change()
+    return recheck_ms
+
+
+def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
+    jobs: ServerJobs = server._saved.feature(ServerJobs)
+    job = jobs.running(job_id, number)
+    for step in steps:
+        jobs.permits(job).release(step)
+    jobs.on_change()
+
+
+OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
+    *HOST_METHODS,
+    CallMethod(named(ASK, _ask)),
+    CallMethod(named(RELEASE, _release)),
+    CallMethod(named(CANCEL, _cancel)),
+    CallMethod(named(LIST, _list), read_only=True),
+)
+REPAIR_METHOD: CallMethod[..., Any] = CallMethod(named(REPAIR, _repair), raises=REFUSED)
+END_METHOD: CallMethod[..., Any] = CallMethod(named(TELL_END, _ended))
+
+
+def is_repair(name: str) -> bool:
+    """Return whether a call is an async command. It runs no code of the program, so it needs no context of its own."""
+    return name == REPAIR or name.endswith((".retry", ".discard"))
+
+
+def add_durable_methods(cls: type[Any]) -> None:
+    """Add the typed methods that any durable class needs, because a release may have removed its last job.
+
+    A release without ``handle_job_ended`` lacks the method of its letters, and so holds them.
+    """
+    setattr(cls, REPAIR, REPAIR_METHOD)
+    if cls._handles_job_ends():
+        setattr(cls, TELL_END, END_METHOD)

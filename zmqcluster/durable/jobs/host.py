@@ -1,0 +1,582 @@
+"""ServerJobs: the side of jobs that runs in their durable server, which is their host.
+
+The host keeps the record of each unfinished job in its state, and begins an attempt, which is a process that runs the
+job's function. The attempt calls the host to save each step, and the host commits how it has ended.
+
+Rules:
+- Only the host's handlers run this code, so each change commits with the server's state.
+- An attempt begins when the commit with its number has succeeded. The calls of an earlier attempt are refused.
+- A job that is "running" without an attempt on this node was lost. Losses without a new step between them are retried
+  after growing delays. A graceful shutdown commits "interrupted" instead, which does not count.
+- After a crash of the server its attempts continue as orphans. The next instance adopts those that are still current.
+- Each handler that changes a job ends with ``on_change``.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Protocol
+
+from zmqcluster.core import CallMethod, CastMethod, current_scheduler, hash64
+from zmqcluster.durable.jobs.attempt import (
+    CALL,
+    CAST,
+    SAVE,
+    SAVE_ALL,
+    Attempt,
+    Failure,
+    JobFunction,
+    Pause,
+    Terms,
+    held,
+)
+from zmqcluster.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled
+from zmqcluster.durable.jobs.pool import QUEUED_MAX, node_jobs
+from zmqcluster.durable.jobs.record import (
+    COUNT,
+    FAILED,
+    WAIT,
+    WHOLE_JOB,
+    FailedJob,
+    Job,
+    JobRecord,
+    Outcome,
+    StepRecord,
+    decode_name,
+    encode_name,
+    first_due_ms,
+    row_key,
+    row_range,
+    step_name,
+)
+from zmqcluster.durable.jobs.signals import signal_of
+from zmqcluster.durable.once.once import call_once, refuse_misfit
+from zmqcluster.durable.state import tracing
+from zmqcluster.durable.state.feature import Feature
+from zmqcluster.durable.state.saved_state import ASLEEP, SavedState
+from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, TIMEOUTS
+from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.durable.state.workers_interface import NODE_WORKERS
+from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
+from zmqcluster.runtime.overload import report_overload
+from zmqcluster.stores.row_store import Stage
+
+__all__ = ["HOST_METHODS", "JOBS_MAX", "RESULT", "WAKE", "WATCH", "ServerJobs", "check_store", "named"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+JOBS_MAX = 1_000  # unfinished ones of a server
+JOB_BYTES = 896  # memory of a record and an attempt; with the bytes that any row is charged, a start counts as 1 KiB
+
+# Typed methods of the host. No attribute can have such a name.
+RESULT = "@job wait"  # a caller waits for the outcome of a job
+WATCH = "@job watch"  # a job that is about to be suspended asks to be woken at the end of a job of this host
+WAKE = "@job wake"  # that job has ended, and the waiter is a job of this host
+
+HELD = "%s %r: the job %s (%s) waits for a release that can run it: %s"
+LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
+NOT_RECEIVED = "%s %r: the job %s (%s) had taken the signal %r, but %s"
+ENDS_WITHOUT_SIGNAL = {
+    "done": "has ended without receiving it. The signal is lost",
+    "cancelled": "was cancelled before it received it. The signal is lost",
+    "failed": "has failed before it received it. The signal is lost unless the job is retried",
+}
+
+
+def check_store(state: SavedState) -> None:
+    """Raise ConfigError if the store cannot hold jobs."""
+    if state.writer.stage is Stage.NO_ROWS:
+        raise ConfigError(
+            f"{state.fields.cls.__qualname__} has a job, which needs a store with rows, and {state.writer.store!r} has "
+            "none: use SQLite or PostgreSQL"
+        )
+
+
+class JobPermits(Protocol):
+    """The permits in the record of one job. ``writer.limits`` supplies the implementation."""
+
+    def acquire(self, step: str, terms: Terms) -> int:
+        """Ask a limit for a permit. Return the Unix time at which to ask again if no grant has come."""
+        ...
+
+    def release(self, step: str) -> None:
+        """Give back the permit of a step or of the WHOLE_JOB, or withdraw its request, if there is one."""
+
+    def on_pause(self, pause: Pause) -> bool:
+        """Release what the job does not need until its next attempt. Return whether it would wait in vain."""
+        ...
+
+    def on_resume(self) -> None:
+        """Give a new attempt the permit that the whole job has kept."""
+
+
+class ServerJobs(Feature):
+    """The jobs of one running server that has or had a job."""
+
+    def __init__(self, state: SavedState) -> None:
+        self._state = state
+        self._node_jobs = node_jobs()
+        self._attempts: dict[str, Attempt] = {}  # by the id of their job
+        self._is_new = False  # it has loaded jobs, and has not looked at them yet
+        self._is_moving = False
+        writer = current_writer()
+        self._limits = writer.limits
+        self._index_entries = writer.indexes.job_entries(state)
+        self.outcomes = Outcomes(state)
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._attempts)
+
+    @property
+    def keeps_state(self) -> bool:
+        return FAILED in self._state.extra_fields
+
+    @property
+    def attempts(self) -> dict[str, Attempt]:
+        return self._attempts
+
+    @property
+    def _is_closed(self) -> bool:
+        """Whether its jobs are left to the next instance."""
+        return self._is_moving or self._state.is_leaving or self._node_jobs.drain.is_closed(self._state.store_key.kind)
+
+    def _now_ms(self) -> int:
+        return self._state.writer.clock.unix_ms()
+
+    def find(self, job_id: str) -> Job | None:
+        """Return an unfinished job."""
+        return Job.find(self._state.extra_fields, job_id)
+
+    def running(self, job_id: str, number: int) -> Job:
+        """Return the job of a calling attempt. The call is refused if the job has ended, or has a later attempt."""
+        job = Job.find_running(self._state.extra_fields, job_id, number)
+        if job is None:
+            raise Refusal(UsageError(f"attempt {number} of the job {job_id} is over: its call did not run"))
+        return job
+
+    def is_current(self, job_id: str, number: int) -> bool:
+        return Job.find_running(self._state.extra_fields, job_id, number) is not None
+
+    def permits(self, job: Job) -> JobPermits:
+        return self._permits_with(job, self._attempts.get(job.id))
+
+    def _permits_with(self, job: Job, attempt: Attempt | None) -> JobPermits:
+        permits: JobPermits = self._limits.permits_of_job(self._state, job, attempt)
+        return permits
+
+    def on_change(self, is_awake: bool = True) -> None:
+        """Save the earliest due time, so that a sleeping worker is woken then, and update the index of jobs."""
+        state = self._state
+        first_ms = first_due_ms(state.extra_fields, is_awake)
+        state.put(TIMEOUTS, JOBS, None if first_ms == NEVER_MS else (first_ms, None))
+        self._index_entries.on_change(state)
+
+    # --- beginning an attempt
+
+    def check_room(self) -> None:
+        """Raise TooManyJobs if the server or its node cannot take another job."""
+        state = self._state
+        is_server_full = len(state.extra_fields.get(JOBS, ())) >= JOBS_MAX
+        if not is_server_full and not self._node_jobs.is_full:
+            return
+        report_overload(current_scheduler(), "job_refused", state.store_key.kind)
+        if is_server_full:
+            raise TooManyJobs(f"{state.store_key.kind} {state.key!r}", JOBS_MAX)
+        raise TooManyJobs(f"the node {current_scheduler().node}", QUEUED_MAX)
+
+    def start(self, function: JobFunction, arguments: bytes) -> str:
+        """Add a job to the running handler's change; return its id."""
+        state = self._state
+        now_ms = state.writer.clock.unix_ms()
+        self.check_room()
+        terms = None if function.limit is None else function.terms_for(arguments)
+        if terms is not None and self._limits.why_unusable(terms.limit, state.store_key.kind):
+            terms = None  # its attempt finds the same problem, and holds the job
+        rows = state.pending_rows()
+        rows.reserve(JOB_BYTES + len(arguments), "a start of the job", function.name)
+
+        count = state.extra_fields.get(COUNT, 0) + 1
+        state.extra_fields[COUNT] = count
+        job_id = hash64(f"{rows.life} {count} {now_ms}".encode()).to_bytes(8).hex()  # a restore repeats the count
+        job = Job.start(state.extra_fields, job_id, function.name, now_ms, needs_permit=terms is not None)
+        self.put_row(job, b"", arguments)
+        if tracing.tracer:
+            trace = tracing.tracer.send(tracing.Destination("job", state.store_key, function.name, job_id))
+            if trace:
+                job.set_trace(trace)
+
+        if terms is None:
+            self._begin_attempt(function, job, arguments)
+        else:
+            recheck_ms = self.permits(job).acquire(WHOLE_JOB, terms)
+            job.ask_again_at(recheck_ms)
+            state.agenda.plan(recheck_ms)
+        self.on_change()
+        return job_id
+
+    def resume_soon(self, job: Job) -> None:
+        """Resume a job that has no attempt: with this commit, unless the server is ending."""
+        now_ms = self._now_ms()
+        job.wake(now_ms)
+        if not self._is_closed:
+            self._resume(job, now_ms)
+        self._state.agenda.plan()
+
+    def _resume_for_cleanup(self, job_id: str) -> None:
+        """Resume a job although its node drains, because the cleanup of the program waits for its result."""
+        job = self.find(job_id)
+        if job is not None and job.status == "interrupted" and not self._is_moving:
+            self._resume(job, self._now_ms())
+
+    def _resume(self, job: Job, now_ms: int) -> None:
+        cls = self._state.fields.cls
+        function = getattr(cls, job.name, None)
+        if not isinstance(function, JobFunction):
+            self._pause(job, held(f"{cls.__qualname__} has no job {job.name!r}"))
+            return
+        job.resume(now_ms)
+        self._begin_attempt(function, job, job.snapshot())
+        if job.has_permits:
+            self.permits(job).on_resume()
+
+    def _begin_attempt(self, function: JobFunction, job: Job, origin: bytes | JobRecord) -> None:
+        """Make the attempt, which runs after this commit. ``origin`` is the arguments of a new job, or the record."""
+        state = self._state
+        writes = state.pending_rows().writes()
+        trace = "" if tracing.tracer is None else job.trace
+        attempt = Attempt(state, self._node_jobs, function, job.id, job.attempt, origin, self._is_moving, trace)
+        self._attempts[job.id] = attempt
+        writes.callbacks.append(partial(self._node_jobs.on_committed, attempt))
+
+    # --- saving steps
+
+    def put_row(self, job: Job, name: bytes, row: bytes) -> None:
+        """Write a row of a job, or replace it."""
+        state = self._state
+        if not job.put_inline(name, row, len(state.extra_fields[JOBS])):
+            state.pending_rows().writes().put(JOBS, row_key(job.id, name), row)
+
+    def save_step(self, job_id: str, number: int, name: bytes, row: bytes) -> None:
+        """Save the result or the error of one step."""
+        job = self.running(job_id, number)
+        if job.has_permits:
+            self.permits(job).release(decode_name(name))
+        if job.note_progress():
+            self.on_change()
+        self.put_row(job, name, row)
+
+    def save_rows(self, job_id: str, number: int, rows: dict[bytes, bytes], retrying: list[Any] | None) -> None:
+        """Save rows of any status. ``retrying`` is the name and the tries of the step that has failed last."""
+        job = self.running(job_id, number)
+        self._put_steps(job, rows)
+        if job.note_progress(retrying):
+            self.on_change()
+
+    def _put_steps(self, job: Job, rows: dict[bytes, bytes]) -> None:
+        """Write rows of steps, note the waits among them, and release the permits of those that have ended."""
+        for name, row in rows.items():
+            self.put_row(job, name, row)
+            record = StepRecord.of(row)
+            if record.fingerprint == WAIT:
+                job.note_wait(step_name(decode_name(name), record), record)
+        if job.has_permits:
+            for name, row in rows.items():
+                record = StepRecord.of(row)
+                if record.phase != "open":
+                    self.permits(job).release(step_name(decode_name(name), record))
+
+    def on_signal(self, job_id: str, step: str, record: StepRecord) -> None:
+        """Give a committed signal to the job's attempt. An attempt that begins later finds it among its rows."""
+        attempt = self._attempts.get(job_id)
+        if attempt is None:  # ``init`` may send a signal, and runs before the adoption
+            orphans = self._node_jobs.orphans.get(self._state.store_key, ())
+            attempt = next((orphan for orphan in orphans if orphan.id == job_id), None)
+        if attempt is not None:
+            attempt.on_signal(step, record)
+
+    # --- waiting for the result of a job
+
+    def wait(self, job_id: str) -> Any:
+        """Handle a call for the outcome of a job."""
+        if job_id in self._node_jobs.drain.awaited:
+            self._resume_for_cleanup(job_id)
+            self.on_change()
+        return self.outcomes.wait(job_id)
+
+    def wake(self, job_id: str) -> None:
+        """Let a job ask again for the results that it awaits, because one of those jobs has ended."""
+        attempt = self._attempts.get(job_id)
+        if attempt is not None:
+            attempt.on_wake_up()
+            return
+        job = self.find(job_id)
+        if job is not None and job.status == "suspended":
+            self.resume_soon(job)
+            self.on_change()
+
+    # --- the agenda
+
+    def begin(self) -> None:
+        """Look at the jobs before the messages that have waited for the start: in a shard, one of them caused it."""
+        if self._state.extra_fields.get(JOBS):
+            self._is_new = True
+            self._state.agenda.run_first()
+
+    def _jobs_without_attempt(self) -> list[Job]:
+        return [job for job in Job.all(self._state.extra_fields) if job.id not in self._attempts]
+
+    def next_due_ms(self) -> int | None:
+        if self._is_new:
+            return 0
+        first_ms = min([job.wake_ms for job in self._jobs_without_attempt()], default=NEVER_MS)
+        if first_ms >= NEVER_MS or self._is_closed:
+            return None
+        return first_ms
+
+    def run_due(self, now_ms: int) -> None:
+        """Adopt orphans, note the losses of other attempts, and resume the jobs that are due."""
+        agenda = self._state.agenda
+        is_new = self._is_new
+        self._is_new = False
+        if self._is_closed:
+            return
+        self._adopt_orphans()
+        jobs = self._jobs_without_attempt()
+        # A rival is another live instance of this worker. The attempts that seem lost may be running there.
+        has_rival = agenda.has_rival
+        if has_rival and any(job.status == "running" for job in jobs) and agenda.yields():
+            self._is_new = is_new
+            return
+        for job in jobs:
+            if job.status == "running":
+                self._lose(job, now_ms, is_counted=not has_rival)
+            may_fit_now = is_new and job.status == "waiting"  # this instance may be of another release
+            if job.wake_ms <= now_ms or may_fit_now:
+                self._resume(job, now_ms)
+        self.on_change()
+
+    # --- the end of an attempt
+
+    def on_attempt_ended(self, attempt: Attempt) -> None:
+        """Commit how an attempt has ended, unless its job has ended or has a later attempt."""
+        job = Job.find_running(self._state.extra_fields, attempt.id, attempt.number)
+        if job is not None and self._attempts.get(attempt.id) is attempt:
+            del self._attempts[attempt.id]
+            if attempt.last_rows:
+                self._put_steps(job, {encode_name(name): row for name, row in attempt.last_rows.items()})
+            ending = attempt.ending
+            if isinstance(ending, (Outcome, Failure)):
+                self.end(job, ending, attempt)
+            else:
+                self._leave_to_next_attempt(job, ending, attempt)
+        self.on_change()
+
+    def _leave_to_next_attempt(self, job: Job, pause: Pause | None, attempt: Attempt) -> None:
+        if pause is None:
+            self._lose(job, self._now_ms(), is_counted=True)
+        else:
+            self._pause(job, pause)
+        if attempt.is_draining and job.id in self._node_jobs.drain.awaited:
+            self._resume_for_cleanup(job.id)
+        self._state.agenda.plan()
+
+    def _pause(self, job: Job, pause: Pause) -> None:
+        misses_permit = False
+        if pause.permits or job.has_permits:
+            misses_permit = self._permits_with(job, None).on_pause(pause)
+        if pause.status == "interrupted":
+            job.interrupt(pause.wake_ms)
+        elif pause.status == "waiting":
+            job.hold(pause.problem, pause.number, self._now_ms())
+            self._node_jobs.count(self._state.store_key.kind, "waiting")
+            self._warn(HELD, job, pause.problem)
+        else:
+            job.suspend(
+                pause.status,
+                pause.wake_ms,
+                self._now_ms(),
+                signals=pause.awaited,
+                has_run=pause.number > 0 or not pause.permits,
+                misses_permit=misses_permit,
+            )
+
+    def _lose(self, job: Job, now_ms: int, *, is_counted: bool) -> None:
+        job.lose(now_ms, is_counted=is_counted)
+        self._node_jobs.count(self._state.store_key.kind, "lost")
+        delay_ms = job.wake_ms - now_ms
+        if delay_ms:
+            self._warn(LOST, job, job.losses, round(delay_ms / 1000))
+
+    def _warn(self, text: str, job: Job, *arguments: object) -> None:
+        state = self._state
+        if state.writer.may_log((state.store_key.kind, job.name, text)):
+            log.warning(text, *state.store_key, job.name, job.id, *arguments)
+
+    # --- the end of a job
+
+    def end(self, job: Job, ending: Outcome | Failure, attempt: Attempt | None) -> None:
+        """Replace a job by its outcome. A failed job keeps its record and its steps, so that it can be retried."""
+        state = self._state
+        writes = state.pending_rows().writes()
+        outcome = Outcome(job.name, "failed", ending[:2]) if isinstance(ending, Failure) else ending
+        job.finish(state.extra_fields)
+        if not job.is_plain:
+            for step in job.permits:
+                self._permits_with(job, attempt).release(step)
+            self._wake_waiters(job)
+            self._warn_of_unreceived(job, outcome.status, attempt)
+        if isinstance(ending, Failure):
+            keep_failed(state, job.id, FailedJob(job, self._now_ms(), **ending._asdict()))
+        else:
+            if job.has_stored_rows:
+                writes.delete_range(JOBS, *row_range(job.id))
+            if outcome.status == "cancelled":
+                tell_cancelled(state, job)
+        self.outcomes.write(writes, job.id, outcome)
+        writes.callbacks.append(partial(self._on_end_committed, job.id, outcome))
+
+    def _wake_waiters(self, job: Job) -> None:
+        """Wake the suspended jobs that await this one's result, when its end is committed."""
+        workers = current_scheduler().node_local.get(NODE_WORKERS)
+        if workers is not None:
+            writes = self._state.pending_rows().writes()
+            writes.callbacks.extend(partial(workers.wake_job, *waiter) for waiter in job.pop_waiters())
+
+    def _warn_of_unreceived(self, job: Job, status: str, attempt: Attempt | None) -> None:
+        """Log each signal that an ending job has taken but not received. It may stand for a payment."""
+        state = self._state
+        steps = set(job.unreceived_waits)
+        if attempt is not None:  # it knows what it has received since its last save
+            steps -= attempt.received.keys()
+            if status == "done":  # it may have cancelled a wait while the end of that was being saved
+                steps.update(attempt.signals.keys() - attempt.received.keys())
+        for step in sorted(steps):
+            about = (*state.store_key, job.name, job.id, signal_of(step)[0], ENDS_WITHOUT_SIGNAL[status])
+            state.pending_rows().writes().callbacks.append(partial(log.warning, NOT_RECEIVED, *about))
+
+    def _on_end_committed(self, job_id: str, outcome: Outcome) -> None:
+        if outcome.status == "cancelled" and job_id in self._attempts:
+            self._attempts.pop(job_id).stop()
+        self._node_jobs.count(self._state.store_key.kind, outcome.status)
+        self.outcomes.on_committed(job_id, outcome)
+
+    # --- the end of the server
+
+    def set_moving(self, is_moving: bool) -> None:
+        """Drain the attempts before a voluntary move, or let the jobs continue here. Any process may call this."""
+        if is_moving == self._is_moving:
+            return
+        self._is_moving = is_moving
+        if is_moving:
+            for attempt in reversed(self._attempts.values()):
+                attempt.drain()
+        self._state.agenda.plan()
+
+    def on_shutdown(self, reason: Any) -> None:
+        """Stop the attempts before the last commit. The next instance resumes their jobs without a delay."""
+        for attempt in list(self._attempts.values()):
+            job = Job.find_running(self._state.extra_fields, attempt.id, attempt.number)
+            if attempt.has_exited and attempt.ending is not None:
+                self.on_attempt_ended(attempt)
+            elif job is not None:
+                job.interrupt(job.wake_ms)
+            attempt.stop()
+        self.on_change(is_awake=reason != ASLEEP)
+
+    def on_exit(self) -> None:
+        """Stop the attempts. After a crash they continue, if all that they have seen of the server is committed."""
+        state = self._state
+        may_continue = state.has_crashed and not state.is_refused and not state.has_unsaved()
+        self.outcomes.close()
+        attempts = list(self._attempts.values())
+        self._attempts = {}
+        orphans = []
+        for attempt in attempts:
+            attempt.on_server_exit()
+            if may_continue and attempt.is_launched:
+                orphans.append(attempt)
+            else:
+                attempt.stop()
+        if orphans:
+            self._node_jobs.orphans.keep(state.store_key, orphans)
+
+    def _adopt_orphans(self) -> None:
+        for attempt in self._node_jobs.orphans.pop(self._state.store_key, ()):
+            if self.is_current(attempt.id, attempt.number):
+                self._attempts[attempt.id] = attempt
+                attempt.adopt(self._state)
+            else:
+                attempt.stop()
+
+
+# --- the typed methods that a class with jobs gets. An attempt names itself by the job's id and its own number.
+
+
+def _call(
+    server: Any, job_id: str, number: int, name: str, key: str | None, /, *arguments: Any, **keywords: Any
+) -> Any:
+    """Run a job's call to its own server. In a step it has an idempotency key."""
+    server._saved.feature(ServerJobs).running(job_id, number)
+    method = getattr(type(server), name)
+    function = method.handler if isinstance(method, CallMethod) else method.function
+    if key is not None:
+        return call_once({name: function}, server, name, key, *arguments, **keywords)
+    try:
+        return function(server, *arguments, **keywords)
+    except TypeError as error:
+        refuse_misfit(server, function, error)
+        raise
+
+
+def _cast(server: Any, job_id: str, number: int, name: str, /, *arguments: Any, **keywords: Any) -> Any:
+    """Run a job's cast to its own server, or drop it if the attempt is over."""
+    if server._saved.feature(ServerJobs).is_current(job_id, number):
+        return getattr(type(server), name).function(server, *arguments, **keywords)
+    return None
+
+
+def _save(server: Any, job_id: str, number: int, name: bytes, row: bytes) -> None:
+    server._saved.feature(ServerJobs).save_step(job_id, number, name, row)
+
+
+def _save_all(server: Any, job_id: str, number: int, rows: dict[bytes, bytes], retrying: list[Any] | None) -> None:
+    server._saved.feature(ServerJobs).save_rows(job_id, number, rows, retrying)
+
+
+def _wait(server: Any, job_id: str) -> Any:
+    return server._saved.feature(ServerJobs).wait(job_id)
+
+
+def _watch(server: Any, job_id: str, waiter: list[str]) -> int | None:
+    """Return the age of a job in ms, if it is unfinished and will wake the waiter."""
+    state: SavedState = server._saved
+    job = Job.find(state.extra_fields, job_id)
+    can_wake = current_scheduler().node_local.get(NODE_WORKERS) is not None
+    if job is None or not job.add_waiter(waiter, can_wake=can_wake):
+        return None
+    return state.writer.clock.unix_ms() - job.started_ms
+
+
+def _wake(server: Any, job_id: str) -> None:
+    server._saved.feature(ServerJobs).wake(job_id)
+
+
+def named(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a function the name under which it is called as a typed method."""
+    function.__name__ = name
+    function.__qualname__ = name
+    return function
+
+
+HOST_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
+    CallMethod(named(CALL, _call)),
+    CastMethod(named(CAST, _cast)),
+    CallMethod(named(SAVE, _save)),
+    CallMethod(named(SAVE_ALL, _save_all)),
+    CallMethod(named(RESULT, _wait), read_only=True),
+    CallMethod(named(WATCH, _watch)),
+    CallMethod(named(WAKE, _wake)),
+)

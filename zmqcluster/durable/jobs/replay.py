@@ -1,0 +1,490 @@
+"""Deterministic replay: a resumed job gets the ends of its steps in the order in which its first attempt got them.
+
+    a step ends ──> it is saved, with the next number ──> its turn ──> the job reacts ──> the next turn
+
+A resumed job therefore takes the branches that it took, also in a race of steps. The *end* of a step is its result,
+its error or its cancellation. Its *turn* is its place in the order of delivery. A step that is *alone*, because the
+attempt's own process awaits it and no other step is open, is delivered at once.
+
+asyncio cannot say what a task will do next, so replay rests on three heuristics. **They are frozen:** saved jobs rely
+on them, and a change of a rule or a constant can send such a job down another branch.
+
+1. The job has finished reacting after REACTION_ITERATIONS of the event loop without a new event: see DeliveryOrder.
+2. A saved step that the job does not ask for within a grace period was removed by a deploy: see Turns.
+3. The asyncio timeout that had cancelled a step is found again among the job's timers: see ReplayedTimeouts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from asyncio import current_task
+from collections.abc import Awaitable, Container
+from heapq import heappop, heappush
+from itertools import compress
+from typing import Any
+
+from zmqcluster.core import encode
+from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Step
+from zmqcluster.durable.jobs.awaited_tasks import Timer, awaits_only, gathering_of, timers_around
+from zmqcluster.durable.jobs.history import History, Turn
+from zmqcluster.durable.jobs.record import StepRecord, encode_name, row_name
+from zmqcluster.errors import ProcessExit
+from zmqcluster.runtime.introspection import is_handling
+
+__all__ = ["DeliveryOrder", "awaits_only_steps"]
+
+REACTION_ITERATIONS = 12  # an end passes through a task that awaits another in two or three
+REACTION_S = 0.1  # a later request was caused by something other than the last end, such as a timer
+GRACE_S_MIN = 2.0  # is added to the time that the first attempt took to ask for a step
+GRACE_S_MAX = 60.0  # is added instead while the job awaits something that is no step
+TIMER_TOLERANCE_MS = 100  # the job may be slower to begin a timer than it was
+CLEANUPS_MAX = 100  # open steps among which a new one looks for those that are being cancelled
+NO_TASKS: frozenset[object] = frozenset()
+
+Waiter = asyncio.Future[None]
+
+
+def awaits_only_steps(open_steps: OpenSteps) -> bool:
+    """Return whether only the end of an open step can make the job's code continue, and no timeout or other task."""
+    return awaits_only(open_steps.process, {step.task for step in open_steps.values()})
+
+
+class DeliveryOrder:
+    """Delivers the ends of one attempt's steps, one at a time, and saves what a later attempt needs to repeat that.
+
+    Attributes:
+        began_s: the loop's time at which the job's code has begun.
+        delivered_number: the number of the last end that the job has received.
+        is_reacting: whether the job has just received an end. What it cancels meanwhile, it cancels because of that.
+        turns: the queue of the ends.
+    """
+
+    # Most attempts run their steps one after the other, and never set these.
+    is_reacting = False
+    _iterations_left = 0
+    _timer: asyncio.TimerHandle | None = None
+    _last_asked: Step | None = None  # of the steps that are not alone
+    _replayed_ms = 0  # the Unix time that the replay has reached
+    _overdue = NO_TASKS  # tasks whose timeouts have fired before they got the saved results that had beaten them
+    _timeouts: ReplayedTimeouts | None = None  # until the last saved cancellation is replayed
+
+    def __init__(self, attempt: Attempt, open_steps: OpenSteps, history: History) -> None:
+        self._attempt = attempt
+        self._open = open_steps
+        self._history = history
+        self.began_s = attempt.answered_s
+        self._delivered_s = attempt.answered_s
+        self.delivered_number = 0
+        self.turns = Turns(open_steps, history)
+        self._ended: dict[str, Waiter] = {}  # the steps that wait for their turn
+        self._unbegun: list[Waiter] = []  # the steps that wait in ``may_begin``
+        if history.steps:
+            cancelled = [name for name, record in history.steps.items() if record.status == "cancelled"]
+            if cancelled:
+                self._timeouts = ReplayedTimeouts(cancelled)
+
+    def close(self) -> None:
+        """Stop, and drop the references to tasks, whose contexts refer to this object."""
+        for waiter in self._unbegun:
+            waiter.cancel()
+        if self._timer is not None:
+            self._schedule_after(None)
+        self._timeouts = None
+        self._overdue = NO_TASKS
+        self._last_asked = None
+
+    # --- the job asks for a step
+
+    def add(self, name: str, fingerprint: int) -> Step:
+        """Open a step of the running task."""
+        loop = self._attempt.loop
+        saved = self._history.take(name)
+        step = Step(name, fingerprint, saved, current_task(loop), loop.time(), self.delivered_number)
+        if self._open or step.task is not self._open.process:
+            self._add_concurrent(step)
+        self._open.add(step)
+        if saved is not None:
+            if name in self.turns.pending:
+                step.replay(saved.status)
+            if self._timeouts is not None:
+                self._timeouts.on_asked(step)
+        if step.task in self._overdue:
+            self._cancel_if_overdue(step)
+        return step
+
+    def _add_concurrent(self, step: Step) -> None:
+        oldest = next(iter(self._open.values()), step)
+        if oldest.is_alone and oldest.number:  # it is being saved, and now needs a turn after all
+            self.turns.reserve(oldest)
+        lag_ms = 0
+        if step.asked_s - self._delivered_s > REACTION_S:
+            lag_ms = int((step.asked_s - min(oldest.asked_s, self._delivered_s)) * 1000)
+        step.begin_beside(oldest, lag_ms)
+        self._last_asked = step
+
+    def _cancel_if_overdue(self, step: Step) -> None:
+        """Repeat the cancellation that the task has not seen, once it has got all steps that had beaten its timeout."""
+        if step.phase == "replaying" and step.end_status != "cancelled":
+            return
+        self._overdue -= {step.task}
+        if step.task.cancelling():  # else the task has left the block of that timeout
+            step.task.uncancel()
+            step.task.cancel()
+
+    def may_begin(self) -> Waiter:
+        """Wait until the job has reacted to all saved steps that it has asked for: it may then cancel the new one."""
+        waiter: Waiter = self._attempt.loop.create_future()
+        self._unbegun.append(waiter)
+        self.schedule()
+        return waiter
+
+    # --- a step ends
+
+    def save_end(self, step: Step, status: str, value: bytes) -> Awaitable[None]:
+        """Commit the end of a step. Then call ``deliver_if_alone``, and else ``take_turn``."""
+        history = self._history
+        has_function = step.fingerprint >= 0
+        if step.is_alone and has_function:
+            row = history.new_row(status, step.fingerprint, value)
+        else:
+            after, lag_ms = self._asked_before_end(step)
+            row = history.new_row(status, step.fingerprint, value, ("ended", after, lag_ms, step.seen))
+        step.end(status, history.number)
+        self._open.start_work(step)
+        if not step.is_alone:
+            self.turns.reserve(step)
+        if has_function:
+            return history.save_result(step.name, row)
+        return history.save({step.name: row})
+
+    def _asked_before_end(self, step: Step) -> tuple[str, int]:
+        """Return the last step that the job has asked for, and how long it may take to ask for both that and ``step``.
+
+        A replay delivers the end of ``step`` only after those requests.
+        """
+        last = self._last_asked
+        if step.is_alone or last is None:
+            return "", step.lag_ms
+        return encode_name(last.name).decode(errors="replace"), max(step.lag_ms, last.lag_ms)
+
+    def deliver_if_alone(self, step: Step) -> bool:
+        """Note that the end of a step is committed. Return whether the job may have it at once."""
+        self._attempt.on_answer()
+        if step.is_alone:
+            self.delivered_number = step.number
+            self._delivered_s = self._attempt.answered_s
+        return step.is_alone
+
+    def on_delivered(self, number: int) -> None:
+        self.delivered_number = number
+        self._delivered_s = self._attempt.loop.time()
+
+    async def take_turn(self, step: Step) -> None:
+        """Wait until the job may have the end of a step."""
+        self.turns.rejoin(step)
+        self._ended[step.name] = self._attempt.loop.create_future()
+        self._open.stop_work(step)
+        self.schedule()
+        try:
+            await self._ended[step.name]
+        finally:
+            self._ended.pop(step.name, None)
+
+    async def take_saved_turn(self, step: Step, saved: StepRecord) -> None:
+        """As ``take_turn``, for a step that has ended in an earlier attempt."""
+        is_cancelled = saved.status == "cancelled"
+        was_alone = not saved.after
+        if step.is_alone and was_alone and not is_cancelled and self._timeouts is None:
+            self.on_delivered(saved.number)
+            return
+        while step.name in self.turns.pending:
+            try:
+                await self.take_turn(step)
+            except asyncio.CancelledError as error:
+                if is_cancelled or self.is_reacting or self.is_exiting() or isinstance(error, ProcessExit):
+                    raise
+                # This step originally beat its timeout. Deliver its result even if the timeout fires first now.
+                self._overdue |= {step.task}
+
+    # --- the job cancels a step
+
+    def is_exiting(self) -> bool:
+        """Return whether the attempt is ending. Its process then cancels its tasks, as the job's own code might."""
+        return self._attempt.is_over or is_handling(self._open.process, ProcessExit)
+
+    def on_cancelled(self, step: Step) -> None:
+        """Note that the job's own code has cancelled a step. That is saved before the next step begins."""
+        if step.saved is not None and step.saved.status == "cancelled":  # as the earlier attempt did
+            self.on_delivered(self.delivered_number)
+            self.is_reacting = True
+            self._replayed_ms = max(self._replayed_ms, step.saved.at_ms)
+        else:
+            self._history.forget_tries(step.name)
+            self._record_cancelled(step, "ended")
+
+    def record_cleanups(self) -> None:
+        """Record the steps whose functions still clean up after a cancellation, with the phase "open".
+
+        The cause may also be a timeout inside the function. So such a step runs if a resumed job does not cancel it.
+        """
+        if len(self._open) > CLEANUPS_MAX:
+            return
+        for step in self._open.values():
+            is_running = step.function is not None and not step.number and step.task is not self._open.process
+            if is_running and step.take_cancellation() and not self.is_exiting():
+                self._record_cancelled(step, "open")
+
+    def _record_cancelled(self, step: Step, phase: str) -> None:
+        after, _ = self._asked_before_end(step)
+        lag_ms = int((self._attempt.loop.time() - self.began_s) * 1000)  # no timer is older than the attempt
+        expired = tuple(timer.has_expired for timer in timers_around(self._open.process, step.task))
+        fields = (phase, after, lag_ms, step.seen, expired)
+        row = self._history.new_row("cancelled", step.fingerprint, encode(self.delivered_number), fields)
+        self._history.save_later(row_name("cancelled", step.name), row)
+
+    # --- in callbacks of the event loop
+
+    def schedule(self) -> None:
+        """Let the attempt's steps advance once the job has reacted to what has just happened."""
+        if not self._iterations_left and not self._attempt.is_over:
+            self._attempt.loop.call_soon(self._count_iteration)
+        self._iterations_left = REACTION_ITERATIONS
+
+    def _count_iteration(self) -> None:
+        attempt = self._attempt
+        self._iterations_left -= 1
+        if self._iterations_left:
+            attempt.loop.call_soon(self._count_iteration)
+        elif attempt.steps is not None and not attempt.is_over:
+            self.is_reacting = False
+            self._schedule_after(attempt.steps.advance())
+
+    def _schedule_after(self, delay_s: float | None) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if delay_s is not None:
+            self._timer = self._attempt.loop.call_later(max(0.001, delay_s), self.schedule)
+
+    def let_steps_begin(self) -> bool:
+        """End the waits in ``may_begin``, unless a saved end is still to be delivered. Return whether any has ended."""
+        self.turns.skip_removed()
+        if not self._unbegun or not self._ended.keys().isdisjoint(self.turns.replayed.keys()):
+            return False
+        unbegun = self._unbegun
+        self._unbegun = []
+        for waiter in unbegun:
+            _complete(waiter)
+        self.schedule()
+        return True
+
+    def deliver_next(self) -> float | None:
+        """Deliver the end whose turn it is. If that needs a request of the job first, return when to look again."""
+        if self._repeat_timeout():
+            self.schedule()
+            return None
+        while (name := self.turns.first()) is not None:
+            grace_s = self.turns.grace_s(name, self._delivered_s)
+            if grace_s > 0:
+                return min(grace_s, GRACE_S_MIN)
+            if name in self._open:
+                self._deliver(self._open[name])
+                break
+            self.turns.skip_first()
+        return None
+
+    def _first_step(self) -> Step | None:
+        """Return the step whose turn it is, if the job has asked for it."""
+        return self._open.get(self.turns.first() or "")
+
+    def _repeat_timeout(self) -> bool:
+        """If a timeout had cancelled the step whose turn it is, let that timeout expire again, and return True."""
+        if self._timeouts is None:
+            return False
+        if not self._timeouts.are_ahead(self.turns.replayed):
+            self._timeouts = None
+            return False
+        self._timeouts.observe(self._open.process, self._replayed_ms, self._delivered_s)
+        step = self._first_step()
+        return step is not None and self._timeouts.expire_for(step, self._open.process)
+
+    def _deliver(self, step: Step) -> None:
+        """Deliver an end. Nothing reacts to a result that only fills a ``gather``, so its next results go with it."""
+        gathering = _gathering_of_result(step)
+        while step.name in self._ended:  # else it is being saved
+            self.on_delivered(int(self.turns.pending[step.name][0]))
+            self.is_reacting = True
+            if step.saved is not None:
+                self._replayed_ms = max(self._replayed_ms, step.saved.at_ms)
+            self.turns.drop(step.name)
+            _complete(self._ended.pop(step.name))
+            self.schedule()
+            following = self._first_step()
+            if gathering is None or following is None or _gathering_of_result(following) != gathering:
+                return
+            if self.turns.grace_s(following.name, self._delivered_s) > 0:
+                return
+            step = following
+
+
+def _gathering_of_result(step: Step) -> object:
+    """Return the ``gather`` or TaskGroup that alone awaits a step which has succeeded, or None."""
+    return gathering_of(step.task) if step.end_status == "done" else None
+
+
+def _complete(waiter: Waiter) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
+
+
+class Turns:
+    """The queue of the steps that have ended, in the order in which the job gets their ends.
+
+    The first turn may be that of a step which the job has not asked for. The job may be about to, or a deploy has
+    removed the step. So the other steps wait for a grace period: as long as the first attempt took to ask, and a
+    margin. The turn of a cancelled step ends when the job cancels that step again.
+
+    Attributes:
+        pending: the turns that have not been taken, also those that were skipped.
+        replayed: the records from earlier attempts whose turn has not come yet.
+    """
+
+    _removed: frozenset[str] = frozenset()  # steps that the job was expected to ask for, in vain
+    _stalled_since_s = -math.inf
+
+    def __init__(self, open_steps: OpenSteps, history: History) -> None:
+        self._open = open_steps
+        self.pending: dict[str, Turn] = {}
+        self.replayed: dict[str, StepRecord] = {}
+        self._heap: list[tuple[Turn, str]] = []
+        if history.steps:
+            self.pending = history.turns()
+            self.replayed = {name: history.steps[name] for name in self.pending}
+            self._heap = sorted((turn, name) for name, turn in self.pending.items())
+
+    def reserve(self, step: Step) -> None:
+        """Give a turn to a step that has just ended, so that later ends wait until this one is saved."""
+        turn = (step.number, 0)
+        self.pending[step.name] = turn
+        heappush(self._heap, (turn, step.name))
+
+    def rejoin(self, step: Step) -> None:
+        """Queue a saved step again if its turn was skipped before the job asked for it."""
+        if step.phase == "replaying" and step.name not in self.replayed:
+            heappush(self._heap, (self.pending[step.name], step.name))
+
+    def drop(self, name: str) -> None:
+        self.pending.pop(name, None)
+        self.replayed.pop(name, None)
+
+    def first(self) -> str | None:
+        while self._heap:
+            turn, name = self._heap[0]
+            if self.pending.get(name) == turn:
+                return name
+            heappop(self._heap)  # it was dropped
+        return None
+
+    def skip_first(self) -> None:
+        _, name = heappop(self._heap)
+        self.replayed.pop(name, None)
+
+    def skip_removed(self) -> None:
+        """Skip saved sequential steps that the code no longer calls: the job already awaits a later one."""
+        if len(self._open) != 1 or not next(iter(self._open.values())).is_alone:
+            return
+        while (name := self.first()) in self.replayed and name not in self._open and not self.replayed[name].after:
+            self.skip_first()
+
+    def grace_s(self, name: str, delivered_s: float) -> float:
+        """Return how long the job still has to do what it did before this turn: to ask for steps, or to cancel one."""
+        step = self._open.get(name)
+        record = self._record_to_wait_for(name, step)
+        if record is None:
+            return 0.0
+        now_s: float = self._open.process.get_loop().time()
+        if self._stalled_since_s < delivered_s:
+            self._stalled_since_s = now_s
+        asked_s = 0.0 if step is None else step.asked_s
+        left_s = max(self._stalled_since_s, asked_s) + record.lag_ms / 1000 - now_s
+        if left_s + GRACE_S_MIN > 0:
+            return left_s + GRACE_S_MIN
+        if left_s + GRACE_S_MAX > 0 and not awaits_only_steps(self._open):
+            return left_s + GRACE_S_MAX
+        if self._is_expected(record.after):
+            self._removed |= {record.after}
+        return 0.0
+
+    def _record_to_wait_for(self, name: str, step: Step | None) -> StepRecord | None:
+        """Return the saved record of a turn, unless the job has done all that it did before that turn."""
+        if step is None:
+            return self.replayed.get(name)
+        if step.phase != "replaying" or step.saved is None:
+            return None
+        if step.saved.status == "cancelled" or self._is_expected(step.saved.after):
+            return step.saved
+        return None
+
+    def _is_expected(self, name: str) -> bool:
+        """Return whether the job has still to ask for this step."""
+        return bool(name) and name not in self._open.names and name not in self._removed
+
+
+class ReplayedTimeouts:
+    """Lets the asyncio timeout that had cancelled a step expire again, in the turn of that step.
+
+    Saved steps take no time, so the timers of a resumed job would fire in another order: the limit of one call before
+    the deadline around all calls. The record of the step says which of the timers around it had expired. That is
+    unknown if their blocks were left before the step was cancelled, or if a deploy has changed them. So each timer also
+    gets the deadline that it had then, from the times of the saved steps, which is early by the duration of one commit.
+    If no timer fits, the job has the grace period of Turns to cancel the step itself.
+
+    ``cancelled`` are the names of the steps that are saved as cancelled.
+    """
+
+    def __init__(self, cancelled: list[str]) -> None:
+        self._cancelled = cancelled
+        self._timed_out: set[str] = set()  # the steps whose timers have expired again
+        self._asking: list[object] = []  # the tasks that have asked for a step, and may have begun timers
+        self._timers: dict[object, tuple[int, float]] = {}  # the Unix time at which each began, and its duration, in ms
+
+    def are_ahead(self, replayed: Container[str]) -> bool:
+        """Return whether the turn of a cancelled step is still to come."""
+        while self._cancelled and self._cancelled[-1] not in replayed:
+            self._cancelled.pop()
+        return bool(self._cancelled)
+
+    def on_asked(self, step: Step) -> None:
+        self._asking.append(step.task)
+
+    def observe(self, process: Any, replayed_ms: int, delivered_s: float) -> None:
+        """Note the timers that have begun since the last turn: at ``replayed_ms`` then, and at ``delivered_s`` now."""
+        asking = self._asking
+        self._asking = []
+        for timer in timers_around(process, *asking):
+            self._timers.setdefault(timer.owner, (replayed_ms, (timer.when_s - delivered_s) * 1000))
+
+    def expire_for(self, step: Step, process: Any) -> bool:
+        """Expire the timers that had cancelled this step. Return whether there are any."""
+        saved = step.saved
+        if saved is None or saved.status != "cancelled" or step.name in self._timed_out:
+            return False
+
+        def deadline_ms(timer: Timer) -> float:
+            began_ms, duration_ms = self._timers.get(timer.owner, (0, math.inf))
+            return max(began_ms, saved.at_ms - saved.lag_ms) + duration_ms  # no timer was older than its attempt
+
+        def is_due(timer: Timer) -> bool:
+            return not timer.has_expired and deadline_ms(timer) <= saved.at_ms + TIMER_TOLERANCE_MS
+
+        timers = list(timers_around(process, step.task))
+        if len(timers) == len(saved.expired):
+            due = list(filter(is_due, compress(timers, saved.expired)))
+        else:  # the record is about other timers, so guess the earliest
+            due = sorted(filter(is_due, timers), key=deadline_ms)[:1]
+        for timer in due:
+            timer.expire()
+        if due:
+            self._timed_out.add(step.name)
+        return bool(due)

@@ -1,0 +1,536 @@
+"""Runs the steps of one attempt of a job. ``Steps.run`` is the life of a step, from top to bottom.
+
+    open ──> it has ended before ─────────────────────────────────────────> its turn ──> the job gets its end
+         └─> permits ──> may begin ──> a try ──> its end is committed ──┘
+               └── the delay of a retry <──┘
+
+An *attempt* is one run of the job's function. A *step* is found again in later attempts by its name; a sleep and a wait
+for a signal are steps without a function. A *try* is one call of a step's function. Ends are delivered in *turns*, in
+the same order on each attempt. A job is *held* when the deployed code cannot continue it.
+
+Rules:
+
+- A step returns a copy of what is stored, also on its first run. So a job sees the same on each attempt.
+- A step that the job cancels is saved as cancelled before the next one begins, and never runs again.
+- A try begins only with a slot of the node, on a server that the store has confirmed, in an attempt that is not ending.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
+from sys import exception
+from typing import Any, Literal, NoReturn
+
+from zmqcluster.core import decode, encode
+from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permits, Step, held
+from zmqcluster.durable.jobs.awaited_tasks import timers_around
+from zmqcluster.durable.jobs.history import History, fingerprint
+from zmqcluster.durable.jobs.record import (
+    SLEEP,
+    WAIT,
+    JobRecord,
+    StepRecord,
+    Tries,
+    encode_bounded,
+    encode_name,
+)
+from zmqcluster.durable.jobs.replay import DeliveryOrder
+from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
+from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, wait_name
+from zmqcluster.durable.jobs.tries import STEP, RunningStep, StepFunction
+from zmqcluster.durable.jobs.waits import AWAKE_S_MAX, AwaitedJob, Waits
+from zmqcluster.durable.state import tracing
+from zmqcluster.durable.state.agenda import backoff_ms
+from zmqcluster.durable.state.state_format import NEVER_MS
+from zmqcluster.errors import ConfigError, DecodeError, ProcessExit, UsageError, find_process_exit
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.sentry import WORK_SCOPE, StepScope
+
+__all__ = ["STEPS", "Steps"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+STEPS_MAX = 10_000  # of one job
+STEPS_BYTES_MAX = 64 * 1024 * 1024  # the steps that are running when it is reached may exceed it
+ORIGIN = "_zc_step"  # attribute of an exception: the step that has raised it
+REACTION = "_zc_reaction"  # attribute of an exception: the first step that the job has begun while it handled it
+RETRIED = "%s %r: the step %r of the job %s (%s) has failed at try %d of %d, and is retried in %d s: %s: %r"
+OTHER_ARGUMENTS = (
+    "its step {0!r} has finished with other arguments than it has now. Roll back, or accept the saved result with "
+    "`jobs --accept`. What may change between attempts, such as the time, belongs in a step of its own"
+)
+NOT_CANCELLED = "it had cancelled its step {0!r}, and now waits for it. Roll back, or accept, so that the step runs"
+
+STEPS: ContextVar[Steps | None] = ContextVar("zmqcluster.steps", default=None)
+
+
+class Steps:
+    """The steps of one attempt. Create it in the attempt's process, just before the job's code runs.
+
+    Attributes:
+        open: the steps that the job has asked for, and whose ends it does not have yet.
+        unawaited: the coroutines of the job's commands to other jobs, which it may have forgotten to await.
+    """
+
+    # Most attempts never set these.
+    _waits: Waits | None = None
+    _on_closed: Callable[[], None] | None = None
+
+    def __init__(self, attempt: Attempt, history: History, record: JobRecord | None, permits: Permits | None) -> None:
+        """``permits`` are given if the whole job runs under a permit."""
+        attempt.on_code_begins(self)
+        self.attempt = attempt
+        self.history = history
+        self._record = record  # of a job that resumes; None for a new one
+        self.open = OpenSteps(asyncio.current_task(attempt.loop))
+        self.order = DeliveryOrder(attempt, self.open, history)
+        self._permits = permits
+        self._has_job_permit = permits is not None
+        self._waits_counts: dict[str, int] = {}  # by signal
+        self.unawaited: dict[Any, str] = {}
+
+    @property
+    def accepted_number(self) -> int:
+        """The number up to which an operator has accepted the saved steps, whatever their arguments were."""
+        return 0 if self._record is None else self._record.accepted_number
+
+    @property
+    def waits(self) -> Waits:
+        if self._waits is None:
+            self._waits = Waits(self.attempt, self.open, self.history, self.order)
+        return self._waits
+
+    def on_job_ended(self) -> None:
+        """Discard the job's outcome if a step was held or kept from beginning, because that may have caused it."""
+        closing = self.attempt.closing
+        if closing is not None and (closing.status == "waiting" or len(self.open) > self.open.working_count):
+            self.end_attempt(closing)
+
+    def close(self) -> None:
+        """Cancel what is left when the job's code has ended, and break the cycles of references."""
+        self.attempt.on_code_ended()
+        self.open.close()
+        self.order.close()
+        if self._waits is not None:
+            self._waits.close()
+        self._permits = None
+        self._on_closed = None
+
+    # --- a step with a function
+
+    async def run(self, name: str, call: StepFunction) -> Any:
+        """Return the result of a step, or raise its error: the saved one, or else that of its last try."""
+        step = self._open_step(_checked(name), fingerprint(call.arguments))
+        if call.terms is not None and self._permits is None:
+            self._permits = self.attempt.writer.limits.permits_of_attempt(self.attempt, self._record)
+        traceback = None
+        try:
+            if step.saved is not None and await self._replay(step, step.saved):
+                status = step.saved.status
+                value = step.saved.value
+            else:
+                try:
+                    result = await self._run_tries(step, call)
+                    value = encode_bounded("the result of the step {!r}", name, result)
+                    status = "done"
+                except Exception as error:
+                    await self._check_failure(step, error)
+                    value = encode_error(error, self.attempt.cls)
+                    status = "failed"
+                    traceback = error.__traceback__
+                await self.order.save_end(step, status, value)
+                if not self.order.deliver_if_alone(step):
+                    await self.order.take_turn(step)
+            if status == "failed":
+                raise _raised_by(name, decode_error(value)).with_traceback(traceback)
+        except asyncio.CancelledError as error:
+            if call.terms is not None and self._permits is not None and step.phase != "replaying":
+                self._permits.release(step)
+            await self._on_cancelled(step, error)
+            raise
+        finally:
+            traceback = None  # it refers to this frame
+            self._close_step(step)
+        try:
+            return decode(value)
+        except DecodeError as error:
+            await self.hold(f"the result of its step {name!r} cannot be read: {error}")
+
+    async def _run_tries(self, step: Step, call: StepFunction) -> Any:
+        """Call the step's function until it returns, or raises an error that is not retried."""
+        attempt = self.attempt
+        permits = self._permits
+        saved_tries = Tries.of(self.history.tries[step.name]) if step.name in self.history.tries else None
+        tries = saved_tries
+        step.begin_function(call.function)
+        while True:
+            if tries is not None:
+                await self._wait_for_retry(step, tries.retry_ms, is_resumed=tries is saved_tries)
+            if permits is not None:
+                await permits.acquire(step, call.terms)
+            if not self._may_begin_at_once(step):
+                await self._wait_to_begin(step)
+            attempt.check()
+            if permits is not None and attempt.take_grant(step.name) is None and call.terms is not None:
+                continue  # the server has given the permit back meanwhile, to cancel the job
+            running = self._begin_try(step, tries)
+            token = STEP.set(running)
+            job_scope = WORK_SCOPE.get()
+            scope = None if job_scope is None else StepScope(job_scope)
+            try:
+                # The permit of a whole job stands for one try at a time.
+                has_permit = call.terms is not None or (self._has_job_permit and self.open.working_count == 1)
+                return await call.try_once(running, has_permit)
+            except Exception as error:
+                if find_process_exit(error) is not None or not call.is_retried(error, running.retry + 1):
+                    if scope is not None:
+                        scope.keep_for_report(step.name)
+                    raise
+                await self._check_failure(step, error)
+                tries = self._count_failed_try(step, call, tries, error)
+            finally:
+                running.end()
+                if not attempt.has_exited:  # else the coroutine may be closed in another context
+                    STEP.reset(token)
+                    if scope is not None:
+                        scope.leave()
+            await self.history.save_tries(step.name, step.fingerprint, tries)
+
+    async def _wait_for_retry(self, step: Step, retry_ms: int, *, is_resumed: bool) -> None:
+        has_resumed_for_it = is_resumed and retry_ms <= self.attempt.writer.clock.unix_ms()
+        if self._permits is None or has_resumed_for_it:
+            await self.waits.wait(step, "retry", retry_ms)
+        else:
+            await self._permits.on_pause(step, retry_ms)
+
+    def _may_begin_at_once(self, step: Step) -> bool:
+        """Return whether ``_wait_to_begin`` would have nothing to do, as for most steps."""
+        attempt = self.attempt
+        if not step.is_alone or self.order.turns.replayed or self.history.unsaved or attempt.closing is not None:
+            return False
+        return attempt in attempt.pool.running_attempts and not attempt.may_be_stale()
+
+    async def _wait_to_begin(self, step: Step) -> None:
+        """Wait until a step may have an effect."""
+        attempt = self.attempt
+        if len(self.open) > 1 or self.order.turns.replayed:
+            await self.order.may_begin()
+            self.order.record_cleanups()
+        self.open.start_work(step)
+        if self.history.has_unsaved_cancellation():
+            await self.history.save({})
+        if attempt not in attempt.pool.running_attempts:
+            await attempt.pool.take_slot(attempt)
+        if attempt.may_be_stale():
+            await attempt.confirm()
+        if attempt.closing is not None:
+            await self.wait_for_end(step)
+
+    def _begin_try(self, step: Step, tries: Tries | None) -> RunningStep:
+        self.open.start_work(step)
+        retry = 0 if tries is None else tries.failed_count
+        repeat = 0 if self._record is None else self._record.repeats.get(encode_name(step.name), 0)
+        return RunningStep(self.attempt.key, self.attempt.id, step.name, retry, repeat)
+
+    def _count_failed_try(self, step: Step, call: StepFunction, earlier: Tries | None, error: Exception) -> Tries:
+        """Log a try that will be repeated, and return what to save of it."""
+        attempt = self.attempt
+        now_ms = attempt.writer.clock.unix_ms()
+        count = 1 if earlier is None else earlier.failed_count + 1
+        first_ms = now_ms if earlier is None else earlier.first_ms
+        delay_ms = backoff_ms(count)
+        tries = Tries(count, now_ms + delay_ms, first_ms, type(error).__name__, text_of(error))
+        attempt.pool.count(attempt.kind, "step_retried")
+        if attempt.writer.may_log((attempt.kind, attempt.function.name, tries.error_type, RETRIED)):
+            about = (*attempt.key, step.name, attempt.function.name, attempt.id)
+            log.warning(RETRIED, *about, count, call.retries + 1, delay_ms // 1000, tries.error_type, tries.text)
+        return tries
+
+    async def _check_failure(self, step: Step, error: Exception) -> None:
+        """Call this before an error is saved. If the node stops, that may be its cause, so the next attempt decides."""
+        if find_process_exit(error) is not None:
+            raise error
+        self.attempt.check()
+        if is_stopping():
+            self.attempt.end_after_steps(self.attempt.interruption())
+            await self.wait_for_end(step)
+
+    # --- sleeps, signals and the results of other jobs
+
+    async def sleep(self, name: str, delay_s: float) -> None:
+        await self._run_wait(self._open_step(_checked(name), SLEEP), "sleep", delay_s)
+
+    async def wait(self, signal: str, timeout_s: float | None) -> Any:
+        """Return the value of a signal, or raise TimeoutError."""
+        count = self._waits_counts.get(signal, 0)
+        if wait_name(signal, count) in self.open:
+            raise UsageError(f"another task of this job waits for the signal {signal!r} already")
+        step = self._open_step(wait_name(signal, count + 1), WAIT)
+        self._waits_counts[signal] = count + 1
+        was_cancelled = step.end_status == "cancelled"
+        await self._run_wait(step, "wait", timeout_s)
+        taken = self.attempt.take_signal(step.name)
+        if taken is None and was_cancelled:  # a wait that was cancelled takes no signal any more, but the next one does
+            return await self.wait(signal, timeout_s)
+        if taken is None:
+            raise _raised_by(step.name, TimeoutError(f"the signal {signal!r} has not come in time"))
+        try:
+            value = decode(taken.value)
+        except DecodeError as error:
+            await self.hold(f"the value of its signal {signal!r} cannot be read: {error}")
+        self.attempt.on_signal_received(step.name)
+        if tracing.tracer is not None and step.phase != "replaying":
+            tracing.tracer.receive(tracing.Destination("signal", self.attempt.key, signal), taken.trace)
+        return value
+
+    async def _run_wait(self, step: Step, status: Literal["sleep", "wait"], delay_s: float | None) -> None:
+        """Run a step without a function. The row of its beginning has its deadline; that of its end replaces it."""
+        try:
+            if step.saved is not None:
+                was_cancelled = step.saved.status == "cancelled"
+                has_ended = await self._replay(step, step.saved)
+                if has_ended or (was_cancelled and status == "wait"):
+                    return
+            if self.attempt.closing is not None:
+                await self.wait_for_end(step)
+            if step.saved is None:
+                deadline = await self._save_deadline(step, status, delay_s)
+            else:
+                deadline = step.saved.value
+            due_ms: Any = decode(deadline)
+            await self.waits.wait(step, "sleep" if status == "sleep" else "signal", due_ms)
+            await self._end_wait(step, status, deadline)
+        except asyncio.CancelledError as error:
+            await self._on_cancelled(step, error)
+            raise
+        finally:
+            self._close_step(step)
+
+    async def _save_deadline(self, step: Step, status: str, delay_s: float | None) -> bytes:
+        deadline = encode(NEVER_MS if delay_s is None else self.attempt.writer.clock.unix_ms_after(delay_s))
+        self.open.start_work(step)
+        row = self.history.new_row(status, step.fingerprint, deadline, ("open", "", 0, step.seen))
+        await self.history.save({step.name: row})
+        return deadline
+
+    async def _end_wait(self, step: Step, status: str, deadline: bytes) -> None:
+        """Save the end of a sleep or a wait. If it is alone, the next commit will do, except for a timeout."""
+        attempt = self.attempt
+        has_timed_out = status == "wait" and step.name not in attempt.signals  # a signal may still beat the commit
+        if has_timed_out or not step.is_alone:
+            await self.order.save_end(step, status, deadline)
+            if not self.order.deliver_if_alone(step):
+                await self.order.take_turn(step)
+            return
+        if attempt.may_be_stale():
+            await attempt.confirm()
+            attempt.on_answer()
+        self.history.save_later(step.name, self.history.new_row(status, step.fingerprint, deadline, ("ended",)))
+        self.order.on_delivered(self.history.number)
+
+    @contextmanager
+    def waiting_for_result(self, job_id: str, bind: Callable[[str], Any], result: object) -> Generator[None]:
+        """Surround the wait for another job, which may need this one's slot. ``result`` is the method that waits."""
+        step = self._running_step()
+        self.open.stop_work(step)
+        if not self.open.working_count:
+            self.attempt.pool.free_slot(self.attempt)
+        if self.attempt.closing is not None:
+            self.order.schedule()
+        is_in_step = STEP.get() is not None
+        function = None if step is None else step.function
+        if isinstance(function, partial):
+            function = function.func
+        # After a suspension the step would run again, and with it whatever else its function does.
+        may_suspend = not is_in_step or function == result
+        try:
+            if may_suspend:
+                with self.waits.waiting_for(AwaitedJob(job_id, bind), is_saved=is_in_step):
+                    yield
+            else:
+                yield
+        finally:
+            if step is not None and step.name in self.open:
+                self.open.start_work(step)
+
+    # --- what all steps have in common
+
+    def _open_step(self, name: str, fingerprint: int) -> Step:
+        """Open a step that the job asks for. Raises UsageError."""
+        self.attempt.check()
+        history = self.history
+        outer = STEP.get()
+        if outer is not None and outer.is_running:
+            raise UsageError(f"the step {name!r} is inside the step {outer.name!r}: make only one of them a step")
+        if name in self.open.names:
+            raise UsageError(f'this job has used the name {name!r} already: in a loop write f"{name} {{index}}"')
+        if name not in history.steps:
+            if len(self.open.names) + len(history.steps) >= STEPS_MAX:
+                raise UsageError(f"a job has at most {STEPS_MAX} steps, and {name!r} did not run: start a new job")
+            if history.size_bytes >= STEPS_BYTES_MAX:
+                raise UsageError(f"the steps of a job store at most {STEPS_BYTES_MAX} bytes, and {name!r} did not run")
+        handled = exception()
+        if handled is not None:
+            vars(handled).setdefault(REACTION, name)
+        return self.order.add(name, fingerprint)
+
+    def _close_step(self, step: Step) -> None:
+        self.open.remove(step)
+        if self.order.turns.pending:
+            self.order.turns.drop(step.name)
+        if self.open or self.attempt.closing is not None:
+            self.order.schedule()
+            if self._on_closed is not None:
+                self._on_closed()
+
+    def call_when_step_closes(self, callback: Callable[[], None]) -> None:
+        """Have ``callback`` called whenever a step closes while others are open."""
+        self._on_closed = callback
+
+    def _running_step(self) -> Step | None:
+        """Return the open step in whose function the running task is."""
+        running = STEP.get()
+        return None if running is None else self.open.get(running.name)
+
+    async def _replay(self, step: Step, saved: StepRecord) -> bool:
+        """Wait for the turn of a step's saved end, and return True. Return False if the step has yet to run or to end.
+
+        The job is held if the record does not fit the code, unless an operator has accepted that.
+        """
+        is_accepted = saved.number <= self.accepted_number
+        was_cancelled = saved.status == "cancelled"
+        both_have_functions = saved.fingerprint >= 0 and step.fingerprint >= 0
+        may_differ = was_cancelled or (is_accepted and both_have_functions)
+        if saved.fingerprint != step.fingerprint and not may_differ:
+            await self.hold(OTHER_ARGUMENTS.format(step.name))
+        if step.phase != "replaying":
+            return False
+        await self.order.take_saved_turn(step, saved)
+        if not was_cancelled:
+            return True
+        # The turn has passed, and the job has not cancelled the step again.
+        if saved.has_ended and not is_accepted:
+            await self.hold(NOT_CANCELLED.format(step.name))
+        step.reopen()
+        return False
+
+    async def _on_cancelled(self, step: Step, error: BaseException) -> None:
+        """Record a cancellation, if it comes from the job's own code. The end of an attempt cancels its steps too."""
+        if isinstance(error, ProcessExit) or not step.task.cancelling() or self.order.is_exiting():
+            return
+        closing = self.attempt.closing
+        if closing is None or step.phase == "working" or self.order.is_reacting:
+            self.order.on_cancelled(step)
+            return
+        # The closing attempt has kept this step from its end, so the job must not act on its timeout. ``wait_for`` and
+        # ``timeout`` wait for what they have cancelled, and meanwhile the job's other steps can finish.
+        try:
+            if any(timer.has_expired for timer in timers_around(self.open.process, step.task)):
+                await self.wait_for_end(step)
+        finally:
+            if not self.attempt.is_over:
+                self.end_attempt(closing)
+
+    # --- ending the attempt
+
+    async def hold(self, problem: str) -> NoReturn:
+        """Hold the job until a deploy. Its other steps may finish first, or each retry would begin them again."""
+        self.attempt.end_after_steps(held(problem), AWAKE_S_MAX)
+        await self.wait_for_end(self._running_step())
+
+    async def wait_for_end(self, step: Step | None) -> NoReturn:
+        """Keep a step of a closing attempt waiting until the attempt ends."""
+        self.open.stop_work(step)
+        while True:
+            self.attempt.check()
+            await self.order.may_begin()
+
+    def end_attempt(self, pause: Pause) -> None:
+        self.waits.end_attempt(pause)
+
+    # --- events, from other processes and from callbacks of the event loop
+
+    def on_granted(self, name: str) -> None:
+        self.waits.on_granted(name)
+
+    def on_wake_up(self) -> None:
+        self.waits.on_wake_up()
+
+    def schedule(self) -> None:
+        self.order.schedule()
+
+    def advance(self) -> float | None:
+        """Do the next thing, now that the job has reacted to the last. Return when to look again if nothing happens."""
+        if self.attempt.closing is not None:
+            return self._advance_to_end(self.attempt.closing)
+        if self.order.let_steps_begin() or not self.open:
+            return None
+        if not self.open.working_count:
+            self.attempt.pool.free_slot(self.attempt)
+        return self._deliver_and_wake()
+
+    def _deliver_and_wake(self) -> float | None:
+        grace_s = self.order.deliver_next()
+        if grace_s is not None or self.order.turns.replayed:  # no wait ends before all saved ends are delivered
+            return grace_s
+        return self.waits.advance()
+
+    def _advance_to_end(self, closing: Pause) -> float | None:
+        left_s = self.attempt.closing_by_s - self.attempt.loop.time()
+        if not self.open.working_count or left_s <= 0:
+            self.end_attempt(closing)
+            return None
+        delay_s = None
+        # A job that drains still gets its turns: a signal or a deadline may make it cancel the step that works.
+        if closing.status == "interrupted" and not self.order.turns.replayed:
+            delay_s = self._deliver_and_wake()
+        return min(left_s, AWAKE_S_MAX if delay_s is None else delay_s)
+
+    # --- the steps behind a failure
+
+    def name_of_failure(self, job_id: str) -> str:
+        """Return the name of the step that saves the next failure of an awaited job."""
+        names = (f"failure {number} of the job {job_id}" for number in itertools.count(1))
+        return next(name for name in names if name not in self.open.names)
+
+    def failed_steps(self, error: BaseException | None) -> list[str]:
+        """Return the steps whose exceptions have led to this one: the nearest in each chain of causes."""
+        seen = set()
+        while error is not None and id(error) not in seen:
+            name = vars(error).get(ORIGIN)
+            if name in self.open.names:
+                return [name]
+            if isinstance(error, BaseExceptionGroup):
+                return [name for each in error.exceptions for name in self.failed_steps(each)]
+            seen.add(id(error))
+            error = error.__cause__ or error.__context__
+        return []
+
+    def reaction_to(self, error: BaseException | None) -> str:
+        """Return the first step in an ``except`` or ``finally`` for this error or a cause, if no step has raised it."""
+        seen = set()
+        name = ""
+        while error is not None and id(error) not in seen:
+            if not self.failed_steps(error):
+                name = vars(error).get(REACTION, name)
+            seen.add(id(error))
+            error = error.__cause__ or error.__context__
+        return name
+
+
+def _checked(name: str) -> str:
+    if not isinstance(name, str) or not 0 < len(name) <= NAME_LENGTH_MAX:
+        raise ConfigError(f"a step begins with its name, of 1 to {NAME_LENGTH_MAX} characters, not {name!r:.80}")
+    return name
+
+
+def _raised_by(step: str, error: Exception) -> Exception:
+    """Mark an exception for ``Steps.failed_steps``."""
+    vars(error)[ORIGIN] = step
+    return error

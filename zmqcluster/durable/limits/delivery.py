@@ -1,0 +1,250 @@
+"""Delivery of a committed grant to its job, and the revocation of permits that their worker cannot use.
+
+A *grant* allows a job one try. A *courier* is a process that calls the job's worker with one grant, again and again,
+until it knows what has become of the grant. It then reports that *phase* of the permit to the limit.
+
+A grant is a call, not a letter. A letter would start a forgotten worker again, would wait behind the others in its
+inbox, and has no reply that tells when the try has begun. Only the store can say that a job is gone, because the
+instance that answers may be stale.
+
+The restore of a backup takes back the holder, and gives each state a revision above that of the current time. A worker
+with such a revision takes the grant only after the store has confirmed this instance of the limit again.
+
+A worker that cannot start cannot release its permits, so the courier *revokes* them: it rewrites the worker's stored
+state with a compare-and-swap. An instance that has loaded the state before is then stale, and a later one has no such
+tickets, so a grant that is still in flight begins nothing. The jobs that were waiting become due, and ask again when
+the scan for due workers succeeds in starting their worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import IntEnum
+from functools import partial
+from uuid import uuid4
+
+from zmqcluster.core import UndroppableMessage, current_scheduler
+from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
+from zmqcluster.durable.jobs.pool import NODE_JOBS
+from zmqcluster.durable.jobs.record import JOBS, Job, JobRecord, Permit, records_in
+from zmqcluster.durable.limits.protocol import GRANT, STALLED_MS, Answer, JobSide, Pace, Phase, Request
+from zmqcluster.durable.state.peer_requests import answers_of_all
+from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.durable.state.state_format import TIMEOUTS
+from zmqcluster.durable.state.state_writer import AWAKE, current_writer
+from zmqcluster.durable.workers.job_calls import NotHosted, call_job, stored_jobs
+from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RestartsExceeded, StartFailed
+from zmqcluster.exits import Crashed, TimedOut
+from zmqcluster.node_local import NodeKey
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.process import send
+from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.stores.sql_rows import REVISION_BITS
+from zmqcluster.stores.store import Key, Saved
+
+__all__ = ["ANSWER_S", "Courier", "Presence", "Report", "permit_of", "presence_of", "revoke_permits", "worker_of"]
+
+log = logging.getLogger("zmqcluster.cluster")
+
+PAUSE_S_MIN = 0.01  # between two calls of a courier. The pause doubles each time
+PAUSE_S_MAX = 5.0
+SPENT_CHECK_S = 1.0  # from a delivery to the question whether its try has begun; less for a rate with a short period
+ANSWER_S = 10.0  # the timeout of a question to all members
+UNDELIVERED = "the job %s of %s %r holds a permit of the limit %r, and cannot be told: %r"
+FAILING: NodeKey[dict[str, float]] = NodeKey("limits.failing")  # by kind: since when no call has found its worker
+
+
+@dataclass(frozen=True)
+class Report(UndroppableMessage):
+    """Tells the limit that the permit of a holder has reached one of the phases in ``TRANSITIONS``."""
+
+    request: Request
+    phase: Phase
+
+
+def worker_of(request: Request) -> Key:
+    """Return the key of the worker whose job has made the request."""
+    return Key(request.kind, request.key)
+
+
+def permit_of(request: Request, jobs: dict[str, JobRecord]) -> Permit | None:
+    """Return the permit that the stored jobs of a worker have for a request, or None if it is released."""
+    if request.job_id not in jobs:
+        return None
+    permit = jobs[request.job_id].permit(request.step)
+    return permit if permit is not None and permit.ticket == request.ticket else None
+
+
+class Courier:
+    """Delivers one grant. Create it before the commit of the grant, because it notes the time to detect a restore.
+
+    Args:
+        limit: the state of the limit's server.
+        is_new: no earlier instance of the limit has sent this grant.
+    """
+
+    def __init__(self, limit: SavedState, request: Request, pace: Pace, *, is_new: bool) -> None:
+        self._limit = limit
+        self._request = request
+        self._worker = worker_of(request)
+        self._pace = pace
+        self._is_first_call = is_new  # no earlier call can have delivered the grant
+        self._revision_max = limit.writer.clock.unix_ms() << REVISION_BITS  # only a restored state is above it
+        self._pause_s = PAUSE_S_MIN
+        self._failing = current_scheduler().node_local.setdefault(FAILING, {})
+
+    async def deliver(self, is_unspent: Callable[[Request], bool]) -> None:
+        """Repeat the call until there is a phase to report, or the limit no longer waits for one."""
+        while is_unspent(self._request):
+            phase = await self._call(self._request)
+            if phase is not None:
+                send(self._limit.pid, Report(self._request, phase))
+                return
+            await asyncio.sleep(self._pause_s)
+            self._is_first_call = False
+            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+
+    async def probe(self) -> None:
+        """Free the slot of a spent grant if its worker cannot start."""
+        phase = await self._call(self._request._replace(number=-1))  # no job takes a grant with this number
+        if phase in (Phase.RELEASED, Phase.WITHDRAWN):
+            send(self._limit.pid, Report(self._request, Phase.RELEASED))
+
+    async def _call(self, request: Request) -> Phase | None:
+        """Call the worker once, and revoke its permits if it cannot start. Return the phase to report, if any."""
+        arguments = tuple(request), tuple(self._pace), self._revision_max
+        try:
+            answer = await call_job(self._worker, request.job_id, GRANT, *arguments)
+            return await self._on_answer(answer)
+        except (ClusterError, OSError) as error:
+            if is_stopping():
+                return None
+            cannot_start = self._cannot_start(error)
+            if cannot_start or isinstance(error, CallTimeout) or self._pause_s >= PAUSE_S_MAX:
+                self._warn(error)
+        if not cannot_start:
+            return None
+        try:
+            return await self._revoke()
+        except (ClusterError, OSError) as error:
+            self._warn(error)
+            # Nothing can be revoked in a state that cannot be read. The audit keeps warning of such a holder.
+            return Phase.SPENT if isinstance(error, DecodeError) else None
+
+    async def _on_answer(self, answer: str | int | None) -> Phase | None:
+        """Return the phase to report, if any. The answer is an ``Answer``, a revision, or None for no such job."""
+        if answer is not None:
+            self._failing.pop(self._request.kind, None)
+        if answer == Answer.SPENT:
+            return Phase.SPENT
+        if answer in (None, Answer.RELEASED, Answer.PAUSED):  # the store must confirm these
+            permit = permit_of(self._request, await stored_jobs(self._worker))
+            if permit is None:
+                return self._phase_without_permit()
+            if answer == Answer.PAUSED and self._is_untaken(permit):
+                return Phase.PAUSED
+        elif answer == Answer.TAKEN:
+            # An unspent grant holds up the rate, so the next call comes within a quarter of a burst.
+            check_s = self._pace.burst_ms / 4000 or SPENT_CHECK_S
+            self._pause_s = max(self._pause_s, min(check_s, SPENT_CHECK_S))
+        elif isinstance(answer, int) and self._limit.is_awake and await self._limit.is_current():
+            self._revision_max = answer  # no restore has taken back the holder
+        return None
+
+    def _cannot_start(self, error: Exception) -> bool:
+        """Return whether the error of a call shows that the worker cannot start."""
+        if isinstance(error, StartFailed) and isinstance(error.reason, Crashed | TimedOut):
+            return True
+        if not isinstance(error, NotHosted | StartFailed):
+            return isinstance(error, RestartsExceeded)
+        # The only host of the kind may be restarting. All jobs of the kind share one grace period for that.
+        now_s = self._limit.writer.now_s()
+        failing_since_s = self._failing.setdefault(self._request.kind, now_s)
+        return now_s - failing_since_s >= STALLED_MS / 1000
+
+    async def _revoke(self) -> Phase | None:
+        """Revoke the permits of the worker. Return the phase of this courier's permit, or None if that has failed."""
+        for _ in range(2):  # the courier of another permit of this worker may come first
+            saved = await self._limit.writer.read(self._worker)
+            permit = permit_of(self._request, records_in(saved.state))
+            if permit is None:
+                return self._phase_without_permit()
+            if await revoke_permits(self._worker, saved):
+                return Phase.WITHDRAWN if self._is_untaken(permit) else Phase.RELEASED
+        return None
+
+    def _phase_without_permit(self) -> Phase:
+        """Return the phase of a permit that the job no longer has. After an earlier call, a try may have run."""
+        return Phase.WITHDRAWN if self._is_first_call else Phase.RELEASED
+
+    def _is_untaken(self, permit: Permit) -> bool:
+        """Return whether the job's stored permit still waits for this grant."""
+        return permit.status == JobSide.REQUESTED and permit.number <= self._request.number
+
+    def _warn(self, error: Exception) -> None:
+        if self._limit.writer.may_log((self._limit.key, UNDELIVERED)):
+            log.warning(UNDELIVERED, self._request.job_id, *self._worker, self._limit.key, str(error))
+
+
+# --- revocation
+
+
+async def revoke_permits(worker: Key, saved: Saved) -> bool:
+    """Remove all permits from the stored state of a worker.
+
+    Returns:
+        False if a try may still run, or if the state has changed since ``saved``.
+    Raises:
+        ClusterError: a member does not answer.
+    """
+    assert saved.state is not None
+    may_run = any(job.status == "running" for job in records_in(saved.state).values())
+    if may_run and await presence_of([worker]) == [Presence.ACTIVE]:
+        return False
+    writer = current_writer()
+    edit = partial(_remove_permits, now_ms=writer.clock.unix_ms())
+    return await edit_stored(writer, worker, saved, edit, editor=f"revoke {uuid4()}")
+
+
+def _remove_permits(state: StoredState, now_ms: int) -> None:
+    """Remove the permits of all jobs, and make the jobs that wait for one due."""
+    entries = state.decode(JOBS, TIMEOUTS)
+    for job in Job.all(entries):
+        if job.revoke_permits(now_ms):
+            entries.setdefault(TIMEOUTS, {})[JOBS] = now_ms, None
+
+
+class Presence(IntEnum):
+    """What a node has of a worker. The numbers are sent, and the highest among the members counts."""
+
+    NOT_HOSTED = 0  # it does not run the ``Workers`` of the kind
+    ASLEEP = 1
+    ACTIVE = 2  # it has an instance, or an attempt that has outlived one
+
+
+async def presence_of(workers: list[Key]) -> list[Presence]:
+    """Return the presence of each worker in the cluster. Raises ClusterError if a member does not answer."""
+    keys = [(each.kind, each.name) for each in workers]
+    answers = await answers_of_all(local_presence, keys, timeout_s=ANSWER_S)
+    return [Presence(max(each)) for each in zip(local_presence(keys), *answers.values(), strict=True)]
+
+
+@remote(name="zmqcluster.workers:presence")
+def local_presence(keys: list[tuple[str, str]]) -> list[int]:
+    """Return the presence of each worker on this node."""
+    node_local = current_scheduler().node_local
+    jobs = node_local.get(NODE_JOBS)
+    with_attempts = set() if jobs is None else jobs.servers()
+
+    def presence(key: Key) -> Presence:
+        servers = node_local.get(AWAKE, {}).get(key.kind)
+        is_awake = servers is not None and servers.find(key.name) is not None
+        if is_awake or key in with_attempts:
+            return Presence.ACTIVE
+        is_hosted = servers is not None and servers.has_workers
+        return Presence.ASLEEP if is_hosted else Presence.NOT_HOSTED
+
+    return [int(presence(Key(*each))) for each in keys]

@@ -1,0 +1,141 @@
+"""``Limit``: the public class, and the supervisor that runs a limit on a node.
+
+A limit is a ``Workers`` with one key. Each limit has a server class of its own, because a class has one kind in the
+store. The ``Limit`` object checks arguments, and calls that worker.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from functools import cache
+from types import new_class
+from typing import Any, Unpack
+from uuid import UUID
+
+from zmqcluster.core import Stop, current_scheduler
+from zmqcluster.durable.jobs.attempt import HasTerms, Terms
+from zmqcluster.durable.limits.backlog import PRIORITY_MAX
+from zmqcluster.durable.limits.server import DECLARED, LimitServer
+from zmqcluster.durable.limits.settings import LimitStatus, Settings, checked_settings, is_amount, key_of_limit
+from zmqcluster.durable.workers.api import Workers
+from zmqcluster.durable.workers.supervisor import WorkersSupervisor
+from zmqcluster.durable.workers.waker import waker_of
+from zmqcluster.errors import ConfigError, NotInProcess
+from zmqcluster.otp.child_spec import ChildSpec
+from zmqcluster.runtime.current_node import node
+from zmqcluster.stores.row_store import RowStore
+
+__all__ = ["Limit"]
+
+NAME = re.compile(r"[\w.:/-]{1,100}")
+GROUP_LENGTH_MAX = 200
+
+
+class Limit(HasTerms):
+    """A limit on the steps or the jobs that name it as ``limit=``, for the whole cluster.
+
+    Like ``Workers``, it belongs among the children of a supervisor, on each node that runs such jobs.
+
+    Args:
+        name: under which it is stored.
+        running: how many may run at once. 0 pauses them.
+        running_per_group: how many of one group may.
+        rate: ``(count, period_s)``: no period has tries whose costs sum to more. They begin at an even pace.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        running: int | None = None,
+        running_per_group: int | None = None,
+        rate: tuple[float, float] | None = None,
+    ) -> None:
+        if not isinstance(name, str) or not NAME.fullmatch(name):
+            raise ConfigError(f"a limit has a name of 1 to 100 letters, digits and _ . : / -, not {name!r:.120}")
+        self.name = str.__str__(name)
+        self._declared = checked_settings({"running": running, "running_per_group": running_per_group, "rate": rate})
+        self._key = key_of_limit(self.name).name
+        self._workers = Workers(_server_class(self.name), start=[self._key])
+
+    def __call__(self, *, group: str | int | UUID = "", priority: int = 0, cost: float = 1) -> Terms:
+        """Return the value of ``limit=`` for one step or job.
+
+        Args:
+            group: such as a tenant. Within a priority the groups take turns, and each is served in order of arrival.
+            priority: higher ones go first.
+            cost: what each try takes from the rate, such as its tokens. It takes one of ``running`` whatever it costs.
+        """
+        if isinstance(priority, bool) or not isinstance(priority, int) or abs(priority) > PRIORITY_MAX:
+            raise ConfigError(f"priority is an int from {-PRIORITY_MAX} to {PRIORITY_MAX}, not {priority!r:.80}")
+        if not is_amount(cost):
+            raise ConfigError(f"cost is a number of at least 0, not {cost!r:.80}")
+        rate = self._declared["rate"]
+        if rate is not None and cost > max(1, rate[0]):
+            raise ConfigError(
+                f"a cost of {cost} is above the {rate[0]} in a period that the code of {self!r} declares: "
+                "lower the cost, or raise rate= there. set() does not raise this bound"
+            )
+        return Terms(self.name, _checked_group(group), int(priority), cost)
+
+    async def set(self, **settings: Unpack[Settings]) -> None:
+        """Replace settings of the code, through restarts and deploys, until ``reset``. What runs is not stopped."""
+        await self._workers[self._key].override(checked_settings(settings), [])
+
+    async def reset(self, *names: str) -> None:
+        """Return to the settings of the code: to the named ones, or to all."""
+        named = checked_settings(dict.fromkeys(names))
+        await self._workers[self._key].override({}, list(named or self._declared))
+
+    async def status(self) -> LimitStatus:
+        """Return the holders, the backlog, the oldest wait and the settings."""
+        return await self._workers[self._key].report()
+
+    def child_spec(self) -> ChildSpec:
+        """Return the child spec that runs the limit on this node."""
+        # A supervisor calls this before it starts any child. From now on the limit counts as running here, so the jobs
+        # of earlier children wait for it, and are not held.
+        with suppress(NotInProcess):
+            waker_of(key_of_limit(self.name).kind).has_workers = True
+        arguments = (self.name, self._declared, *self._workers.child_spec().args)
+        return ChildSpec(f"limit:{self.name}", LimitSupervisor, arguments)
+
+    def client_spec(self) -> ChildSpec:
+        """Return the child spec for the node of ``zc.client``."""
+        return self._workers.client_spec()
+
+    def __repr__(self) -> str:
+        return f"Limit({self.name!r})"
+
+
+class LimitSupervisor(WorkersSupervisor):
+    """The supervisor of a limit's ``Workers``. It also notes the settings that this node's code declares."""
+
+    async def init(self, name: str, declared: dict[str, Any], *others: Any) -> Stop | None:  # type: ignore[override]
+        _check_node(name)
+        current_scheduler().node_local.setdefault(DECLARED, {})[name] = declared
+        return await super().init(*others)
+
+
+def _check_node(name: str) -> None:
+    """Raise ConfigError if this node cannot run the limit."""
+    if not isinstance(node().store, RowStore):
+        raise ConfigError(f"the limit {name!r} needs a store with rows: pass SQLite or PostgreSQL as store= to zc.run")
+    if waker_of(key_of_limit(name).kind).starter is not None:
+        raise ConfigError(f"a limit named {name!r} already runs on this node: share that Limit, or choose another name")
+
+
+@cache
+def _server_class(name: str) -> type[LimitServer]:
+    """Return the server class of the limit with this name."""
+    keywords = {"durable": key_of_limit(name).kind}
+    return new_class(f"Limit({name})", (LimitServer,), keywords, lambda body: body.update(__module__=__name__))
+
+
+def _checked_group(group: object) -> str:
+    """Return a group as text that UTF-8 can encode. Raises ConfigError."""
+    text = str.__str__(group) if isinstance(group, str) else str(group)
+    if not isinstance(group, str | int | UUID) or len(text) > GROUP_LENGTH_MAX:
+        raise ConfigError(f"group is a str of at most {GROUP_LENGTH_MAX} characters, an int or a UUID: {group!r:.80}")
+    return text.encode(errors="backslashreplace").decode()

@@ -1,0 +1,71 @@
+"""C types of inbox.py."""
+cimport cython
+
+from zmqcluster.durable.state.feature cimport Feature
+from zmqcluster.durable.mail.body cimport Body
+from zmqcluster.durable.commit.pending_rows cimport PendingRows, WriteSet
+
+
+@cython.final
+cdef class Delivery:
+    cdef object _state, letter, refusal
+    cdef Body body
+    cdef bint is_counted
+
+    @cython.locals(arguments=tuple, keywords=dict)
+    cdef handler(self, server)
+    cdef run_traced(self, tracer, handler)
+    cdef _returned_error(self)
+
+    cdef consume(self)
+    cdef mark(self)
+    cdef unmark(self)
+    cdef on_lost(self)
+    cdef give_up_unhandled(self)
+    cdef hold(self, error)
+    cdef fail(self, error, trace, attempts_max)
+    cdef give_up(self, error, is_declared=*)
+
+    @cython.locals(rows=PendingRows)
+    cdef WriteSet _writes(self)
+    cdef _retry_ms(self, attempts)
+    cdef tuple _about(self)
+
+
+cdef _text_of(error)
+
+
+@cython.final
+cdef class Inbox(Feature):
+    cdef object _state, _writer, _paused_until_s
+    cdef list _letters
+    cdef dict _held, _misfits
+    cdef bint _is_yielding, _is_hinted, _is_waiting, _was_full
+    cdef Py_ssize_t _turns_count, _suspects_count
+    cdef Delivery _prepared
+    cdef readonly Delivery running
+    cdef readonly bint is_open
+    cdef public bint is_bulk
+
+    cpdef on_hint(self)
+
+    @cython.locals(delivery=Delivery)
+    cpdef on_turn(self, server)
+
+    @cython.locals(others_count=Py_ssize_t)
+    cdef _ask_for_turns(self)
+    cdef _read(self)
+    cpdef _resume(self)
+    cdef _rest(self)
+
+    @cython.locals(delivery=Delivery)
+    cdef Delivery _take(self)
+    cdef _park_malformed(self, letter, error)
+    cdef _deliver(self, server, Delivery delivery)
+    cdef bint _may_run(self, Delivery delivery, attempts_max) except -1
+
+    @cython.locals(rows=PendingRows)
+    cpdef _finish(self, server, Delivery delivery, result)
+
+    @cython.locals(delivery=Delivery)
+    cpdef on_failure(self, server, reason)

@@ -1,0 +1,281 @@
+"""Idempotent calls (``once``): the method runs once per key, and its change is committed together with its reply.
+
+    call_once ──> a refusal or a reply is stored for the key ──> repeat it
+             ├──> this is a retry, and its reply may have been dropped ──> refuse it
+             └──> run the method ──> store its reply with its change
+
+``Workers`` add the keyword TRY to a call. It has the call's *stamp*, which is its time on the caller's clock, and says
+whether this is a *retry*: an earlier try may have run. A retry runs only if it is certain that no try has run. If a try
+has changed the state and then refused the call, the retry gets the same refusal.
+
+A job's step numbers its calls, and the number is part of their keys. With such a key a refusal is stored too. If the
+key comes again with other arguments, the step may have changed the order of its calls, so that one call would be lost
+and another doubled. The call with the next number is then refused.
+
+Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows. They are stored
+in both ways in a store that could not be migrated to format 2: release 0.1.0 can still open it, and reads no rows.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, NamedTuple
+
+from zmqcluster.core import CastMethod, Continue, NoReply, Reply, ServerAction, Stop, failure_code, failure_error
+from zmqcluster.core import self as current_pid
+from zmqcluster.durable.once.kept_replies import (
+    MISSING,
+    REFUSED,
+    STEP_KEY,
+    Found,
+    KeptReplies,
+    ReplyRecord,
+    hash_of_arguments,
+    hash_of_method,
+)
+from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations, ReplyRows, RowsOfKey
+from zmqcluster.durable.state.agenda import is_misfit_error
+from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
+from zmqcluster.native.notes import Undecoded
+from zmqcluster.stores.row_store import Stage
+
+__all__ = ["STEP_RETRY", "TOO_LATE", "TRY", "call_once", "refuse_misfit"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+TRY = "@try"
+STEP_RETRY = None  # in TRY, in place of False: the calling step has failed before. Release 0.2 takes it for False
+TOO_LATE = "a server that has dropped the replies of that time"  # ``server`` of the CallTimeout that refuses a retry
+OTHER_ARGUMENTS = "%s %r: %s.once(%.100r) came again with other arguments. It did not run, and got the first reply"
+REORDERED = (
+    "a step has run again, and has called {0}() of {1} {2!r} with other arguments than before. Its calls may be in "
+    "another order, so this one did not run. Make them in the same order with the same arguments, or name each call: "
+    '.once(f"{{zc.step_key()}} {{item_id}}")'
+)
+FROM_STORE = (
+    "%s %r: the retry of a step has called %s() again. It did not run, and got the stored answer, because a step's "
+    "calls count once. To ask anew, make the method read_only=True, or call it in a new step"
+)
+DEFERRED = (
+    "{0}() of {1} {2!r} has run for a job's step, and has deferred its reply, which is therefore not stored. If the "
+    "call is repeated, as after a failover, it raises UsageError instead of running twice. Return the reply, or send "
+    "it as a signal to zc.wait; if the method only waits, make it read_only=True"
+)
+NO_REPLY_ROWS = RowsOfKey()
+NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
+
+Run = Callable[[], Any]
+
+
+class OnceCall(NamedTuple):
+    """What is stored of a call beside its reply. ``arguments`` is their hash."""
+
+    method: str
+    key: str
+    arguments: int
+    stamp: int
+
+
+def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *arguments: Any, **keywords: Any) -> Any:
+    """Call a method, unless it has replied to a call with this key already. The result may be a coroutine."""
+    state: SavedState = server._saved
+    stamp, is_retry = keywords.pop(TRY, (0, False))
+    call = OnceCall(name, key, hash_of_arguments(arguments, keywords), stamp)
+    found = KeptReplies(state.extra_fields).find(name, key)
+    run = partial(_run, calls, server, call, arguments, keywords)
+    if found[0] is MISSING and GENERATIONS in state.extra_fields and not state.feature(ReplyRows).is_new(key):
+        return _answer_after_query(state, call, is_retry, run)
+    return _answer(state, call, is_retry, run, found, NO_REPLY_ROWS)
+
+
+def _answer(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run, found: Found, rows: RowsOfKey) -> Any:
+    """Repeat the stored refusal or reply. Else run the method, unless an earlier reply may have been dropped."""
+    has_reply = found[0] is not MISSING
+    refusal = _stored_refusal(state, call, bool(is_retry) and not has_reply, rows)
+    is_of_step_retry = is_retry is STEP_RETRY and call.key.startswith(STEP_KEY)
+    if is_of_step_retry and (refusal or has_reply) and _may_log(state, call, FROM_STORE):
+        log.warning(FROM_STORE, *state.store_key, call.method)
+    if refusal is not None:
+        raise refusal
+    if has_reply:
+        return _repeat_reply(state, call, found)
+    if is_retry and KeptReplies(state.extra_fields).may_have_dropped(call.stamp):
+        raise Refusal(CallTimeout(TOO_LATE, None))
+    return run()
+
+
+def _may_log(state: SavedState, call: OnceCall, text: str) -> bool:
+    return state.writer.may_log((state.store_key.kind, call.method, text))
+
+
+async def _answer_after_query(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run) -> Any:
+    rows = await _read_rows(state, call.key)
+    reply = _answer(state, call, is_retry, run, rows.find(call.method, call.key), rows)
+    return await reply if inspect.iscoroutine(reply) else reply
+
+
+async def _read_rows(state: SavedState, key: str) -> RowsOfKey:
+    """Return the stored rows of a key. If the store cannot have rows at all, give up those that the state names."""
+    writer = state.writer
+    entries = state.extra_fields
+    if writer.stage is not Stage.NO_ROWS or await writer.stages.refresh() is not Stage.NO_ROWS:
+        return await state.feature(ReplyRows).read(key)
+    problem = NO_TABLES % (*state.store_key, writer.store)
+    if writer.stages.may_have_rows:
+        raise Refusal(ConfigError(f"{problem}. The call did not run: give this node access to the tables of rows"))
+    log.warning("%s: a call that repeats an earlier key may run again", problem)  # its state was imported without them
+    generations = Generations.of(entries)
+    KeptReplies(entries).record_dropped(max(generations.stamp, generations.previous_stamp))
+    del entries[GENERATIONS]
+    return RowsOfKey()
+
+
+def _repeat_reply(state: SavedState, call: OnceCall, found: Found) -> Any:
+    """Return the stored reply of an earlier call with this key."""
+    reply, record = found
+    is_other = record is not None and record.arguments not in (0, call.arguments)
+    if is_other and state.writer.may_log((state.store_key.kind, call.method)):
+        log.warning(OTHER_ARGUMENTS, *state.store_key, call.method, call.key)
+    if is_other and call.key.startswith(STEP_KEY):
+        _refuse_next_of_step(state, call)
+    if type(reply) is Undecoded and reply.error is not None:  # the call ran, but this release lacks the class
+        raise Refusal(reply.error)
+    return reply
+
+
+def _run(
+    calls: dict[str, Any], server: Any, call: OnceCall, arguments: tuple[Any, ...], keywords: dict[str, Any]
+) -> Any:
+    """Call the method, and store its reply or its refusal with its change."""
+    state: SavedState = server._saved
+    name = call.method
+    if name not in calls:
+        raise Refusal(NoSuchMethod(type(server).__qualname__, "call", name))
+    is_letter = state.is_in_once  # the inbox has set it
+    state.is_in_once = True  # only a reply or a refusal resets it, so nothing is saved after a crash
+    try:
+        reply = calls[name](server, *arguments, **keywords)
+    except Refusal as refusal:
+        _keep_refusal(server, call, refusal)
+        raise
+    except TypeError as error:
+        refuse_misfit(server, calls[name], error)
+        raise
+    if inspect.iscoroutine(reply):
+        return _keep_later(server, call, calls[name], reply, is_letter)
+    return _keep_reply(state, call, reply, is_letter)
+
+
+def _stored_refusal(state: SavedState, call: OnceCall, is_retry: bool, rows: RowsOfKey) -> Refusal | None:
+    """Return the stored Refusal of an earlier try of this call, or of an earlier run of its step."""
+    is_of_step = call.key.startswith(STEP_KEY)
+    if not (is_retry or is_of_step):
+        return None
+    refused, record = KeptReplies(state.extra_fields).find(call.method, call.key + REFUSED)
+    if record is None:
+        refused, record = rows.find(call.method, call.key + REFUSED)
+    if record is not None and (is_of_step or record.stamp == call.stamp):
+        return Refusal(failure_error(refused[0], refused[1], current_pid()))
+    return None
+
+
+def _refuse_next_of_step(state: SavedState, call: OnceCall) -> None:
+    """Store a refusal for the next call of a step that may have changed the order of its calls."""
+    step, _, number = call.key.rpartition("/")
+    if number.isdecimal():
+        refused = failure_code(UsageError(REORDERED.format(call.method, *state.store_key)), True)
+        _keep(state, call._replace(key=f"{step}/{int(number) + 1}{REFUSED}"), refused)
+
+
+async def _keep_later(
+    server: Any, call: OnceCall, function: Any, handler: Coroutine[Any, Any, Any], is_letter: bool
+) -> Any:
+    """As ``_run``, for the coroutine of an async method."""
+    try:
+        reply = await handler
+    except Refusal as refusal:
+        _keep_refusal(server, call, refusal)
+        raise
+    except TypeError as error:
+        refuse_misfit(server, function, error)
+        raise
+    return _keep_reply(server._saved, call, reply, is_letter)
+
+
+def refuse_misfit(server: Any, function: Any, error: TypeError) -> None:
+    """Raise a Refusal if ``error`` means that the arguments do not fit the method. The server then does not crash."""
+    # Without a further frame in the traceback, no code has run. Otherwise a decorator may have changed the server.
+    has_run_nothing = error.__traceback__ is not None and error.__traceback__.tb_next is None
+    if has_run_nothing or (is_misfit_error(error, function) and not server._saved.has_changed(server)):
+        server._saved.is_in_once = False
+        raise Refusal(error.with_traceback(None)) from None
+
+
+def _keep_reply(state: SavedState, call: OnceCall, reply: Any, is_letter: bool) -> Any:
+    if not isinstance(reply, ServerAction):
+        _keep(state, call, reply)
+    elif call.key.startswith(STEP_KEY):
+        reply = _keep_action(state, call, reply, is_letter)
+    else:
+        raise UsageError(f"a method that is called with once() must return its reply, not {reply!r}")
+    state.is_in_once = False
+    return reply
+
+
+def _keep_action(state: SavedState, call: OnceCall, action: Any, is_letter: bool) -> Any:
+    """Store the reply within a ``Reply``, ``Stop`` or other action that a method has returned to a job's step.
+
+    A step adds its key unasked, so the method may return whatever it returns to other callers.
+    """
+    if is_letter:
+        _keep(state, call, None)
+    elif isinstance(getattr(state.fields.cls, call.method), CastMethod):  # the server's own job waits for this cast
+        _keep(state, call, None)
+        return _with_reply(action)
+    elif isinstance(action, Reply):
+        _keep(state, call, action.value)
+    elif getattr(action, "has_reply", False):
+        _keep(state, call, action.reply)
+    else:
+        problem = DEFERRED.format(call.method, *state.store_key)
+        if _may_log(state, call, DEFERRED):
+            log.warning("%s", problem)
+        _keep(state, call._replace(key=call.key + REFUSED), failure_code(UsageError(problem), True))
+    return action
+
+
+def _with_reply(action: ServerAction) -> ServerAction:
+    """Return the action of a cast with the reply None added."""
+    if isinstance(action, Stop):
+        return Stop(action.reason, reply=None)
+    if isinstance(action, Continue):
+        return Continue(action.value, reply=None)
+    return Reply(None, timeout_s=action.timeout_s) if isinstance(action, NoReply) else action
+
+
+def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
+    """Store a refusal that followed a change: the program may repeat the call, but an automatic retry must not."""
+    state: SavedState = server._saved
+    if state.has_changed(server):
+        refused = failure_code(refusal.error, True, is_declared=refusal.is_declared)
+        _keep(state, call._replace(key=call.key + REFUSED), refused)
+    state.is_in_once = False
+
+
+def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
+    """Store a reply as a row, in the state, or in both ways, depending on the stage of the store."""
+    in_state = KeptReplies(state.extra_fields)
+    stage = state.writer.stage
+    if stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
+        in_state.record_dropped(in_state.keep(*call, reply))
+        return
+    record = ReplyRecord(0, hash_of_method(call.method), call.arguments, call.stamp)
+    state.feature(ReplyRows).keep(call.key, record, reply)
+    if stage is Stage.UPGRADED:
+        in_state.clear()
+    else:
+        in_state.keep(*call, reply)

@@ -1,0 +1,481 @@
+"""What Logs and Tables have in common: how they read their rows, and how a running server checks their use.
+
+A *collection* is a Log or a Table. It is a view: it holds no rows, caches none, and gets them from a *source*. Its
+*head*, which is in the server's state, names its rows in the store.
+
+    used in          source                              has own writes    after each read it checks
+    its server       ServerRows                          the handler's     the revision
+    a stream         see settled_state.py                no                the revision
+    ``zc.states``    see saved_rows.py                   no                that the stored state still has the rows
+
+A read asks the store, which has all settled writes by then, and lays the source's own writes over the answer. A *range*
+has the keys with ``start <= key < end``. Each page shows the rows as they are when it is read, so a scan is no
+snapshot.
+
+    RowReader    range queries and paging, also for the internal rows of other features
+    RowSource    a reader that knows heads, and whether its rows still belong to its state
+    Collection   the base class of Log and Table
+    ServerRows   the source of a running server
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from inspect import CORO_CREATED, getcoroutinestate
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, NoReturn, Self, TypeVar
+
+from zmqcluster.core import current_scheduler
+from zmqcluster.durable.commit.pending_rows import LIFE
+from zmqcluster.durable.rows.stored_format import DROPPED, ROWS, START, decode_value, encode_value
+from zmqcluster.durable.state.saved_state import SavedState, own_server
+from zmqcluster.errors import (
+    DecodeError,
+    EncodeError,
+    ProcessExit,
+    Refusal,
+    ServerExited,
+    StateNotEncodable,
+    UsageError,
+)
+from zmqcluster.exits import Superseded
+from zmqcluster.native.codec import encode_noted
+from zmqcluster.native.notes import Undecoded
+from zmqcluster.stores.row_store import Page, RowRange, RowStore
+from zmqcluster.stores.store import Key
+
+__all__ = [
+    "PAGE_ROWS",
+    "VALUE_BYTES_MAX",
+    "WATCHED_MAX",
+    "Collection",
+    "Iteration",
+    "KeyType",
+    "Row",
+    "RowId",
+    "RowReader",
+    "RowSource",
+    "ServerRows",
+    "key_after",
+    "reader_of",
+    "rows_of",
+    "unread_range",
+]
+
+T = TypeVar("T")
+
+PAGE_ROWS = 256  # of a Log or a Table, whose reader may want only the first ones
+SCAN_ROWS = 1_000
+
+Row = tuple[bytes, bytes]
+Request = Callable[[list[RowRange]], Awaitable[list[Any]]]
+
+VALUE_BYTES_MAX = 1024 * 1024
+
+RowId = tuple[str, bytes]  # collection and key
+
+WATCHED_MAX = 1_000  # the latest reads and values of a handler
+WATCHED_BYTES_MAX = 4 * 1024 * 1024
+IMMUTABLE = frozenset((type(None), bool, int, float, str, bytes))
+
+
+def key_after(key: bytes) -> bytes:
+    """Return the lowest key above ``key``."""
+    return key + b"\0"
+
+
+def unread_range(page: Page[Row], start: bytes, end: bytes, is_reversed: bool = False) -> tuple[bytes, bytes]:
+    """Return what is left of a range after its first page."""
+    if not page.may_have_more:
+        return end, end
+    last_key = page.items[-1][0]
+    return (start, last_key) if is_reversed else (key_after(last_key), end)
+
+
+async def _ask_directly(request: Request, wanted: RowRange) -> Any:
+    return (await request([wanted]))[0]
+
+
+class RowReader:
+    """Reads the rows of one life of the server ``key``.
+
+    Args:
+        ask: sends a query. By default it goes straight to the store, and raises OSError in an outage. With
+            ``writer.queries.ask`` it joins the node's next batch at once, sees all settled writes, and waits instead.
+    """
+
+    __slots__ = ("_ask", "key", "life", "store")
+
+    def __init__(
+        self, store: RowStore, key: Key, life: int, ask: Callable[[Request, RowRange], Awaitable[Any]] = _ask_directly
+    ) -> None:
+        self.store = store
+        self.key = key
+        self.life = life
+        self._ask = ask
+
+    def page(
+        self, collection: str, start: bytes, end: bytes, count_max: int, is_reversed: bool = False
+    ) -> Awaitable[Page[Row]]:
+        """Return the first rows of a range."""
+        wanted = RowRange(self.key, self.life, collection, start, end, count_max, is_reversed)
+        return self._ask(self.store.read_rows, wanted)
+
+    def count(self, collection: str, start: bytes, end: bytes) -> Awaitable[int]:
+        """Return the number of rows in a range."""
+        return self._ask(self.store.count_rows, RowRange(self.key, self.life, collection, start, end))
+
+    async def scan(self, collection: str, *ranges: tuple[bytes, bytes]) -> AsyncIterator[Row]:
+        """Iterate over all rows of each range in turn. Their first pages are asked for together."""
+        pages = await asyncio.gather(*[self.page(collection, start, end, SCAN_ROWS) for start, end in ranges])
+        for (start, end), first_page in zip(ranges, pages, strict=True):
+            page = first_page
+            while True:
+                for row in page.items:
+                    yield row
+                if not page.may_have_more:
+                    break
+                page = await self.page(collection, *unread_range(page, start, end), SCAN_ROWS)
+
+
+class KeyType(NamedTuple):
+    """What the annotation of a Table says about its keys."""
+
+    outer: type[Any] | None = None  # the class that each prefix and bound must have, even in an empty table
+    is_mixed: bool = False  # it allows several types at one place, as a union or Any does
+
+
+class RowSource(RowReader, ABC):
+    """The rows that belong to one state. ``name`` is always the name of the attribute of a Log or a Table."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def head(self, name: str) -> list[Any]:
+        """Return the fields of the collection's ``Head``."""
+
+    @abstractmethod
+    def place(self, name: str) -> str:
+        """Return what errors call the collection."""
+
+    @abstractmethod
+    def has_rows(self) -> bool:
+        """Whether this life of the server has written any rows. If not, the store is not asked."""
+
+    @abstractmethod
+    async def confirm(self, name: str) -> None:
+        """Raise unless the rows just read belong to the state, so that removed rows do not look like the end."""
+
+    @abstractmethod
+    def writable(self, name: str) -> SavedState:
+        """Return the state that takes a write. Raises UsageError if the caller may not write."""
+
+    def trimmed_to(self, name: str) -> int:
+        """Return the position before which a Log has no items any more, as of the last ``confirm`` or later."""
+        start: int = self.head(name)[START]
+        return start
+
+    def own_writes(self) -> Mapping[RowId, bytes | None]:
+        """Return the writes that a read sees and the store lacks; None is a deletion."""
+        return {}
+
+    def settled_count(self) -> int:
+        """Return a number that grows when own writes pass to the store, which may outdate a page."""
+        return 0
+
+    def key_type(self, name: str) -> KeyType:
+        """Return the type of the keys of a Table, if it is known."""
+        return KeyType()
+
+    def expect_await(self, read: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        """Return ``read``, which the program must await."""
+        return read
+
+    def on_read(self, collection: Collection, row: RowId, value: object) -> None:
+        """The program gets ``value``, and must not change it without writing it back."""
+
+
+class Collection:
+    """Base class of Log and Table. The head is in the extra fields of the state, and is saved and rolled back there."""
+
+    __slots__ = ("_name", "_source")
+
+    _TYPE: ClassVar[str]
+    _name: str
+    _source: RowSource
+
+    def __init__(self, *_: NoReturn) -> None:
+        cls = type(self).__name__
+        raise UsageError(
+            f"a {cls} is not created or assigned: annotate an attribute of a durable server, as in "
+            f"`items: zc.{cls}[...]`, without a default. It begins empty; "
+            "in code_change, its take_old_value() returns the list or dict that was saved under its name"
+        )
+
+    @classmethod
+    def _of(cls, source: RowSource, name: str) -> Self:
+        """Return a view of the attribute ``name``. The constructor only tells programs not to call it."""
+        made = object.__new__(cls)
+        made._source = source
+        made._name = name
+        return made
+
+    @classmethod
+    def _create(cls, extra_fields: dict[str, Any], name: str) -> None:
+        """Add the head of an empty collection to a state."""
+        collection = f"{name}#{extra_fields[DROPPED]}" if DROPPED in extra_fields else name
+        extra_fields.setdefault(ROWS, {})[name] = [cls._TYPE, collection, 0, 0]
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._place}>"
+
+    def __reduce__(self) -> NoReturn:
+        raise UsageError(f"{self!r} cannot be copied: its rows are in the store. Copy what you read from it")
+
+    def _take_old_value(self, empty: object) -> Any:
+        """Remove and return the plain value that an older version of the class has saved under this name."""
+        server = current_scheduler().server_of(self._source.writable(self._name).pid)
+        server = own_server() if server is None else server
+        old = vars(server).get(self._name, empty)
+        if type(old) is Undecoded and old.error is not None:
+            raise DecodeError(old.error.offset, f"{old.error.problem}, in {self._place}, whose state stays as it is")
+        vars(server).pop(self._name, None)
+        return old
+
+    @property
+    def _place(self) -> str:
+        return self._source.place(self._name)
+
+    def _refuse(self, what: str, instead: str) -> NoReturn:
+        raise UsageError(f"{what} does not work on {self!r}: {instead}".replace("self.…", f"self.{self._name}"))
+
+    # --- writes
+
+    def _encoded(self, value: object) -> bytes:
+        try:
+            encoded = encode_noted(value)[0]
+        except EncodeError as error:
+            raise StateNotEncodable(error.path.replace("message", f"{self._place}[…]", 1), error.problem) from None
+        if len(encoded) > VALUE_BYTES_MAX:
+            problem = f"it has {len(encoded)} bytes, and the limit is {VALUE_BYTES_MAX}; split it, or keep it in a file"
+            raise StateNotEncodable(f"{self._place}[…]", problem)
+        return encoded
+
+    def _put(self, collection: str, key: bytes, value: object, encoded: bytes | None) -> None:
+        """Write one row in the running handler. ``encoded`` is None for a deletion."""
+        rows = self._source.writable(self._name).rows
+        assert rows is not None  # the source has created them
+        rows.reserve(len(key) + len(encoded or b""), "a write to", self._name).put(collection, key, encoded)
+        if rows.reads.values:
+            rows.reads.on_written((collection, key), value)
+
+    # --- reads
+
+    def _decoded(self, collection: str, key: bytes, encoded: bytes, *, is_watched: bool = True) -> Any:
+        try:
+            value = decode_value(encoded)
+        except DecodeError as error:
+            place = f"a row of {self._place} of {self._source.key.name!r}"
+            raise DecodeError(error.offset, f"{error.problem}, in {place}, which stays as it is") from None
+        if is_watched:
+            self._source.on_read(self, (collection, key), value)
+        return value
+
+    async def _stored(
+        self, collection: str, start: bytes, end: bytes, count_max: int, is_reversed: bool = False
+    ) -> Page[Row]:
+        """Return the first rows of a range as they are without the source's own writes."""
+        if not self._source.has_rows():
+            return Page([], False)
+        page = await self._source.page(collection, start, end, count_max, is_reversed)
+        await self._source.confirm(self._name)
+        return page
+
+    if not TYPE_CHECKING:  # type checkers reject these without them
+
+        def __await__(self):
+            self._refuse("await", "await one of its methods, or use `async for`")
+
+
+class Iteration(AsyncIterator[T]):
+    """Base class of the iterators. They are no generators, because ``break`` leaves those to a finalizer task."""
+
+    if not TYPE_CHECKING:  # type checkers reject these without them
+
+        def __iter__(self):
+            raise UsageError("rows are read from the store, page by page: write `async for`, or `[x async for x in …]`")
+
+        __await__ = __bool__ = __iter__
+
+
+class ReadValue(NamedTuple):
+    """A value that the handler has got, and its bytes at that time."""
+
+    collection: Collection  # for the error
+    row: RowId
+    value: object
+    encoded: bytes
+
+
+class ServerRows(RowSource):
+    """The source of a running server. If the revision still holds after a read, no other instance has written rows.
+
+    It also checks each handler at its end, for two mistakes that Python lets pass: a read that was not awaited, and a
+    change to a value that was read but not written back. The core calls ``check`` before it settles the handler's
+    change, so nothing of a faulty handler is saved.
+
+    Attributes:
+        values: the mutable values that the running handler has read.
+    """
+
+    __slots__ = ("_of_rows", "_pending", "_reads", "_size_bytes", "_state", "after_handler", "values")
+
+    def __init__(self, state: SavedState) -> None:
+        self._state = state
+        self._pending = state.pending_rows()
+        super().__init__(state.writer.row_store, state.store_key, self._pending.life, state.writer.queries.ask)
+        self._reads: list[Coroutine[Any, Any, Any]] = []
+        self.values: dict[int, ReadValue] = {}  # by id
+        self._of_rows: dict[RowId, list[int]] = {}
+        self._size_bytes = 0
+        self.after_handler: Callable[[], None] | None = None  # called once, if the checks pass
+
+    def head(self, name: str) -> list[Any]:
+        try:
+            head: list[Any] = self._state.extra_fields[ROWS][name]
+        except KeyError:
+            raise UsageError(f"{self.place(name)} was dropped or renamed by code_change") from None
+        return head
+
+    def place(self, name: str) -> str:
+        return f"{self._state.fields.cls.__qualname__}.{name}"
+
+    def has_rows(self) -> bool:
+        return LIFE in self._state.extra_fields
+
+    async def confirm(self, name: str) -> None:
+        if not await self._state.is_current():
+            reason = Superseded(*self.key)
+            raise ProcessExit(reason) if self._state.is_running_now() else ServerExited(self._state.pid, reason)
+
+    def writable(self, name: str) -> SavedState:
+        """Return the state, if the caller is a handler or a task of a server that still runs.
+
+        A task's write is saved as its change of an attribute is: with the next handler, or else by the idle round.
+        """
+        state = self._state
+        if state.is_running_now():
+            return state
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            problem = "is written by a thread: return the value to the handler instead"
+        else:
+            if not state.has_crashed and current_scheduler().is_alive(state.pid):
+                return state
+            problem = "is written by a task after its server has exited: send the server a message"
+        raise UsageError(f"{self.place(name)} {problem}")
+
+    def own_writes(self) -> Mapping[RowId, bytes | None]:
+        return {} if self._pending.unsettled is None else self._pending.unsettled.written
+
+    def settled_count(self) -> int:
+        return self._pending.settled_count
+
+    def key_type(self, name: str) -> KeyType:
+        declared = self._state.fields.collections.get(name)
+        return KeyType() if declared is None else declared.key_type
+
+    # --- mistakes of a handler
+
+    def expect_await(self, read: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        if self._state.is_running_now():
+            self._reads.append(read)
+            del self._reads[:-WATCHED_MAX]
+        return read
+
+    def on_read(self, collection: Collection, row: RowId, value: object) -> None:
+        if type(value) in IMMUTABLE or id(value) in self.values or not self._state.is_running_now():
+            return
+        try:
+            encoded = encode_value(value)
+        except EncodeError:
+            return  # it can be read, but this release of its class could not write it back
+        self.values[id(value)] = ReadValue(collection, row, value, encoded)
+        self._of_rows.setdefault(row, []).append(id(value))
+        self._size_bytes += len(encoded)
+        while len(self.values) > WATCHED_MAX or self._size_bytes > WATCHED_BYTES_MAX:
+            self._unwatch(next(iter(self.values)))
+
+    def on_written(self, row: RowId, value: object) -> None:
+        """Stop watching a value that is written back, and the values that were read from a row that is replaced."""
+        for value_id in (id(value), *self._of_rows.get(row, ())):
+            if value_id in self.values:
+                self._unwatch(value_id)
+
+    def _unwatch(self, value_id: int) -> None:
+        read = self.values.pop(value_id)
+        self._size_bytes -= len(read.encoded)
+        self._of_rows[read.row].remove(value_id)
+        if not self._of_rows[read.row]:
+            del self._of_rows[read.row]
+
+    def check(self, result: object) -> None:
+        """Raise UsageError for a mistake of the handler, which has returned ``result``."""
+        if isinstance(result, Collection):
+            raise UsageError(f"{result!r} stays in its server, and cannot be a reply: return what you read from it")
+        if self._reads or self.values:
+            self._check_reads(result)
+        if self.after_handler is not None:
+            if isinstance(result, Refusal) and self._state.fields.roll_back_refusals:
+                return  # it would settle the handler's change
+            after_handler = self.after_handler
+            self.after_handler = None
+            after_handler()
+
+    def discard_reads(self) -> None:
+        self._reads = []
+        self.values = {}
+        self._of_rows = {}
+        self._size_bytes = 0
+
+    def _check_reads(self, result: object) -> None:
+        reads = self._reads
+        values = self.values
+        self.discard_reads()
+        forgotten = [read for read in reads if getcoroutinestate(read) == CORO_CREATED]
+        if forgotten:
+            for read in forgotten:
+                read.close()
+            name = getattr(forgotten[0], "__qualname__", "").replace("._", ".")
+            raise UsageError(f"{name}() reads from the store, and was not awaited: write `await`, in an `async def`")
+        if isinstance(result, Refusal):
+            return
+        for collection, _, value, encoded in values.values():
+            if _differs(value, encoded):
+                raise UsageError(
+                    f"a {type(value).__qualname__} that was read from {collection!r} was changed, which does not "
+                    "change what is saved: write it back, as in `self.table[key] = value`, or change a copy of it"
+                )
+
+
+def rows_of(state: SavedState) -> ServerRows:
+    """Return the source of a server. From now on each of its handlers is checked."""
+    rows = state.pending_rows()
+    if rows.reads is None:
+        rows.reads = ServerRows(state)
+    reads: ServerRows = rows.reads
+    return reads
+
+
+def reader_of(state: SavedState) -> RowReader:
+    """Return a reader for the internal rows of a server. Its answers may come from a later instance's rows."""
+    return RowReader(state.writer.row_store, state.store_key, state.pending_rows().life, state.writer.queries.ask)
+
+
+def _differs(value: object, encoded: bytes) -> bool:
+    try:
+        return encode_value(value) != encoded
+    except EncodeError:
+        return True

@@ -1,0 +1,537 @@
+"""The life cycle of a durable server: its state is loaded before ``init``, and saved before a reply shows a change.
+
+    start ──> load ──> init ──> [ handler ──> settle ──> the state differs: commit it, and hold the reply until then ]*
+                                                 └─────> it does not: reply, after the changes before it
+
+Terms:
+
+- The *fields* are the saved attributes. The *extra fields* are the other entries of the state.
+- A *feature*, such as alarms or jobs, is an object of one server that keeps its entries in the extra fields. The
+  server's *agenda* holds its features, and calls them when their work is due.
+- To *settle* is to encode the state after a handler, and to queue it for a commit if it has changed.
+- The *writer* is the node's one process that loads and commits states.
+
+Rules:
+
+- Loading takes no lock. Conflicts are detected at the write (optimistic concurrency): if another instance has committed
+  a later change, the store refuses this one, this instance stops, and its held calls fail with NotSaved.
+- A handler that raises leaves the last settled state.
+- A call that changes the state and then refuses has its change saved, unless the class has ``roll_back_refusals``.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable
+from functools import wraps
+from types import SimpleNamespace
+from typing import Any
+
+from zmqcluster.core import (
+    Call,
+    CommitTracker,
+    Exit,
+    Stop,
+    current_scheduler,
+    encode,
+    exit_first,
+    new_pair,
+    put_first,
+)
+from zmqcluster.durable.alarms.alarms import TRACES, Alarms
+from zmqcluster.durable.cleanup.retention import Retention
+from zmqcluster.durable.indexes.server_entries import (
+    assume_entries,
+    attach_entries,
+    rewrite_entries,
+    update_entries,
+)
+from zmqcluster.durable.jobs.attempt import AttemptEnded
+from zmqcluster.durable.jobs.host import ServerJobs, check_store
+from zmqcluster.durable.jobs.outcomes import hint_own_inbox
+from zmqcluster.durable.jobs.record import ENDED, FAILED, JOBS
+from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
+from zmqcluster.durable.rows.declarations import changing_code, open_collections
+from zmqcluster.durable.rows.stored_format import ROWS
+from zmqcluster.durable.state.agenda import AgendaDue, Feature
+from zmqcluster.durable.state.fields import DurableFields, convert
+from zmqcluster.durable.state.lost_casts import report_lost_casts
+from zmqcluster.durable.state.saved_state import Forgotten, SavedState
+from zmqcluster.durable.state.state_format import (
+    ALARMS,
+    DEADLINE,
+    MARKS,
+    REPEATS,
+    RETRIES,
+    is_placeholder,
+    next_wake_ms,
+    split_entries,
+)
+from zmqcluster.durable.state.state_writer import StateWriter, awake_servers, current_writer
+from zmqcluster.errors import NotSaved, Refusal, ServerExited, StateTooNew, UsageError
+from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
+from zmqcluster.ids import Pid
+from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_test import CURRENT, current_test
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.scheduler_hooks import reason_of
+from zmqcluster.stores.store import Key, Saved
+
+__all__ = [
+    "DUPLICATE",
+    "NO_QUORUM",
+    "LoadedState",
+    "ServerState",
+    "begin_to_end",
+    "handle_info",
+    "load_state",
+    "restore_state",
+    "wait_until_saved",
+    "with_savepoint",
+]
+
+# A server whose state has one of these entries starts with that feature.
+FEATURES: dict[str, Callable[[SavedState], Feature]] = {
+    **dict.fromkeys((ALARMS, REPEATS, RETRIES[ALARMS], MARKS[ALARMS], TRACES), Alarms),
+    **dict.fromkeys((JOBS, FAILED), ServerJobs),
+    DEADLINE: Retention,
+}
+
+# Exit reasons with which a cluster supervisor stops an instance that has, or may have, a duplicate. It must not drain.
+DUPLICATE = Shutdown("duplicate")
+NO_QUORUM = Shutdown("no quorum")
+
+REFUSAL_IS_SAVED = (
+    "{0} has changed its state and then refused a call with {1}, so the change is saved. Check before you change, or "
+    "set `roll_back_refusals = True` in the class; False keeps the change without this warning"
+)
+REPLY_WITHDRAWN = "this call has run, but its reply was given by another call, which was then refused and rolled back"
+
+# A state that was loaded before its server has a process. The last item is the time at which the load began.
+LoadedState = tuple[StateWriter, Key, Saved, float]
+
+
+# --- the start
+
+
+async def load_state(server: Any, name: Any) -> None:
+    """Give a durable server its state, before its ``init``. ``name`` is a str, or a Via such as registry.via(key)."""
+    key = getattr(name, "key", name)
+    if not isinstance(key, str) or not key:
+        cls = type(server).__name__
+        raise UsageError(f"the state of {cls} is saved under its name: write {cls}.start(name=...), not name={name!r}")
+    fields = server._durable
+    writer = current_writer()
+    load = StateLoad()
+    state = _state_class(fields)(fields, new_pair(Key, fields.kind, key), writer)
+    server._saved = state
+    writer.gate.load(state.store_key, load)
+    await load.promise
+    state.restore(server, load.saved)
+    if load.saved.state is not None and load.saved.version < fields.version:
+        await state.convert(server, load.saved)
+
+
+def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], None] | None, pid: Pid) -> None:
+    """Register a durable child, and give it a state that is loaded already. Called in its process, before ``init``."""
+    if register is not None:
+        register(pid)
+    writer, key, saved, asked_s = loaded
+    fields = server._durable
+    state = _state_class(fields)(fields, key, writer)
+    server._saved = state
+    state.confirmed_s = asked_s
+    state.restore(server, saved)
+
+
+def _state_class(fields: DurableFields) -> type[ServerState]:
+    """Return the class for the state of a server. Settings have subclasses, so that other servers do not pay."""
+    is_in_test = CURRENT  # a test warns of a refusal that has changed the state, unless the class has the setting
+    if fields.roll_back_refusals or (is_in_test and fields.roll_back_refusals is None):
+        return RefusalState if fields.forget_after_s is None else ExpiringRefusalState
+    return ServerState if fields.forget_after_s is None else ExpiringState
+
+
+class StateLoad:
+    """Takes the writer's answer to a load. Unlike a future, it wakes its server without a callback of the loop."""
+
+    __slots__ = ("done", "promise", "saved")
+    saved: Saved
+
+    def __init__(self) -> None:
+        self.promise = current_scheduler().promise()
+        self.done = self.promise.done
+
+    def set_result(self, saved: Saved) -> None:
+        self.saved = saved  # it is not the reply itself, because the node of a test copies replies
+        self.promise.reply(None)
+
+    def set_exception(self, error: BaseException) -> None:
+        self.promise.fail(error)
+
+
+class ServerState(SavedState):
+    """The state of one running server, in its attribute ``_saved``.
+
+    Its base classes settle changes, hold replies, and serve the features. This class adds the start and the end.
+    """
+
+    __slots__ = ("_before_init",)
+    fields: DurableFields
+    writer: StateWriter  # pyright: ignore[reportIncompatibleVariableOverride]
+
+    # The core calls these two methods for a class with indexes.
+    update_entries = update_entries
+    attach_entries = attach_entries
+
+    def __init__(self, fields: DurableFields, key: Key, writer: StateWriter) -> None:
+        CommitTracker.__init__(self, fields, key, writer)
+        self._agenda = None
+        self._end_error = None
+        self._before_init: dict[str, bytes] | None = None  # the loaded fields, for ``check_init``
+
+    # --- before ``init``
+
+    def restore(self, server: Any, saved: Saved) -> None:
+        """Set the fields of ``server`` to what was saved, or to their defaults."""
+        self.writer.check_stores()
+        fields = self.fields
+        if fields.has_jobs:
+            check_store(self)
+        if fields.indexes or fields not in self.writer.indexes.classes:
+            self._host_indexes(fields)
+        revision, version, state = saved
+        if state is None:
+            fields.set_defaults(server)
+            self.start_from(revision, fields.first_state)  # a server that has changed nothing is not saved
+            if fields.collections:
+                open_collections(self, fields)
+            return
+        self.is_stored = True
+        if version > fields.version:
+            raise StateTooNew(self.store_key.kind, self.store_key.name, version, fields.version)
+        self.extra_fields = fields.load(server, state, self.store_key.name)
+        self.start_from(revision, fields.unchanged(server, self.extra_fields, state))
+        if version == fields.version:  # else ``convert`` follows
+            if fields.collections or ROWS in self.extra_fields:
+                open_collections(self, fields)
+            if fields.indexes and not is_placeholder(state):  # a placeholder has no entries in the indexes
+                assume_entries(self, server, state)
+        if fields.has_init:
+            self._before_init = fields.encoded_fields(server)
+
+    def _host_indexes(self, fields: DurableFields) -> None:
+        """Tell the node which indexes this class has, and have the next commit write the server's entries in them."""
+        self.writer.indexes.host(fields)
+        if fields.indexes:
+            self.writer.indexes.store_for(fields.indexes[0].place, is_open=True)
+            rewrite_entries(self)
+
+    async def convert(self, server: Any, saved: Saved) -> None:
+        """Run ``code_change`` on a state that an older version of the class has saved."""
+        self.start_from(saved.revision, saved.state or b"")  # forces a save, which adds missing field names
+        await convert(server, self.extra_fields, saved.version, changing_code(server))
+        self._before_init = self.fields.encoded_fields(server) if self.fields.has_init else None
+
+    # --- after ``init``
+
+    def begin(self, server: Any) -> None:
+        """Save what ``init`` has changed, and all changes from now on."""
+        if self._before_init:
+            self.check_init(server)
+        if self.rows is not None and self.rows.reads is not None:
+            self.rows.reads.check(None)
+        if self.extra_fields:
+            saved_names = (*self.extra_fields, *self.extra_fields.get(ROWS, ()))
+            self.fields.warn_of_unknown(saved_names, self.store_key.name)
+        self.writer.add(self)
+        self.hide(server)  # from the garbage collector
+        if self.extra_fields or self._agenda is not None:
+            self._begin_features()
+        self.settle(server, None, None)
+        self.has_begun = True
+        # This node has forgotten a state since this one was loaded, and it may have been this one.
+        if self.is_stored and self.confirmed_s <= self.writer.forgotten_s:
+            self.check_now()
+        if self.writer.orphaned_casts:  # these were left in the mailboxes of servers that have crashed
+            casts = self.writer.orphaned_casts.pop(self.store_key, None)
+            if casts:
+                put_first(casts)
+
+    def check_init(self, server: Any) -> None:
+        """Raise UsageError if ``init`` has erased a saved field. It does nothing once the server has begun."""
+        if self._before_init:
+            self.fields.check_kept(self._before_init, server)
+            self._before_init = None
+
+    def _begin_features(self) -> None:
+        """Start the features that the state has entries of, and those that ``init`` has used."""
+        if self._agenda is not None:
+            self._agenda.hide()  # from the garbage collector
+        for entry, feature_class in FEATURES.items():
+            if entry in self.extra_fields:
+                self.feature(feature_class)
+        if self._agenda is not None:
+            for feature in self._agenda.features.values():
+                feature.begin()
+        if ENDED in self.extra_fields:  # a letter to ``handle_job_ended`` may wait in the inbox
+            hint_own_inbox(self)
+
+    def restore_unknown(self, server: Any) -> None:
+        """Adopt the new class of a running server, with the saved values of fields that the old class did not know."""
+        fields: DurableFields = server._durable
+        self._host_indexes(fields)
+        fields.restore_unknown(server, self.extra_fields)
+        awake_servers(self.store_key.kind).classes[fields] = None
+
+    # --- the store's answers
+
+    def on_answer(self, answer: bool | Exception | None, *, is_unsure: bool = False) -> None:
+        """Take the result of a commit. Unless it is True, the server ends.
+
+        Args:
+            answer: an exception if the commit has failed; False or None if another instance has a later state.
+            is_unsure: the commit that has failed may have taken effect all the same.
+        """
+        CommitTracker.on_answer(self, answer)
+        if isinstance(answer, Exception):
+            reason = reason_of(answer)
+            problem = ServerExited(self.pid, reason) if is_unsure else answer
+            self._end(problem, reason)
+        elif not answer:
+            if self._agenda is not None:
+                self._agenda.on_superseded()
+            self._end(NotSaved(*self.store_key), Superseded(*self.store_key))
+
+    def _end(self, problem: Exception, reason: ExitReason) -> None:
+        """Fail the held calls, and end the server before its next message."""
+        self._end_error = ServerExited(self.pid, reason)
+        self.on_refused(problem, self._end_error if isinstance(problem, NotSaved) else problem)
+        if self.is_awake:
+            self.writer.refused[self.store_key] = self
+        self.writer.remove(self)
+        exit_first(self.writer.pid, self.pid, reason)
+
+    # --- the end; the core calls these methods
+
+    def may_drain(self, reason: Shutdown, is_linked: bool) -> bool:
+        """Return whether the server handles the messages in its mailbox before it exits."""
+        if reason in (DUPLICATE, NO_QUORUM) or self._end_error is not None:
+            return False
+        return not is_linked or is_stopping()  # otherwise nothing enforces a deadline for the drain
+
+    def on_casts_left(self, casts: list[Any], reason: Any) -> None:
+        """Keep or report the plain casts left in the mailbox at exit. Their senders do not retry them."""
+        if isinstance(reason, Crashed | BadReturn):
+            self.writer.orphaned_casts.keep(self.store_key, casts)
+        else:
+            report_lost_casts(self.store_key.kind, self.key, len(casts), f"it has exited with {reason!r}")
+
+    def on_exit(self) -> None:
+        """Clean up after the process has exited, if ``begin`` was called."""
+        self.show()  # to the garbage collector
+        self.writer.remove(self)
+        if self._end_error is not None:
+            if self.writer.refused.get(self.store_key) is self:
+                del self.writer.refused[self.store_key]
+            self.fail_held(self._end_error, self._end_error)
+        elif self.has_unsaved() and node().links is not None:  # another node may load the state before this commit
+            error = ServerExited(self.pid, Shutdown("before the store has answered"))
+            self.fail_held(error, error)
+        if self.is_in_once:
+            self.fail_withheld(ServerExited(self.pid, Shutdown("in the middle of a once() call")))
+        if self._agenda is not None:
+            self._agenda.on_exit()
+            self._agenda = None  # the garbage collector does not see this cycle
+
+
+class ExpiringState(ServerState):
+    """The state of a class with ``forget_after_s``. Each change saves a new deadline, after which it is deleted."""
+
+    __slots__ = ()
+
+    def restore(self, server: Any, saved: Saved) -> None:
+        """Restore the fields. If the deadline has passed, the defaults of new fields do not count as a change.
+
+        Otherwise each deploy that adds a field would give all states a new deadline.
+        """
+        super().restore(server, saved)
+        fields = self.fields
+        entries = self.extra_fields
+        is_due = DEADLINE in entries and entries[DEADLINE][0] <= self.writer.clock.unix_ms()
+        if not is_due:
+            return
+        fixed = {*fields.defaults, *split_entries(saved.state or b"")}  # a factory may be random, so its value is saved
+        if saved.version == fields.version and fields.names_set <= fixed:
+            values = {name: vars(server)[name] for name in fields.names}
+            self.start_from(saved.revision, fields.encode({**entries, **values}))
+
+    def begin(self, server: Any) -> None:
+        self.feature(Retention)
+        super().begin(server)
+
+    def take_state(self, server: Any) -> None:
+        if self.has_changed(server):
+            self.feature(Retention).begin_period()
+            super().take_state(server)
+
+    def next_wake_ms(self) -> int | None:
+        return next_wake_ms(self.extra_fields)
+
+
+# --- a call that changes the state and then refuses
+
+
+class RefusalState(ServerState):
+    """The state of a class with ``roll_back_refusals``, or of one whose refusals a test warns of.
+
+    The rollback is made in place, because a restart would reorder the waiting calls, and end streams and deferred
+    replies. Fields and extra fields return to the last settled state, and the handler's rows and letters are dropped.
+    A feature that changes something only in memory adds a function that undoes it to the ``undo_log``.
+    """
+
+    __slots__ = ("undo_log",)
+
+    def __init__(self, fields: DurableFields, key: Key, writer: StateWriter) -> None:
+        super().__init__(fields, key, writer)
+        self.undo_log = [] if fields.roll_back_refusals else None
+
+    def take_state(self, server: Any) -> None:
+        super().take_state(server)
+        if self.undo_log:
+            self.undo_log.clear()
+
+    def settle(self, server: Any, call: Call | None, reply: Any) -> bool:
+        if type(reply) is Refusal:
+            self._on_refusal(server, reply)
+        return CommitTracker.settle(self, server, call, reply)
+
+    def _on_refusal(self, server: Any, refusal: Refusal) -> None:
+        was_raised = refusal.__traceback__ is not None  # else the handler has failed some other call, which waited
+        if not was_raised or self.has_crashed or not self.has_changed(server):
+            return
+        if server._durable.roll_back_refusals:
+            self._roll_back(server)
+        else:
+            _warn_of_saved_refusal(server, refusal)
+
+    def _roll_back(self, server: Any) -> None:
+        settled = SimpleNamespace()
+        # The extra fields are a new dict, by which expiry notices that its plan is void.
+        self.extra_fields = server._durable.load(settled, self.encoded)
+        attributes = vars(server)
+        for name, value in vars(settled).items():
+            if encode(value) != encode(attributes[name]):  # the others keep their identity
+                attributes[name] = value
+        if self.rows is not None:
+            self.rows.discard()
+        while self.undo_log:
+            undo = self.undo_log.pop()
+            undo()
+        jobs = self.find(ServerJobs)
+        if jobs is not None:
+            _drop_new_attempts(jobs)
+        self.agenda.plan()
+        self.fail_withheld(UsageError(REPLY_WITHDRAWN))
+
+
+class ExpiringRefusalState(RefusalState, ExpiringState):
+    __slots__ = ()
+
+
+def _drop_new_attempts(jobs: ServerJobs) -> None:
+    """Stop the attempts of the jobs that the refused call has started."""
+    for job_id, attempt in list(jobs.attempts.items()):
+        if not attempt.is_launched and not jobs.is_current(job_id, attempt.number):
+            jobs.attempts.pop(job_id).stop()
+
+
+def _warn_of_saved_refusal(server: Any, refusal: Refusal) -> None:
+    """Give the running test a warning, at the first line of the program in the traceback of the refusal."""
+    test = current_test()
+    if test is None:
+        return
+    trace = refusal.error.__traceback__ if refusal.is_declared else refusal.__traceback__
+    for frame, line in traceback.walk_tb(trace):
+        if not frame.f_globals.get("__name__", "").startswith("zmqcluster."):
+            text = REFUSAL_IS_SAVED.format(type(server).__qualname__, type(refusal.error).__name__)
+            test.warn(text, frame.f_code.co_filename, line)
+            return
+
+
+def with_savepoint(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a handler that first settles what a task has changed meanwhile, so that a refusal does not undo that."""
+
+    @wraps(function)
+    def handler(server: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        server._saved.settle(server, None, None)
+        try:
+            return function(server, *arguments, **keywords)
+        except TypeError as error:
+            # Without a frame of ``function``, the arguments did not fit. That is the caller's fault, and no crash.
+            has_begun = error.__traceback__ is None or error.__traceback__.tb_next is not None
+            if has_begun:
+                raise
+            raise Refusal(error.with_traceback(None)) from None
+
+    return handler
+
+
+# --- around the handlers of the class
+
+
+def handle_info(server: Any, message: Any) -> Any:
+    """Pass a message to the feature that it is meant for, or else to the server's own ``handle_info``."""
+    state: ServerState = server._saved
+    if isinstance(message, InboxTurn):
+        return state.feature(Inbox).on_turn(server)
+    if isinstance(message, AttemptEnded):
+        return state.feature(ServerJobs).on_attempt_ended(message.attempt)
+    if isinstance(message, AgendaDue):
+        return state.agenda.on_due(server, message)
+    if isinstance(message, MailHint):
+        return state.feature(Inbox).on_hint()
+    if isinstance(message, Exit) and message.pid == state.writer.pid:
+        # The server is idle, or its state was refused. It must stop even though it traps exits.
+        return Stop(message.reason)
+    if isinstance(message, Forgotten):
+        return state.on_answer(False)
+    return server.handle_info(message)
+
+
+def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
+    """Note why a server ends, and return its exit reason. Called before ``terminate``, with the last message."""
+    state: ServerState = server._saved
+    if state._agenda is not None:
+        reason = state._agenda.on_end(server, reason)
+    if not is_expected(reason):
+        state.has_crashed = True
+    is_ordered = isinstance(reason, Shutdown | Superseded)
+    is_own_work = isinstance(reason, TimerFailed) or isinstance(message, AgendaDue | InboxTurn)
+    state.ends_by_itself = not is_ordered and not is_own_work
+    return reason
+
+
+async def wait_until_saved(server: Any, reason: Any) -> None:
+    """Commit the last changes of a durable server that is stopping."""
+    state: ServerState | None = getattr(server, "_saved", None)
+    if state is None:  # it has ended before its load began
+        return
+    postponed_count = server._count_postponed_casts() if state.has_begun else 0
+    if postponed_count:
+        why = f"it had postponed them, and has exited with {reason!r}"
+        report_lost_casts(state.store_key.kind, state.key, postponed_count, why)
+    is_duplicate = reason == DUPLICATE or isinstance(reason, NameConflict)
+    if is_expected(reason):  # a crash leaves the last settled state
+        state.check_init(server)  # ``begin`` was not called if ``init`` has returned Ignore or Stop
+        # If another instance may be running, a change by a feature would make that instance stale.
+        may_have_rival = is_duplicate or reason == NO_QUORUM
+        if state._agenda is not None and not may_have_rival:
+            for feature in state._agenda.features.values():
+                feature.on_shutdown(reason)
+        state.settle(server, None, None)
+    if state.has_unsaved():
+        await state.wait()
+    if is_duplicate:
+        state.writer.on_duplicate_ended()

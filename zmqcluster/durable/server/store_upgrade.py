@@ -1,0 +1,173 @@
+"""StoreUpgrade: migrates and repairs an older store when a node has opened it, before the node's first load.
+
+    last used by 0.1 or 0.2? ──> a node of these? ── no ──> migrate ──> repair the alarms that 0.1.0 has stalled
+                                   └── yes: the program fails   └── not allowed: a warning
+
+Nodes of 0.1 and 0.2 cannot join this one, so both sides would run the same workers. With ``store="copies"`` the program
+fails too: the states are in the memory of the old nodes, and a rolling upgrade that went on would lose them.
+
+The node serves after START_S at the latest, with the schema that the store has then. Clients and the hidden nodes of
+commands change nothing. The *stage* of a store says which releases may write to it; UPGRADED locks out release 0.1.0.
+
+A repeating alarm is *stalled* if release 0.1.0 has rung it. That release keeps the schedule but removes the alarm, so
+the worker is never due again. The repair makes the worker due, and the worker resumes its schedule when it starts.
+Release 0.2 left a *marker*, a state of its own, for each kind with repeating alarms. The repair searches these kinds,
+and records in the marker that it has finished. So a search that was killed is repeated by the next node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from zmqcluster.core import encode
+from zmqcluster.core import self as current_pid
+from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
+from zmqcluster.durable.commit.committer import Committer
+from zmqcluster.durable.state.state_format import ALARMS, REPEATS, entry_of, stalled_repeats
+from zmqcluster.errors import ConfigError, DecodeError
+from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN, TOO_OLD
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.lifecycle.first_process import fail_program
+from zmqcluster.runtime.old_nodes import find_old_nodes
+from zmqcluster.runtime.process import spawn
+from zmqcluster.stores.row_store import RowStore, Stage
+from zmqcluster.stores.sql_store import SqlStore
+from zmqcluster.stores.store import Change, Key, Store
+
+__all__ = ["StoreUpgrade", "change_to_upgraded", "is_of_old_release"]
+
+log = logging.getLogger("zmqcluster.durable")
+
+START_S = 2.0  # enough for a small store, which is thus migrated also by a program that ends at once
+RETRY_S = 5.0
+MARKER = "zc.repeats"  # the kind of the markers, whose names are kinds of servers
+SEARCHED = encode({"searched": True})
+AT_ONCE_MS = 1
+OLDEST_RELEASE_COUNT = 6  # the migrations of release 0.3.0
+BESIDE_OLD_NODES = "this node does not use {store!r}, because {old} {too_old}"
+OTHER_STORE = ". If they use another store, run: python -m zmqcluster upgrade --force"
+NOT_MIGRATED = "%r works, but is not migrated; the next node that starts tries again: %s"
+LATER_RELEASE = "%r has %d migrations, of a later release of zmqcluster. This one knows %d, and ignores the others"
+
+
+class StoreUpgrade:
+    """Migrates the store when a node starts. ``begin`` runs in the process of the node's state writer."""
+
+    def __init__(self, writer: Committer) -> None:
+        self._store = writer.store
+        self._stages = writer.stages
+        self._requests = writer.requests
+        self._writer = writer
+        self._refusal = ""
+
+    def check(self) -> None:
+        """Raise ConfigError if a node of an older release was found."""
+        if self._refusal:
+            raise ConfigError(self._refusal)
+
+    async def begin(self) -> None:
+        """Migrate the store, and begin the repair. Call it once, when the stage has been read."""
+        store = self._store
+        stages = self._stages
+        if {CLIENT, HIDDEN} & set(node().capabilities):
+            return
+        if getattr(store, "is_in_cluster", False):
+            spawn(self._refuse_old_nodes, "")  # there is nothing to migrate, so no load waits for it
+            return
+        is_format_1 = stages.may_have_rows and stages.present is not Stage.UPGRADED
+        is_old = is_format_1
+        if not is_old and isinstance(store, SqlStore):
+            is_old = await self._requests.ask(_read_ages, [self._store]) == [True]
+        if is_old and await self._refuse_old_nodes(OTHER_STORE):
+            return
+        if isinstance(store, SqlStore):
+            migrated = asyncio.get_running_loop().create_future()
+            spawn(self._migrate, store, migrated)
+            await asyncio.wait([migrated], timeout=START_S)
+        else:
+            if isinstance(store, RowStore) and stages.present in (Stage.NEW, Stage.SHARED):
+                await self._requests.ask(change_to_upgraded, [store])
+            spawn(self._repair)
+        if is_format_1:
+            await self._requests.ask(stages.update, [None])
+
+    async def _refuse_old_nodes(self, advice: str) -> bool:
+        """Fail the program if the node finds one that is too old to join it; return whether it has."""
+        old = await find_old_nodes(node())
+        if old:
+            self._refusal = BESIDE_OLD_NODES.format(store=self._store, old=", ".join(old), too_old=TOO_OLD) + advice
+            log.error("%s", self._refusal)
+            fail_program(ConfigError(self._refusal))
+        return bool(old)
+
+    async def _migrate(self, store: SqlStore, migrated: asyncio.Future[None]) -> None:
+        """Apply the missing migrations, set ``migrated``, and repair the alarms."""
+        try:
+            schema = await store.migrate()
+            if schema.applied_count > schema.known_count:
+                log.warning(LATER_RELEASE, store, *schema)
+        except ConfigError as problem:
+            log.warning(NOT_MIGRATED, store, problem)
+        migrated.set_result(None)
+        if self._stages.present is not Stage.UPGRADED:
+            await asyncio.wait([self._stages.refresh()])
+        await self._repair()
+
+    async def _repair(self) -> None:
+        """Repair the stalled alarms. An outage of the store only delays that."""
+        while True:
+            is_final = not self._stages.may_have_rows or self._stages.present is Stage.UPGRADED
+            try:
+                return await repair_stalled_alarms(self._writer, is_final=is_final)
+            except OSError:  # the state writer reports an outage
+                await asyncio.sleep(RETRY_S)
+            except Exception as problem:
+                log.warning("%r: the search for alarms that release 0.1.0 has stalled fails: %r", self._store, problem)
+                return None
+
+
+async def is_of_old_release(store: Store) -> bool:
+    """Return whether a SQL store lacks migrations of the oldest release that may join, so older nodes may use it."""
+    return isinstance(store, SqlStore) and (await store.schema()).applied_count < OLDEST_RELEASE_COUNT
+
+
+async def _read_ages(stores: list[Store]) -> list[bool]:
+    """Run ``is_of_old_release`` as a request to the store, which is retried during an outage."""
+    return [await is_of_old_release(each) for each in stores]
+
+
+async def change_to_upgraded(stores: list[RowStore]) -> list[Stage]:
+    """Change the stage of a store to UPGRADED. The lists make this a request to the store."""
+    (store,) = stores
+    stage = await store.change_stage(Stage.NEW, Stage.UPGRADED)
+    if stage is Stage.SHARED:
+        stage = await store.change_stage(Stage.SHARED, Stage.UPGRADED)
+    return [stage]
+
+
+async def repair_stalled_alarms(writer: Committer, *, is_final: bool) -> None:
+    """Make the workers with a stalled alarm due at once.
+
+    Args:
+        is_final: release 0.1.0 is locked out, so no later search is needed.
+    """
+    store = writer.store
+    me = f"repair {current_pid()!r} {current_pid().incarnation}"
+    for kind, marker in [each async for each in store.states(MARKER) if each[1].state != SEARCHED]:
+        async for name, saved in store.states(kind):
+            if _is_stalled(saved.state):  # the change is refused if the worker has started meanwhile
+                await edit_stored(writer, Key(kind, name), saved, _make_due, editor=me)
+        if is_final:
+            await writer.submit(Change(Key(MARKER, kind), me, marker.revision, marker.version, SEARCHED))
+
+
+def _make_due(state: StoredState) -> None:
+    state.wake_ms = AT_ONCE_MS
+
+
+def _is_stalled(state: bytes | None) -> bool:
+    try:
+        return bool(stalled_repeats({table: entry_of(state, table) or {} for table in (REPEATS, ALARMS)}))
+    except DecodeError:
+        return False  # its worker cannot start either

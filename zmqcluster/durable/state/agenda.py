@@ -1,0 +1,328 @@
+"""Agenda: the work that one durable server does later, and the rules by which that work is retried.
+
+A *feature* is a part of a server that has such work: its alarms, its timeouts, its inbox or its jobs. The agenda has
+one timer, for the feature whose work is due first. An *attempt* is one run of the handler for one piece of work.
+
+    an attempt returns ─────────────────> the commit of its change removes the work
+    it raises ──────────────────────────> the last settled state is committed with a retry, and the server restarts
+    it is lost with its node ───────────> the next instance finds its mark, and commits a retry
+    its instance is stale ──────────────> it does not begin; if it has begun, it does not count
+    this release lacks what it needs ───> the work is held, and retried; a new instance tries it at once
+
+Work may be what kills its node. An attempt that may not be the first therefore commits a *mark* before it begins, from
+which the next instance learns of the loss. The functions at the end of this file give the pauses between attempts.
+
+In a partition, a mark may be that of a *rival*: an instance that still runs on the other side. Each instance would then
+interrupt the other's attempt. A node learns of a rival when the store refuses the node's instance. Its next instances
+then *yield*: they leave marked work alone, for a time that grows with each refusal.
+
+A sleeping server is started for its work by the waker of its ``Workers``.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Awaitable, Callable
+from functools import lru_cache
+from types import CoroutineType, SimpleNamespace
+from typing import Any
+
+from zmqcluster.core import (
+    CommitTracker,
+    UndroppableMessage,
+    current_scheduler,
+    hash64,
+    hide_from_collector,
+    is_exiting,
+    put_first,
+)
+from zmqcluster.durable.commit.committer import Committer
+from zmqcluster.durable.state.feature import Feature, Work
+from zmqcluster.errors import find_process_exit
+from zmqcluster.exits import Crashed, Killed, Superseded, is_expected
+from zmqcluster.ids import Ref
+from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.node_local import NodeKey
+from zmqcluster.runtime.process import cancel_timer, send_after
+from zmqcluster.stores.store import Key
+
+__all__ = [
+    "BACKOFF_MS_MAX",
+    "SKEW_MS",
+    "Agenda",
+    "AgendaDue",
+    "Feature",
+    "Work",
+    "backoff_ms",
+    "is_failure",
+    "is_misfit_error",
+    "misfit",
+    "spread_backoff_ms",
+]
+
+BACKOFF_MS_MAX = 300_000
+SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
+YIELD_S_MIN = 60.0
+YIELD_S_MAX = BACKOFF_MS_MAX / 1000
+YIELD_CHECK_MS = 2_000  # how soon an instance that yields notices the end of the partition
+RIVALS_MAX = 100_000
+# By server: until when this node yields, on the clock of its loop, and for how long. The oldest entry is the first.
+RIVALS: NodeKey[dict[Key, tuple[float, float]]] = NodeKey("durable.rivals")
+
+
+class AgendaDue(UndroppableMessage):
+    """Message of the agenda's timer to the server. It may be early or repeated."""
+
+
+DUE = AgendaDue()
+
+
+class Agenda:
+    """The agenda of one running server. A *round* is all the work that was due when the timer fired.
+
+    Attributes:
+        attempting: the feature that has last run a handler.
+        has_attempted: whether a feature has run a handler, or has started a job.
+        yields_until_ms: until when the agenda leaves all work to a rival; 0 if it does not.
+    """
+
+    __slots__ = (
+        *("_due_ms", "_message", "_round", "_state", "_timer", "_writer"),
+        *("attempting", "features", "has_attempted", "yields_until_ms"),
+    )
+
+    def __init__(self, state: CommitTracker, writer: Committer) -> None:
+        self._state = state
+        self._writer = writer
+        self._timer: Ref | None = None
+        self._due_ms: int | None = None  # of the timer
+        self._message = DUE  # a new one with each round, which outdates those in the mailbox
+        self._round: list[Work] | None = None  # in reverse order, so the next piece is the last
+        self.features: dict[object, Feature] = {}  # by class
+        self.attempting: Feature | None = None
+        self.has_attempted = False
+        self.yields_until_ms = 0
+
+    def hide(self) -> None:
+        """Hide the agenda from the garbage collector. Only the state may refer to it, and drops it at the exit."""
+        for each in (self, self.features, DUE):
+            hide_from_collector(each)
+
+    def on_job_attempt(self) -> None:
+        """Note that an attempt of a job runs on this instance of the server."""
+        self.has_attempted = True
+
+    # --- the timer
+
+    def plan(self, due_ms: int | None = None) -> None:
+        """Set the timer for the first work. With ``due_ms``, only make sure that the timer is no later than that."""
+        if due_ms is not None:
+            if self._due_ms is None or due_ms < self._due_ms:
+                self._set_timer(due_ms)
+            return
+        first_ms = None
+        for feature in self.features.values():
+            next_ms = feature.next_due_ms()
+            if next_ms is not None and (first_ms is None or next_ms < first_ms):
+                first_ms = next_ms
+        self._set_timer(None if first_ms is None else max(first_ms, self.yields_until_ms))
+
+    def run_first(self) -> None:
+        """Run what is due before the messages in the mailbox."""
+        put_first([self._message])
+
+    def on_due(self, server: Any, message: AgendaDue) -> Any:
+        """Run the next piece of work, and return what its handler returns.
+
+        Each piece of a round is handled as a message of its own, ahead of the other messages in the mailbox.
+        """
+        if message is not self._message:
+            return None
+        if not self._round:
+            self._begin_round()
+        if self._round and len(self._round) > 1:
+            self.run_first()  # before the handler, so that an exit that is put first meanwhile stays ahead
+        result = None
+        if self._round:
+            work = self._round.pop()
+            result = work(server)
+        if not isinstance(result, CoroutineType):
+            self.proceed()
+        return result
+
+    def _begin_round(self) -> None:
+        self._message = AgendaDue()
+        hide_from_collector(self._message)
+        now_ms = self._writer.clock.unix_ms()
+        timer_ms = self._due_ms or 0
+        has_fired = self._timer is not None and cancel_timer(self._timer) is None
+        # A timer may fire a little before its time on the wall clock, and its work is then due nevertheless. If it is
+        # much earlier, the clock was set back, or the time is too far away for one timer.
+        if has_fired and timer_ms - now_ms <= SKEW_MS:
+            now_ms = max(now_ms, timer_ms)
+        self._timer = None
+        self._due_ms = None
+        if now_ms >= self.yields_until_ms:
+            self.yields_until_ms = 0
+            self._round = [work for feature in self.features.values() for work in feature.due_work(now_ms)]
+            self._round.reverse()
+
+    def proceed(self) -> None:
+        """A piece of work has ended. If it was the last of its round, or the round cannot go on, plan the next one."""
+        if self._state.is_refused or self.yields_until_ms or not self._round:
+            self._round = None
+            self._set_timer(None)  # it may have fired during the round
+            self.plan()
+
+    def on_clock_jump(self) -> None:
+        self.yields_until_ms = 0
+        self._set_timer(None)
+        self.plan()
+        for feature in self.features.values():
+            feature.on_clock_jump()
+
+    def _set_timer(self, due_ms: int | None) -> None:
+        if due_ms == self._due_ms:
+            return
+        if self._timer is not None:
+            cancel_timer(self._timer)
+        self._timer = None
+        self._due_ms = due_ms
+        if due_ms is not None:
+            delay_s = max(0, due_ms - self._writer.clock.unix_ms()) / 1000
+            self._timer = send_after(delay_s, self._state.pid, self._message)
+
+    # --- a handler that fails
+
+    async def watch(self, server: Any, handler: Awaitable[Any]) -> Any:
+        """Await the handler of an attempt. An exit signal, such as the crash of a linked task, also fails it."""
+        try:
+            return await handler
+        except BaseException as error:
+            end = find_process_exit(error)
+            if end is not None and is_exiting() and is_failure(end.reason):
+                self.on_end(server, end.reason)
+            raise
+
+    def on_end(self, server: Any, reason: Any) -> Any:
+        """The server ends. If an attempt is the cause, commit its retry. Return the exit reason."""
+        if self.attempting is None or self._state.has_crashed or isinstance(reason, Superseded):
+            return reason
+        return self.attempting.on_failure(server, reason)
+
+    def roll_back(self, server: Any) -> object:
+        """Drop the writes of a failed handler, and return an object with the last settled attributes.
+
+        The server keeps the attributes as the handler has left them, because its ``terminate`` may look at them.
+        """
+        state = self._state
+        settled = SimpleNamespace()
+        entries = server._durable.load(settled, state.encoded)
+        state.extra_fields.clear()
+        state.extra_fields.update(entries)
+        if state.rows is not None:
+            state.rows.discard()
+        return settled
+
+    def commit_failure(self, settled: object, reason: Any) -> Any:
+        """Commit the result of ``roll_back`` with what was written since, as the server's last change.
+
+        Return the exit reason. That of a crash is replaced by one that no supervisor counts as a restart.
+        """
+        self._state.take_state(settled)
+        self._state.has_crashed = True
+        if type(reason) is Crashed:
+            return TimerFailed(reason.kind, reason.text, reason.trace, reason.exception)
+        return reason
+
+    # --- the mark of another instance
+
+    @property
+    def has_rival(self) -> bool:
+        """Whether the store has lately refused this node's instance. A lost attempt then does not count as one."""
+        return self._yield_left_s() > -YIELD_S_MAX
+
+    def yields(self) -> bool:
+        """Return whether to leave marked work to a rival. If so, the agenda rests until ``yields_until_ms``."""
+        is_yielding = self._yield_left_s() > 0
+        self.yields_until_ms = self._writer.clock.unix_ms() + YIELD_CHECK_MS if is_yielding else 0
+        return is_yielding
+
+    def _yield_left_s(self) -> float:
+        """Return how much longer this node yields for this server. It is negative after the end of that time."""
+        entry = current_scheduler().node_local.get(RIVALS, {}).get(self._state.store_key)
+        if entry is None:
+            return -YIELD_S_MAX
+        until_s, yield_s = entry
+        left_s = until_s - self._writer.now_s()
+        if self._writer.is_cut_off_since(until_s - yield_s):
+            return left_s
+        return min(left_s, 0.0)  # the partition has ended
+
+    def on_superseded(self) -> None:
+        """The store has refused this instance. If it has attempted work, make the node's next instances yield."""
+        if not self.has_attempted or self._yield_left_s() > 0:
+            return
+        rivals = current_scheduler().node_local.setdefault(RIVALS, {})
+        key = self._state.store_key
+        now_s = self._writer.now_s()
+        yield_s = YIELD_S_MIN
+        if self.has_rival:
+            last_until_s, last_yield_s = rivals[key]
+            if last_until_s <= now_s:  # the node has yielded for the whole time, and that was not enough
+                yield_s = min(2 * last_yield_s, YIELD_S_MAX)
+        rivals.pop(key, None)  # so that the new entry is the last
+        rivals[key] = now_s + yield_s, yield_s
+        while True:
+            oldest = next(iter(rivals))
+            is_outdated = rivals[oldest][0] < now_s - YIELD_S_MAX
+            if not is_outdated and len(rivals) <= RIVALS_MAX:
+                return
+            del rivals[oldest]
+
+    def on_exit(self) -> None:
+        self._set_timer(None)
+        for feature in self.features.values():
+            feature.on_exit()
+
+
+def is_failure(reason: Any) -> bool:
+    """Whether the running handler may be the cause of this exit reason."""
+    return not (is_expected(reason) or isinstance(reason, Superseded | Killed))
+
+
+def backoff_ms(count: int) -> int:
+    """Return the pause after ``count`` failures: none after the first, which a restart may fix; then 2 s, 4 s, ..."""
+    return 0 if count <= 1 else min(1_000 << min(count - 1, 20), BACKOFF_MS_MAX)
+
+
+def spread_backoff_ms(count: int, work: object) -> int:
+    """Return between half and all of the backoff, depending on ``work``.
+
+    Pieces of work that were lost together are thus retried apart, so one that kills its node does not take the same
+    others along each time.
+    """
+    delay_ms = backoff_ms(count)
+    if delay_ms == 0:
+        return 0
+    return delay_ms - hash64(f"{work!a} {count}".encode()) % (delay_ms // 2)
+
+
+@lru_cache(maxsize=1024)
+def misfit(method: Callable[..., object], count: int, /, *keywords: str) -> str:
+    """Return why a method does not take ``count`` arguments after its first, and these keywords; "" if it does.
+
+    Stored work does not fit if another release of the program has stored it for a method with other parameters.
+    """
+    try:
+        inspect.signature(method).bind(*range(1 + count), **dict.fromkeys(keywords))
+    except TypeError as error:
+        return str(error)
+    return ""
+
+
+def is_misfit_error(error: Exception, method: Callable[..., object]) -> bool:
+    """Whether ``error`` says that the arguments do not fit ``method``. Of a remote error only the text is known."""
+    name = re.escape(getattr(method, "__qualname__", "?").rpartition("<locals>.")[2])
+    return isinstance(error, TypeError) and bool(re.search(rf"\b{name}\(\) (got|takes|missing) ", str(error)))

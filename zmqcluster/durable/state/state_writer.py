@@ -1,0 +1,312 @@
+"""StateWriter: what the durable servers of one node, and their features, need of that node.
+
+Each node that uses a store has one state writer. It is the node's committer, so all changes, loads and queries go
+through it. It also knows which durable servers are *awake*, which means that they run on this node now. A *kind* is the
+name that a class has as ``durable=``, and ``AwakeServers`` holds the awake servers of one kind.
+
+``StateWriter`` has no process. Its subclass in writer_process.py adds the process, and the node's background work.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Container, Iterable
+from typing import Any, Protocol
+
+from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, current_scheduler, hide_from_collector
+from zmqcluster.durable.commit.committer import Committer
+from zmqcluster.durable.commit.store_requests import Lease
+from zmqcluster.durable.state.lost_casts import report_lost_casts
+from zmqcluster.durable.state.orphans import Orphans
+from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.durable.state.start_gate import StartGate
+from zmqcluster.ids import Pid
+from zmqcluster.node_local import NodeKey
+from zmqcluster.otp.server.durability import start_state_writer
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.stores.index_store import IndexStore
+from zmqcluster.stores.store import Key, Store
+
+__all__ = [
+    "AWAKE",
+    "CHECK_S",
+    "END_S_MAX",
+    "LISTENER",
+    "AwakeServers",
+    "HostedIndexes",
+    "StateWriter",
+    "awake_servers",
+    "current_writer",
+]
+
+LISTENER = "zmqcluster.store_problems"  # the name of the process that receives news from the writers of other nodes
+CHECK_S = 5.0  # interval of revision checks: it bounds the staleness that a writer outside the cluster can cause
+NOT_RESTARTED = "it has crashed, and was not restarted on this node"
+END_S_MAX = 5.0  # longest time that ``forget`` waits for an instance to stop
+
+AWAKE: NodeKey[dict[str, AwakeServers]] = NodeKey("durable.awake")  # by kind
+PARTS = 64  # of the table of keys: one dict with 250,000 holds the loop for 20 ms when it grows
+CHECKED_ON_USE_S = 5.0  # the same bound of staleness as that of the periodic check
+COMPARED_AFTER_S = tuple(2.0**power for power in range(3, 26))  # idle times at which a sweep looks for changes
+
+
+def current_writer() -> StateWriter:
+    """Return the state writer of the running node. Its process starts with the first caller that needs it.
+
+    Raises:
+        ConfigError: the node has no store.
+    """
+    node_local = current_scheduler().node_local
+    if STATE_WRITER in node_local:
+        return node_local[STATE_WRITER]  # type: ignore[no-any-return]
+    # Any feature may be the first to use the store, such as a query of an index on a node without workers. The node
+    # must then run the background work of all features, which stand above this file, so the bus loads them.
+    writer: StateWriter = start_state_writer()
+    return writer
+
+
+class JobIndexEntries(Protocol):
+    """The entries of one running server in the built-in index of jobs."""
+
+    def on_change(self, state: SavedState) -> None:
+        """Have the entries computed again when the running handler has returned."""
+
+
+class HostedIndexes(Lease, Protocol):
+    """The indexes of the classes whose states this node may save: see ``NodeIndexes``.
+
+    Attributes:
+        classes: the DurableFields that were passed to ``host``.
+        store: the node's store, or None if it cannot have indexes.
+    """
+
+    classes: set[Any]
+    store: IndexStore | None
+
+    def host(self, fields: Any) -> None:
+        """Declare that this node may save states with this class from now on."""
+
+    def store_for(self, place: str, *, is_open: bool = False) -> IndexStore:
+        """Return the store, or raise a ConfigError that names the index ``place``."""
+        ...
+
+    def job_entries(self, state: SavedState) -> JobIndexEntries:
+        """Return the entries of a server whose jobs have not changed since it was loaded."""
+        ...
+
+    def refresh(self) -> None:
+        """Read again which indexes the store has."""
+
+
+class Limits(Protocol):
+    """What the features below limits know of them: see ``NodeLimits``.
+
+    Every node has this object, because the store may hold permits of a limit that the program no longer declares.
+    """
+
+    def permits_of_job(self, state: SavedState, job: Any, attempt: Any) -> Any:
+        """Return the permits of a job, for a handler of its server. Jobs define the type, ``JobPermits``."""
+
+    def permits_of_attempt(self, attempt: Any, record: Any) -> Any:
+        """Return the permits of an attempt, for its own process. Jobs define the type, ``Permits``."""
+
+    def why_unusable(self, limit: str, kind: str) -> str:
+        """Return why no grant of a limit could reach a job of this kind on this node; "" if one can."""
+        ...
+
+    async def check_forgettable(self, key: Key) -> None:
+        """Raise UsageError if the key is that of a limit in use."""
+
+    async def wake_stranded_jobs(self, kind: str, hosts: Callable[[], Iterable[str]]) -> None:
+        """Wake the jobs of a kind that wait for a limit which no node runs any more."""
+
+
+class StateWriter(Committer):
+    """The committer of one node, together with the node's durable servers.
+
+    Attributes:
+        gate: loads the states of starting servers, unless a sweep is rewriting them.
+        forgotten_s: when this node was last told of a ``forget``.
+        refused: the stale servers that have not exited yet. A server that traps exits does so later.
+        orphaned_casts: the casts that crashed servers have left for their restarts.
+    """
+
+    def __init__(self, store: Store, indexes: HostedIndexes, limits: Limits) -> None:
+        super().__init__(store, indexes, self.awake, self._tell_problem)
+        self.indexes = indexes
+        self.limits = limits
+        self.gate = StartGate(self)
+        self.forgotten_s = -math.inf
+        self.refused: dict[Key, SavedState] = {}
+        self.orphaned_casts = Orphans[object](_report_orphaned_casts)
+        self._kinds = current_scheduler().node_local.setdefault(AWAKE, {})
+
+    # --- the awake servers
+
+    def add(self, state: SavedState) -> None:
+        """Count a server as awake, which includes it in the revision checks and the idle rounds."""
+        kind = state.store_key.kind
+        if state.fields not in self.indexes.classes:  # the class was dropped as unused during the server's ``init``
+            self.indexes.host(state.fields)
+        servers = self._kinds.get(kind) or awake_servers(kind)
+        servers.add(state)
+        self.gate.starting.pop(state.store_key, None)
+
+    def remove(self, state: SavedState) -> None:
+        """Stop counting a server as awake."""
+        if state.is_awake:
+            self._kinds[state.store_key.kind].remove(state)
+
+    def awake(self) -> list[SavedState]:
+        """Return all awake servers of this node."""
+        return [state for servers in self._kinds.values() for state in servers.states()]
+
+    def instance_of(self, key: Key) -> SavedState | None:
+        """Return the server with this key, if it runs on this node."""
+        servers = self._kinds.get(key.kind)
+        return None if servers is None else servers.find(key.name)
+
+    def count_work(self, kinds: Container[str] | None = None) -> int:
+        """Return how many messages the servers of these kinds, or of all, have to handle or to save."""
+        return sum(servers.count_work() for kind, servers in self._kinds.items() if kinds is None or kind in kinds)
+
+    # --- stale servers
+
+    async def end_if_stale(self, key: Key) -> None:
+        """Check the revision of a server of this node now. If the server is stale, wait until it has stopped.
+
+        A server that is still starting is checked when its ``init`` has returned.
+        """
+        self.forgotten_s = self.now_s()
+        state = self.instance_of(key)
+        if state is None:
+            return
+        state.on_deleting()  # its running handler may have asked for the deletion, so that call is not retried
+        if not await state.is_current():
+            scheduler = current_scheduler()
+            await wait_until(lambda: not scheduler.is_alive(state.pid), END_S_MAX)
+
+    def doubt(self) -> None:
+        """Assume for a while that any server of this node may have a second instance elsewhere."""
+        if self._staleness is not None:
+            self._staleness.doubt()
+
+    def on_duplicate_ended(self) -> None:
+        """A duplicate instance on this node has committed its last change, so the surviving instance may be stale."""
+        raise NotImplementedError
+
+    # --- other nodes
+
+    def check_stores(self) -> None:
+        """Raise ConfigError if a connected node has another store, or a node that is too old may use this one."""
+        raise NotImplementedError
+
+    def _tell_problem(self, problem: str) -> None:
+        """Report a problem of the store to the other nodes, whose callers wait for servers on this one."""
+        self._tell_listeners((node().name, problem))
+
+    def _tell_listeners(self, news: object) -> None:
+        for peer in node().nodes():
+            current_scheduler().offer_internal((LISTENER, peer), news)
+
+
+def _report_orphaned_casts(key: Key, casts: list[object]) -> None:
+    report_lost_casts(key.kind, key.name, len(casts), NOT_RESTARTED)
+
+
+def awake_servers(kind: str) -> AwakeServers:
+    """Return the servers of ``kind`` on this node."""
+    kinds = current_scheduler().node_local.setdefault(AWAKE, {})
+    if kind not in kinds:
+        kinds[kind] = AwakeServers()
+    return kinds[kind]
+
+
+class AwakeServers(UseOrder):
+    """The awake servers of one kind: by key, and in the order of their last messages.
+
+    A server is here from the end of its ``init`` until it exits, or until the store refuses it. An idle server costs no
+    processor time here, and the garbage collector sees none of these entries.
+
+    The base class, in the core, keeps the order. A *cursor* is a place in it, from which a sweep continues.
+    """
+
+    def __init__(self) -> None:
+        self.check_after_s = math.inf  # see ``count_shards``
+        self._shards_count = 0
+        self.has_workers = False  # whether ``Workers`` of the kind run on this node, or ever did
+        self.classes: dict[Any, None] = {}  # their DurableFields: several after ``sys.change_code``
+        self._on_added: Callable[[], None] | None = None
+        self.kept_awake: frozenset[str] = frozenset()  # the keys in ``start=`` of the ``Workers``
+        self.falling_asleep: dict[Pid, None] = {}
+        self.evicted_count = 0  # by ``max_awake``
+        self.with_garbage: dict[SavedState, None] = {}
+        self.warned: set[str] = set()  # the problems that were logged
+        self.recent = self.new_cursor()  # the servers behind it have had a message since the last idle round
+        self.idle = [(idle_s, self.new_cursor()) for idle_s in COMPARED_AFTER_S]
+        # Cursors that outlast a turn are kept here: the collector of another thread must not take one out of the list.
+        self.sleepy = self.new_cursor()  # for ``sleep_after_s``
+        self.over_limit = self.new_cursor()  # for ``max_awake``
+        self._scheduler = current_scheduler()
+        self._pids: list[dict[str, Pid]] = [{} for _ in range(PARTS)]  # of the latest instance of each key, by its hash
+        for part in self._pids:
+            hide_from_collector(part)
+
+    @property
+    def is_checked_periodically(self) -> bool:
+        return not self._shards_count
+
+    def count_shards(self, change: int) -> None:
+        """Count a shard of this kind that starts (1) or stops (-1) on this node.
+
+        While the node has a shard, the revisions of its servers are checked on use instead of periodically.
+        """
+        self._shards_count += change
+        self.check_after_s = CHECKED_ON_USE_S if self._shards_count else math.inf
+
+    @property
+    def sleep_after_s(self) -> float:
+        """The shortest idle time after which one of these servers sleeps."""
+        return min((each.sleep_after_s for each in self.classes if each.sleep_after_s is not None), default=math.inf)
+
+    def watch_starts(self, on_added: Callable[[], None] | None) -> None:
+        """Call ``on_added`` whenever a server is added. None ends that."""
+        self._on_added = on_added
+
+    def count_eviction(self) -> None:
+        self.evicted_count += 1
+
+    def add(self, state: SavedState) -> None:
+        self.append(state)
+        name = state.store_key.name
+        self._pids[hash(name) % PARTS][name] = state.pid
+        self.classes[state.fields] = None
+        if self._on_added is not None:
+            self._on_added()
+
+    def remove(self, state: SavedState) -> None:
+        self.unlink(state)
+        if self.falling_asleep or self.with_garbage:
+            self.falling_asleep.pop(state.pid, None)
+            self.with_garbage.pop(state, None)
+        name = state.store_key.name
+        part = self._pids[hash(name) % PARTS]
+        if part.get(name) is state.pid:  # rarely two instances have one key
+            del part[name]
+
+    def find(self, name: str) -> SavedState | None:
+        """Return the latest instance with this key."""
+        pid = self._pids[hash(name) % PARTS].get(name)
+        server = None if pid is None else self._scheduler.server_of(pid)
+        return None if server is None else server._saved
+
+    def new_cursor(self) -> UseEntry:
+        """Return a cursor before the server that has been idle longest."""
+        cursor = UseEntry()
+        self.rewind(cursor)
+        return cursor
+
+    def states(self) -> list[SavedState]:
+        """Return all these servers, the longest idle first."""
+        return self.advance(self.new_cursor(), math.inf, self.count)

@@ -1,0 +1,161 @@
+"""``worker.method.enqueue``: commits a stored message (a *letter*) from outside a durable server.
+
+``Enqueue`` commits the letter through the node's own store. ``EnqueueUsing`` writes it in a transaction of the user.
+Whatever can be wrong with a letter raises at its send. In a job's step, a letter gets an idempotency key by itself, so
+that a step that runs again does not send it twice.
+"""
+
+from __future__ import annotations
+
+import itertools
+import sys
+import threading
+from functools import partial
+from typing import Any
+
+from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
+from zmqcluster.durable.jobs.handles import check_awaited, is_result_dropped
+from zmqcluster.durable.jobs.tries import STEP
+from zmqcluster.durable.mail.enqueuer import current_enqueuer
+from zmqcluster.durable.mail.posting import new_body
+from zmqcluster.durable.mail.transactional.send import Send, transaction_of
+from zmqcluster.durable.mail.transactional.transaction import SyncTransaction
+from zmqcluster.durable.state.agenda import misfit
+from zmqcluster.durable.workers.on_commit import MISFIT, checked_delay, checked_key
+from zmqcluster.durable.workers.waker import NodeWakers
+from zmqcluster.errors import ConfigError, Overloaded, UsageError
+from zmqcluster.runtime.introspection import is_awaited
+from zmqcluster.stores.store import Key
+
+__all__ = ["Enqueue"]
+
+INSIDE = (
+    "{0}.enqueue() would commit apart from the state of this durable server, so a crash could lose one of the two, or "
+    "send twice. Write worker.{0}.on_commit(...), without await"
+)
+NOT_CALLED = "{0}.enqueue.using(connection) sends nothing until it is called: write {0}.enqueue.using(connection)(...)"
+NOT_ASYNC = "{}(...) has a blocking connection, and returns nothing: remove the await. Nothing was sent"
+OTHER_THREAD = (
+    "{}(...) is called in another thread than using(), where it may miss your transaction. Call it directly, without "
+    "run() or arun() of the client. Nothing was sent"
+)
+
+
+class Enqueue:
+    """A method of one worker, as a message that is committed to its inbox from outside a durable server."""
+
+    __slots__ = ("_delay_s", "_method", "_once_key", "_timeout_s", "_to")
+
+    def __init__(
+        self,
+        to: Key,
+        method: CallMethod[..., Any] | CastMethod[...],
+        delay_s: float = 0.0,
+        once_key: str | None = None,
+        timeout_s: float | None = DEFAULT_TIMEOUT_S,
+    ) -> None:
+        if is_in_durable():  # here, so that it is also raised if the await is missing
+            raise UsageError(INSIDE.format(method.name))
+        self._to = to
+        self._method = method
+        self._delay_s = delay_s
+        self._once_key = once_key
+        self._timeout_s = timeout_s
+
+    def after(self, delay_s: float) -> Enqueue:
+        """Return the same method with a delay in seconds, which counts from the send."""
+        return Enqueue(self._to, self._method, checked_delay(delay_s), self._once_key, self._timeout_s)
+
+    def once(self, key: str) -> Enqueue:
+        """Return the same method with an idempotency key, so that the caller can retry: see ``BoundCall.once``."""
+        if not isinstance(key, str):
+            raise ConfigError(f"an idempotency key is a string, not {key!r}")
+        return Enqueue(self._to, self._method, self._delay_s, key, self._timeout_s)
+
+    def within(self, timeout_s: float | None) -> Enqueue:
+        """Return the same method with another timeout for the commit, in seconds; None waits forever."""
+        return Enqueue(self._to, self._method, self._delay_s, self._once_key, timeout_s)
+
+    def using(self, connection: object) -> EnqueueUsing:
+        """Return the same method as a write in the current transaction of Django, SQLAlchemy or psycopg."""
+        if is_result_dropped():
+            raise UsageError(NOT_CALLED.format(self._method.name))
+        return EnqueueUsing(self, connection)
+
+    async def __call__(self, /, *arguments: Any, **keywords: Any) -> None:
+        """Return when the message is committed. From then on it takes effect exactly once.
+
+        Raises:
+            CallTimeout: the store has not answered in time; the message may be committed.
+            Overloaded: too many messages wait for the store. Nothing is sent, as after the errors of ``OnCommit``.
+        """
+        to = checked_key(self._to)
+        name = self._method.name
+        if is_in_durable():
+            raise UsageError(INSIDE.format(name))
+        problem = misfit(self._method.function, len(arguments), *keywords)
+        if problem:
+            raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
+        wakers = NodeWakers()
+        enqueuer = current_enqueuer(wakers)
+        once_key = self._once_key
+        timeout_s = self._timeout_s
+        step = STEP.get()
+        if step is not None and step.is_running:  # see ``RunningStep.counted``
+            once_key = step.key_by_order(to, name, arguments, keywords) if once_key is None else once_key
+            timeout_s = None if timeout_s is DEFAULT_TIMEOUT_S else timeout_s
+        body = new_body(name, arguments, keywords, once_key, to=to)
+        wakers.admit(to)
+        for refusals_count in itertools.count(1):
+            try:
+                await enqueuer.commit(to, body, self._delay_s, timeout_s)
+                return
+            except Overloaded:
+                if step is None or not await step.waits_out_overload(timeout_s, refusals_count, (to, once_key)):
+                    raise
+
+
+class EnqueueUsing:
+    """An ``Enqueue`` in the transaction of the user's connection: see transactional/."""
+
+    __slots__ = ("_connection", "_enqueue", "_thread")
+
+    def __init__(self, enqueue: Enqueue, connection: object) -> None:
+        self._enqueue = enqueue
+        self._connection = connection
+        self._thread = threading.get_ident()  # a proxy stands for another connection in each thread
+
+    def after(self, delay_s: float) -> EnqueueUsing:
+        """As ``Enqueue.after``."""
+        return EnqueueUsing(self._enqueue.after(delay_s), self._connection)
+
+    def once(self, key: str) -> EnqueueUsing:
+        """As ``Enqueue.once``."""
+        return EnqueueUsing(self._enqueue.once(key), self._connection)
+
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        """Send the message if, and only if, the transaction commits. Await it if the connection is async.
+
+        Raises:
+            ConfigError: the connection is to another database than the store, or lacks a right.
+            CallTimeout: the node has not reached its store. Nothing is sent, as after the errors of ``OnCommit``.
+        """
+        enqueue = self._enqueue
+        method = self._enqueue._method
+        name = f"{method.name}.enqueue.using(...)"
+        if threading.get_ident() != self._thread:
+            raise UsageError(OTHER_THREAD.format(name))
+        problem = misfit(method.function, len(arguments), *keywords)
+        if problem:
+            raise UsageError(MISFIT.format(method.function.__qualname__, problem))
+        body = partial(new_body, method.name, arguments, keywords, enqueue._once_key, to=enqueue._to)
+        send = Send(checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s, NodeWakers())
+        transaction = transaction_of(self._connection, name)
+        if isinstance(transaction, SyncTransaction):
+            if is_awaited(sys._getframe(1)):
+                raise UsageError(NOT_ASYNC.format(name))
+            return send.run(transaction)
+        check_awaited(name)
+        sending = send.arun(transaction)
+        transaction.expect(sending)
+        return sending

@@ -1,0 +1,392 @@
+"""Shards: groups of workers that are placed together, so that only their node knows them.
+
+``Shard`` is the child of the cluster supervisor that stands for one group. No message to a worker passes it.
+``LocalShards`` holds the shards of one layout (one number of shards) that run on this node, and their workers.
+``WorkerRestarts`` decides when a worker that has crashed starts again.
+
+    open ──> messages start workers ──> close: no worker starts, all drain ──> GRACE_S ──> the shard exits
+                                                                                  └──> the busy ones get a name
+
+A shard does not wait for its busy workers: their handlers may call workers of a shard that is closed too, which would
+deadlock. They are registered under their keys instead, and no shard starts a key that is registered.
+
+In a voluntary move the busy ones do not drain. They keep serving under those names, and each stops when it has
+finished.
+
+Invariant: a key has at most one process here, from its start until its last commit.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol, cast
+
+from zmqcluster import telemetry
+from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.replica_keys import REGISTRIES
+from zmqcluster.cluster.supervisor.child_processes import DRAIN_SHARES
+from zmqcluster.cluster.supervisor.departures import Departures, is_busy, stop_before_next_message
+from zmqcluster.cluster.supervisor.loading_children import RELOAD_S
+from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
+from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.server import PREFIX
+from zmqcluster.cluster.supervisor.waiting_starts import LATE_MAX, WAITING_MAX
+from zmqcluster.core import (
+    STATE_WRITER,
+    Exit,
+    NoReply,
+    Stop,
+    at_end,
+    caller,
+    current_scheduler,
+    end_drain,
+    hash64,
+    hurry_drain,
+)
+from zmqcluster.core import self as current_pid
+from zmqcluster.durable.server.server_state import DUPLICATE
+from zmqcluster.durable.state.state_writer import awake_servers, current_writer
+from zmqcluster.durable.workers.shards.worker_start import InitPacing, ShardsQueue, WorkerStart
+from zmqcluster.durable.workers.start_queue import StartQueue
+from zmqcluster.durable.workers.starter import WorkerStarter
+from zmqcluster.durable.workers.via import DIRECTORIES
+from zmqcluster.errors import AlreadyRegistered, NoProcessError, Overloaded, Refusal, UsageError
+from zmqcluster.exits import Kill, NameConflict, Shutdown, Superseded
+from zmqcluster.ids import Pid
+from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.protocol.restart_policy import restarts, with_restart
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.overload import report_overload
+from zmqcluster.runtime.process import trap_exits
+
+__all__ = ["LocalShards", "Shard"]
+
+log = logging.getLogger("zmqcluster.cluster")
+
+
+class Host(Protocol):
+    """The part of ``Directory`` that a shard needs."""
+
+    def open_shard(self, number: int, count: int, shard: Pid) -> LocalShards: ...
+
+    def on_message(self, key: str) -> Pid | None: ...
+
+
+class Shard(GenServer):
+    """The parent of its workers, though not linked to them: ``LocalShards`` handles the crash of one."""
+
+    def init(self, kind: str, number: int, count: int) -> None:
+        scheduler = current_scheduler()
+        directory = scheduler.node_local.get(DIRECTORIES[kind])
+        if directory is None:
+            raise UsageError(f"the Workers of {kind!r} do not run on {scheduler.node}")
+        trap_exits(True)
+        self._host = cast(Host, directory)
+        self._number = number
+        self._local = self._host.open_shard(number, count, current_pid())
+        at_end(current_pid(), Shard, partial(self._local.kill, number))
+
+    @call
+    def start_worker(self, key: str) -> tuple[Pid | None, bool] | NoReply:
+        """Return the process of a worker, and whether it is still starting; None: try again."""
+        if type(key) is not str or not key:
+            raise Refusal(UsageError(f"a worker is named by a non-empty string, not {key!r:.100}"))
+        pid = self._host.on_message(key)
+        if pid is None and (refusal := self._local.refusal()) is not None:
+            caller().fail(refusal)  # a Refusal would turn it into a timeout
+            return NoReply()
+        return pid, pid in self._local.starts
+
+    def unlisted_count(self) -> int:
+        """Return the number of its workers, which a supervision tree shows in place of them."""
+        return len(self._local.tables[self._number] or ())
+
+    def child_id_of(self, pid: Pid) -> str | None:
+        """Return the key of a worker, for its crash report."""
+        state = getattr(current_scheduler().server_of(pid), "_saved", None)
+        return None if state is None else str(state.key)
+
+    def handle_info(self, message: Any) -> Any:
+        if isinstance(message, Exit):
+            return Stop(message.reason)
+        return super().handle_info(message)
+
+    async def terminate(self, reason: Any) -> None:
+        if not isinstance(reason, Shutdown):
+            reason = DUPLICATE if isinstance(reason, NameConflict) else Shutdown("its shard has stopped")
+        await self._local.close(self._number, current_pid(), reason)
+
+
+GRACE_S = 0.05  # enough for a commit; the calls to all workers of the shard wait meanwhile
+STOPS_AT_ONCE = 64  # workers of one shard that wait in the run queue to exit
+
+Table = dict[str, Pid]  # by key
+
+
+class LocalShards:
+    """The table of a shard has its workers from their start to their end.
+
+    Attributes:
+        tables: by the number of the shard; None unless it is open on this node.
+        pids: the processes of the open shards, by number.
+    """
+
+    def __init__(self, starter: WorkerStarter, count: int, starts: dict[Pid, WorkerStart]) -> None:
+        self.tables: list[Table | None] = [None] * count
+        self.pids: dict[int, Pid] = {}
+        self.leaving: dict[int, Table] = {}  # the workers of closed shards; no table is empty
+        self.starts = starts  # see ``Addresses``
+        self.queue: StartQueue = ShardsQueue(starter.kind)
+        self.pacing = InitPacing()
+        self._count = count
+        self._starter = starter
+        self._behaviour = starter.server._behaviour_table()
+        self._registry = REGISTRIES[starter.kind]
+        self._scheduler = current_scheduler()
+        self._awake = awake_servers(starter.kind)
+        self._restarts = WorkerRestarts(starter)
+        self._finishing: dict[Pid, Pid] = {}  # those of ``leaving`` without an exit signal, each with its former shard
+        self._departures = Departures(f"Workers of {starter.kind!r}", self._depart)
+        self._paused: set[str] = set()  # keys that wait for their restart
+
+    @property
+    def workers_count(self) -> int:
+        return sum(len(table or ()) for table in (*self.tables, *self.leaving.values()))
+
+    # --- workers
+
+    def find(self, key: str) -> Pid | None:
+        table = self.tables[hash64(key) % self._count]
+        return None if table is None else table.get(key)
+
+    def find_or_start(self, key: str) -> Pid | None:
+        """Return the process of a worker, which may be starting or exiting; None if it cannot run here now."""
+        number = hash64(key) % self._count
+        table = self.tables[number]
+        if table is None:
+            return None
+        pid = table.get(key)
+        if pid is None and self._may_start(number, key):
+            key = str.__str__(key)  # a sender on this node may have a subclass, such as an enum
+            start = WorkerStart(self, self._starter.server, key)
+            shard = self.pids[number]
+            pid = self._scheduler.start_server(self._behaviour, start.server, start.initialise(), parent=shard)
+            table[key], self.starts[pid], start.ticket.pid = pid, start, pid
+            self.queue.add(start.ticket)
+        return pid
+
+    def refuses(self, key: str, timeout_s: float) -> int:
+        """As ``StartQueue.refuses``, if a call would start this worker here; else 0."""
+        table = self.tables[hash64(key) % self._count]
+        return 0 if table is None or key in table else self.queue.refuses(timeout_s)
+
+    def _may_start(self, number: int, key: str) -> bool:
+        names = self._scheduler.node_local.get(self._registry)
+        if names is None or key in names.view or key in self._paused or key in self.leaving.get(number, ()):
+            return False
+        return not key.startswith(SHARD_PREFIX) and (len(self.starts) < LATE_MAX or not self._is_full())
+
+    def _is_full(self) -> bool:
+        writer = self._scheduler.node_local.get(STATE_WRITER)
+        return len(self.starts) >= (LATE_MAX if writer is not None and writer.is_late else WAITING_MAX)
+
+    def refusal(self) -> Overloaded | None:
+        """Return the error for a start, if too many workers of this node wait for their states."""
+        if not self._is_full():
+            return None
+        problem = current_writer().problem().rstrip(".") or "it is slow"
+        report_overload(self._scheduler, "store_backlog", self._starter.kind)
+        return Overloaded(self._starter.kind, None, len(self.starts), f"too many starts wait for the store ({problem})")
+
+    def on_started(self, key: str, pid: Pid) -> None:
+        del self.starts[pid]
+        table = self.tables[hash64(key) % self._count]
+        if table is not None and key in table:
+            table[key] = pid  # the object that its state has too
+
+    def on_not_started(self, key: str, pid: Pid, is_unreachable: bool) -> bool:
+        """Remove a worker that has ended in its start. Return whether the start has failed, and was not interrupted."""
+        is_open = self._remove(key, pid)
+        if is_open and is_unreachable:
+            self._pause(key, RELOAD_S, self._paused.discard)
+        return is_open and not is_unreachable
+
+    def on_end(self, key: str, pid: Pid, reason: object) -> None:
+        """Remove a worker that has ended, and restart it if its exit reason asks for that."""
+        if self._remove(key, pid) and (pause_s := self._restarts.pause_after(key, reason)) is not None:
+            self._pause(key, pause_s, self._restart)
+
+    def _remove(self, key: str, pid: Pid) -> bool:
+        """Remove a worker from its table. Return whether it was in an open shard."""
+        number = hash64(key) % self._count
+        table = self.tables[number]
+        if table is not None and table.get(key) == pid:
+            del table[key]
+            return self._scheduler.is_alive(self.pids[number])
+        table = self.leaving.get(number)
+        if table is not None and table.get(key) == pid:
+            del table[key]
+            self._finishing.pop(pid, None)
+            self._departures.discard(pid)
+            if not table:
+                del self.leaving[number]
+        return False
+
+    def _pause(self, key: str, pause_s: float, then: Callable[[str], None]) -> None:
+        if pause_s:
+            self._paused.add(key)
+        self._later(pause_s, then, key)
+
+    def _restart(self, key: str) -> None:
+        self._paused.discard(key)
+        pid = self.find_or_start(key)
+        if pid is not None and (start := self.starts.get(pid)) is not None:
+            start.is_restart = True
+
+    def _later(self, delay_s: float, function: Callable[..., None], *arguments: Any) -> None:
+        scheduler = self._scheduler
+
+        def call() -> None:
+            if scheduler.process_count:  # else the node has stopped
+                function(*arguments)
+
+        if not scheduler.loop.is_closed():
+            scheduler.loop.call_later(delay_s, call, context=scheduler.context)
+
+    # --- shards
+
+    def open(self, number: int, shard: Pid) -> None:
+        self.kill(number, self.pids.get(number))  # its supervisor has crashed, and it is exiting
+        self.tables[number], self.pids[number] = {}, shard
+        self._awake.count_shards(1)
+
+    def kill(self, number: int, shard: Pid | None) -> None:
+        """Kill the workers of a shard that has ended while it was open."""
+        if shard is not None:
+            for pid in self._shut(number, shard).values():
+                self._scheduler.exit(shard, pid, Kill())
+
+    def _shut(self, number: int, shard: Pid) -> Table:
+        """Start no more workers in this shard. Return those that it has."""
+        table = self.tables[number]
+        if table is None or self.pids[number] != shard:
+            return {}
+        self.tables[number] = None
+        del self.pids[number]
+        self._awake.count_shards(-1)
+        if table:
+            self.leaving.setdefault(number, {}).update(table)
+        return table
+
+    async def close(self, number: int, shard: Pid, reason: object) -> None:
+        """Stop the workers of a shard. Return when another node may start it."""
+        table = self._shut(number, shard)
+        workers = list(table.items())
+        try:
+            while workers:
+                for key, pid in workers[:STOPS_AT_ONCE]:
+                    if reason == MOVED and is_busy(pid):
+                        self._finishing[pid] = shard
+                        self._departures.add(pid, key)
+                    else:
+                        self._scheduler.exit(shard, pid, reason)
+                del workers[:STOPS_AT_ONCE]
+                await self._scheduler.spawn_task(_do_nothing())  # it runs after them; ``sleep(0)`` would overtake
+            await wait_until(lambda: number not in self.leaving, min(GRACE_S, self._starter.shutdown_s))
+        finally:
+            for _, pid in workers:  # the shard was killed
+                self._scheduler.exit(shard, pid, Kill())
+            busy = {key: pid for key, pid in self.leaving.get(number, {}).items() if table.get(key) == pid}
+            if busy:
+                self._limit_drain(shard, [pid for pid in busy.values() if pid not in self._finishing], GRACE_S)
+                self._register(busy)
+
+    def _depart(self, pid: Pid) -> bool:
+        shard = self._finishing.pop(pid)
+        stop_before_next_message(shard, pid, MOVED)
+        self._limit_drain(shard, [pid])
+        return True
+
+    def stop_finishing(self, reason: object) -> None:
+        """Stop the workers that finish their work after a move, within ``shutdown_s``."""
+        finishing = self._finishing
+        self._finishing = {}
+        for pid, shard in finishing.items():
+            self._departures.discard(pid)
+            self._scheduler.exit(shard, pid, reason)
+            self._limit_drain(shard, [pid])
+
+    def _limit_drain(self, shard: Pid, pids: list[Pid], used_s: float = 0.0) -> None:
+        """Schedule the steps that end a drain within ``shutdown_s``: hurry it, end it, and kill the workers."""
+
+        def for_each(step: Callable[[Pid], None]) -> None:
+            for pid in pids:
+                step(pid)
+
+        delay_s = -used_s
+        steps = (hurry_drain, end_drain, lambda pid: self._scheduler.exit(shard, pid, Kill()))
+        for share, step in zip(DRAIN_SHARES, steps, strict=True):
+            delay_s += share * self._starter.shutdown_s
+            self._later(max(delay_s, 0.0), for_each, step)
+
+    def _register(self, busy: Table) -> None:
+        """Register busy workers under their keys before the shard exits: its next node must have them."""
+        registry = RegistryVia(self._starter.kind, "").registry()
+        if registry is not None:
+            for key, pid in busy.items():
+                with suppress(AlreadyRegistered, NoProcessError):
+                    registry.register_now(key, 0, pid)
+            registry.flush_now()
+
+
+async def _do_nothing() -> None:
+    pass
+
+
+FAILED = "%s: child %r has failed, it exceeded its restart limit and will start again at the next call: %r"
+
+
+class WorkerRestarts:
+    """Restarts of the workers in shards, by the rules for a child of a cluster supervisor.
+
+    It remembers only the workers that have crashed recently.
+    """
+
+    def __init__(self, starter: WorkerStarter) -> None:
+        self._name = PREFIX + starter.supervisor.scope
+        self._restart = starter.restart
+        self._max_restarts, self._window_s = starter.restart_limit
+        self._backoff = starter.supervisor.backoff
+        self._scheduler = current_scheduler()
+        # By key, the least recent first: the times of its restarts, its last pause, and when that ended.
+        self._recent: dict[str, tuple[tuple[int, ...], float | None, float]] = {}
+
+    def pause_after(self, key: str, reason: object) -> float | None:
+        """Return in how many seconds a worker that has exited starts again; None: when it gets a message."""
+        if not restarts(self._restart, reason):
+            return None
+        now_s = self._scheduler.loop.time()
+        self._forget_old(now_s)
+        times_ms, pause_s, started_s = self._recent.pop(key, ((), None, now_s))
+        if not isinstance(reason, Superseded | TimerFailed):
+            times_ms = with_restart(times_ms, int(now_s * 1000), int(min(self._window_s, now_s + 1) * 1000) or 1)
+        if len(times_ms) > self._max_restarts:
+            log.error(FAILED, self._name, key, reason)
+            telemetry.emit("zmqcluster.supervisor.child_failed", name=self._name, child=key, reason=reason)
+            return None
+        if self._backoff is not None:
+            pause_s = self._backoff.after_s(None if self._backoff.is_over(now_s - started_s) else pause_s)
+        self._recent[key] = (times_ms, pause_s, now_s + (pause_s or 0.0))
+        return pause_s or 0.0
+
+    def _forget_old(self, now_s: float) -> None:
+        while self._recent:
+            key = next(iter(self._recent))
+            lived_s = now_s - self._recent[key][2]
+            if lived_s <= self._window_s or not (self._backoff is None or self._backoff.is_over(lived_s)):
+                return
+            del self._recent[key]
