@@ -25,9 +25,16 @@ def test_package_keeps_every_rule() -> None:
 
 
 def test_architecture_names_files_that_exist() -> None:
-    named = re.findall(r"`(\w+/[\w/]+\.p[xy]\w?)`", (ROOT / "docs/architecture.md").read_text(encoding="utf-8"))
+    pages = [ROOT / "docs/architecture.md", *(ROOT / "docs/internals").rglob("*.md")]
+    text = "\n".join(page.read_text(encoding="utf-8") for page in pages)
+    named = re.findall(r"`(\w+/[\w/]+\.p[xy]\w?)`", text)
     assert len(named) > 50
     assert [path for path in named if not (ROOT / "zmqcluster" / path).exists() and not (ROOT / path).exists()] == []
+
+
+def test_architecture_shows_the_folders_of_durable_workers_in_their_order() -> None:
+    section = (ROOT / "docs/architecture.md").read_text(encoding="utf-8").split("## Durable workers")[1].split("##")[0]
+    assert re.findall(r"^  (\w+)/", section, re.MULTILINE) == DURABLE_FOLDERS[::-1]
 
 
 def test_sources_cover_python_and_cython_files() -> None:
