@@ -21,7 +21,7 @@ import zmqcluster as zc
 from benchmarks.commits.commit_ours import KEYS, on_each_store
 from benchmarks.harness.contender import SMALL, scaled, serve
 from benchmarks.workers.durable_plain import SAVE, TABLE, VERSION, WRITER
-from zmqcluster.durable.mail.body import Body, encode_arguments, letter_id
+from zmqcluster.durable.mail.letter import Body, encode_arguments, letter_id
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.store import Change, Key
 

@@ -161,14 +161,14 @@ def figures() -> dict[str, list[float]]:
         "keys in `start=`": [of("durable.workers.api.START_KEYS_MAX")],
         "workers whose failed starts": [
             of("durable.workers.waker.FAILING_MAX"),
-            of("durable.workers.waker_server.SCAN_S"),
+            of("durable.workers.waker.SCAN_S"),
         ],
         "hints that an inbox": [
             of("durable.workers.waker.HINTS_MAX"),
             of("durable.workers.api.WOKEN_MAX"),
             of("durable.workers.waker.TIMERS_MAX"),
             of("durable.workers.waker.TIMER_S_MAX"),
-            of("durable.workers.waker_server.SCAN_S"),
+            of("durable.workers.waker.SCAN_S"),
         ],
         "unfinished [jobs]": [of("durable.jobs.host.JOBS_MAX")],
         "jobs that run": [of("durable.jobs.pool.RUNNING_MAX"), of("durable.jobs.pool.QUEUED_MAX")],
@@ -194,7 +194,7 @@ def figures() -> dict[str, list[float]]:
             of("durable.jobs.record.ERRORS_MAX"),
         ],
         "suspended jobs that wait": [of("durable.jobs.record.WAITERS_MAX")],
-        "wake-ups of such jobs": [of("durable.workers.job_calls.IN_FLIGHT_MAX")],
+        "wake-ups of such jobs": [of("durable.workers.call.IN_FLIGHT_MAX")],
         "holders of a": [of("durable.limits.settings.HOLDERS_MAX"), of("durable.limits.settings.SHOWN_HOLDERS_MAX")],
         "the backlog of a limit": [of("durable.limits.backlog.ENTRIES_MAX")],
         "requests of one job": [

@@ -11,8 +11,8 @@ import pytest
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.cleanup.forgetting import FencedDeletion, delete_state
 from zmqcluster.durable.commit.store_requests import ChangeBatch
-from zmqcluster.durable.mail.body import Body, with_body
 from zmqcluster.durable.mail.inbox import Inbox
+from zmqcluster.durable.mail.letter import Body, with_body
 from zmqcluster.durable.server.server_state import ServerState
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers.waker import InboxScan, Waker

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from zmqcluster.durable.cleanup.sweeper import Sweeper
-from zmqcluster.durable.commit.staleness import Staleness
+from zmqcluster.durable.commit.committer import Staleness
 from zmqcluster.durable.server.server_state import ServerState
 from zmqcluster.durable.workers.send_queue import WorkerRoute
 from zmqcluster.stores.copies.protocol.copy_membership import CopyMembership

@@ -11,7 +11,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.core import pending_timers
-from zmqcluster.durable.workers.waker_server import SCAN_S
+from zmqcluster.durable.workers.waker import SCAN_S
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import SimulatedStore, Simulation
 

@@ -9,7 +9,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, instance_of
-from zmqcluster.durable.commit.staleness import MISSING_S_MAX, SETTLE_S
+from zmqcluster.durable.commit.committer import MISSING_S_MAX, SETTLE_S
 from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack

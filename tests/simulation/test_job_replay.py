@@ -13,8 +13,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.random_jobs import Program, draw
-from zmqcluster.durable.jobs.history import History, Turn
 from zmqcluster.durable.jobs.pool import node_jobs
+from zmqcluster.durable.jobs.replay import History, Turn
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.testing.environments import NodeEnvironment
 from zmqcluster.testing.simulated_store import SimulatedStore

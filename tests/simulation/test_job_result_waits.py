@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.durable.jobs import record
 from zmqcluster.durable.state.state_writer import awake_servers
-from zmqcluster.durable.workers import job_calls
+from zmqcluster.durable.workers import call as worker_calls
 from zmqcluster.testing import Simulation
 
 EVENTS: list[Any] = []
@@ -136,7 +136,7 @@ def test_a_sleep_beside_the_wait_ends_on_time(simulation):
 
 def test_a_lost_wake_up_only_delays_the_parent(simulation, monkeypatch):
     begin(simulation)
-    monkeypatch.setattr(job_calls, "IN_FLIGHT_MAX", 0)
+    monkeypatch.setattr(worker_calls, "IN_FLIGHT_MAX", 0)
     end_child(simulation)
     assert "result" not in EVENTS
     simulation.eventually(lambda: "result" in EVENTS, 305_000, step_ms=5_000)
@@ -162,8 +162,8 @@ def test_a_child_that_ends_as_its_node_stops_wakes_its_parent(simulation, monkey
         await asyncio.sleep(0.5)
         await wake(*waiter)
 
-    wake = job_calls._wake
-    monkeypatch.setattr(job_calls, "_wake", wake_slowly)
+    wake = worker_calls._wake
+    monkeypatch.setattr(worker_calls, "_wake", wake_slowly)
     begin(simulation)
     simulation.run_on("a", lambda: children["c"].work.signal("go", "slowly"))
     if not is_last:

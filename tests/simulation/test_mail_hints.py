@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.durable.mail import enqueuer
-from zmqcluster.durable.workers import waker, waker_server
+from zmqcluster.durable.workers import waker
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
@@ -49,7 +49,7 @@ async def member() -> None:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
     """The nodes a, b and c run the workers, and d does not."""
-    monkeypatch.setattr(waker_server, "SCAN_S", 1e6)
+    monkeypatch.setattr(waker, "SCAN_S", 1e6)
     monkeypatch.setattr(waker, "STALE_S", 1e6)
     handled.clear()
     with Simulation(1, 4, store=MemoryStore(delay_s=0.002)) as simulation:

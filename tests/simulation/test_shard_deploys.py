@@ -14,7 +14,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.shard_deploys import WEB, run_seed
-from zmqcluster.durable.commit.staleness import SETTLE_S
+from zmqcluster.durable.commit.committer import SETTLE_S
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.switch import server

@@ -14,7 +14,7 @@ import zmqcluster as zc
 from tests.support.layouts import node_of
 from zmqcluster.cluster.supervisor.protocol.shard_placement import shard_id
 from zmqcluster.durable.jobs.pool import node_jobs
-from zmqcluster.durable.workers import waker, waker_server
+from zmqcluster.durable.workers import waker
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.monitoring import worker_requests
@@ -78,15 +78,15 @@ async def member(workers: zc.Workers[Kiln] = kilns) -> None:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
     """The nodes a and b run, and c does not. No node polls."""
-    monkeypatch.setattr(waker_server, "_on_schedule", lambda *_: float("inf"))
-    monkeypatch.setattr(waker_server.DueScan, "_next_s", lambda *_: float("inf"))
+    monkeypatch.setattr(waker, "_on_schedule", lambda *_: float("inf"))
+    monkeypatch.setattr(waker.DueScan, "_next_s", lambda *_: float("inf"))
     monkeypatch.setattr(waker, "STALE_S", 1e6)
     for each in (attempts, rung, inits):
         each.clear()
     with Simulation(1, 3, store=MemoryStore(delay_s=0.002)) as simulation:
         for name in "ab":
             simulation.start(name, member)
-        simulation.run_ms(waker_server.SCAN_S * 1000 + 100)
+        simulation.run_ms(waker.SCAN_S * 1000 + 100)
         yield simulation
 
 
@@ -193,7 +193,7 @@ def test_shards_that_do_not_run_start_for_their_alarms_jobs_and_letters(cluster:
         cluster.crash(name)
     for name in "abc":
         cluster.start(name, member)
-    cluster.run_ms(waker_server.SCAN_S * 1000 + SOON_MS)
+    cluster.run_ms(waker.SCAN_S * 1000 + SOON_MS)
     assert (attempts["job"][0], rung, cluster.store.mail_table.letters()) == (2, ["alarm"], [])
 
 
@@ -228,6 +228,6 @@ def test_a_stale_idle_instance_ends_for_the_alarms_and_jobs_of_a_later_one(shard
         cluster.run_ms(100)
         cluster.crash("b")
         cluster.store.away = set()
-        cluster.run_ms(3_000 + 2 * waker_server.SCAN_S * 1000)
+        cluster.run_ms(3_000 + 2 * waker.SCAN_S * 1000)
         assert (rung, attempts[other]) == ([one], (2, cluster.full_name("a")))
         assert cluster.at("a", lambda: node_jobs().running.total()) == 1

@@ -14,7 +14,7 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from zmqcluster import _core
 from zmqcluster.cluster.supervisor import waiting_starts
-from zmqcluster.durable.commit import staleness
+from zmqcluster.durable.commit import committer
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers import send_queue
 from zmqcluster.durable.workers.send_queue import current_send_queue
@@ -132,7 +132,7 @@ def world() -> Iterator[World]:
         world = World(cluster, store)
         for name in cluster.names:
             cluster.start(name, world.member)
-        cluster.run_ms(staleness.SETTLE_S * 1000 + 2_000)
+        cluster.run_ms(committer.SETTLE_S * 1000 + 2_000)
         yield world
 
 

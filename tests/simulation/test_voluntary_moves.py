@@ -16,7 +16,7 @@ from tests.simulation.sharded_workers import join
 from zmqcluster.cluster.supervisor import departures
 from zmqcluster.cluster.supervisor.protocol.placement import Uniform
 from zmqcluster.cluster.supervisor.protocol.shard_placement import node_of_shard, shard_id
-from zmqcluster.durable.workers.shards.layout import shard_of
+from zmqcluster.durable.workers.shards.shard import shard_of
 from zmqcluster.testing import Simulation
 
 KIND, SHARDS = "test/moving", 8

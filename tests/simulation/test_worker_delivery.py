@@ -13,7 +13,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from tests.unit.durable.slow_store import saved_fields
-from zmqcluster.durable.commit import staleness
+from zmqcluster.durable.commit import committer
 from zmqcluster.durable.once.kept_replies import REPLIES_MAX
 from zmqcluster.durable.workers.supervisor import WorkersSupervisor
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
@@ -121,7 +121,7 @@ def running(seed: int = 1, nodes: int = 3, stage: Stage = Stage.UPGRADED) -> Ite
 def cluster() -> Iterator[Simulation]:
     """Three nodes that have known each other for long enough to trust their workers."""
     with running() as simulation:
-        simulation.run_ms(staleness.SETTLE_S * 1000 + 1_000)
+        simulation.run_ms(committer.SETTLE_S * 1000 + 1_000)
         yield simulation
 
 
@@ -331,7 +331,7 @@ def test_reads_of_a_settled_cluster_do_not_need_the_store(cluster: Simulation) -
 def test_in_a_partition_and_after_it_each_read_shows_the_last_write(cluster: Simulation) -> None:
     home, *others = home_of(cluster)
     cluster.cut([home], others)
-    cluster.run_ms(staleness.SETTLE_S * 1000 + 3_000)
+    cluster.run_ms(committer.SETTLE_S * 1000 + 3_000)
     for number in range(1, 40):
         if number == 10:
             cluster.heal()
@@ -347,7 +347,7 @@ def test_an_instance_without_peers_and_store_does_not_answer(cluster: Simulation
     cluster.store.away = {home}
     cluster.run_ms(3_000)
     cluster.run_on(others[0], lambda: ledgers["x"].add(1))
-    cluster.run_ms(staleness.MISSING_S_MAX * 1000 + 10_000)
+    cluster.run_ms(committer.MISSING_S_MAX * 1000 + 10_000)
     with pytest.raises(zc.CallTimeout, match="the store cannot be reached"):
         cluster.run_on(home, lambda: ledgers["x"].read())
 

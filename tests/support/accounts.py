@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 import zmqcluster as zc
 from tests.support.running import run
-from zmqcluster.durable.mail.posting import post
+from zmqcluster.durable.mail.letter import post
 from zmqcluster.durable.state.saved_state import own_state
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key

@@ -78,7 +78,7 @@ def main() -> None:
             constants = {
                 "cleanup.sweeper.CHECK_S": 0.05,
                 "cleanup.row_sweep.VISIT_PAUSE_S": 0,
-                "commit.staleness.SETTLE_S": 0.5,
+                "commit.committer.SETTLE_S": 0.5,
             }
         patches.enter_context(changed_constants(constants))
         zc.run(serve, store=store, name=name, topologies=[zc.Static(others)] if others else [])

@@ -20,7 +20,7 @@ import zmqcluster as zc
 from tests.support.accounts import KIND, accounts, do_business
 from tests.support.running import run_real
 from zmqcluster.__main__ import main
-from zmqcluster.durable.mail.body import describe
+from zmqcluster.durable.mail.letter import describe
 from zmqcluster.stores.sqlite.store import SqliteStore
 
 BACK_S = 5 * 365 * 86_400  # so that the retry is due on any machine that runs the test

@@ -22,7 +22,7 @@ def quick_expiry(day_s: float = 10.0) -> Iterator[None]:
         "cleanup.expiry_rules.DELETED_ROWS_MAX": 5,
         "once.reply_rows.REPLIES_MAX": LAST,
         "once.reply_rows.WINDOW_S": day_s,
-        "commit.staleness.MISSING_S_MAX": 4 * day_s,
+        "commit.committer.MISSING_S_MAX": 4 * day_s,
     }
     with changed_constants(constants):
         yield

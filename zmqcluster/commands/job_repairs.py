@@ -22,7 +22,7 @@ from zmqcluster.durable.indexes.job_search import SavedJob
 from zmqcluster.durable.jobs.host import JOBS_MAX
 from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.retry import plan_retry
-from zmqcluster.durable.mail.body import describe
+from zmqcluster.durable.mail.letter import describe
 from zmqcluster.durable.once.reply_rows import WINDOW_S
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.stores.row_store import Letter, RowStore

@@ -30,7 +30,7 @@ from zmqcluster.commands.command import (
 from zmqcluster.commands.readable_jobs import job_lines
 from zmqcluster.commands.repair_letters import POLL_S, WAIT_S, RepairLetters
 from zmqcluster.durable.limits.settings import SHOWN_HOLDERS_MAX, Settings, checked_settings, key_of_limit
-from zmqcluster.durable.mail.body import describe
+from zmqcluster.durable.mail.letter import describe
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit

@@ -20,7 +20,7 @@ from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_sto
 from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, to_json, utf_8_text
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.selection import check_selection
-from zmqcluster.durable.mail.body import body_of, describe, is_returnable, retried, returned, short_id
+from zmqcluster.durable.mail.letter import body_of, describe, is_returnable, retried, returned, short_id
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from zmqcluster.durable.alarms.schedule import time_of
-from zmqcluster.durable.mail.body import body_of, describe, short_id
+from zmqcluster.durable.mail.letter import body_of, describe, short_id
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import readable_value, shown
 from zmqcluster.stores.row_store import Letter

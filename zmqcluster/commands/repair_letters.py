@@ -8,7 +8,7 @@ from typing import Any
 from zmqcluster.core import encode
 from zmqcluster.durable.jobs.commands import REPAIR
 from zmqcluster.durable.mail.enqueuer import EXPIRY_MS, KIND
-from zmqcluster.durable.mail.posting import new_body, new_letter
+from zmqcluster.durable.mail.letter import new_body, new_letter
 from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Change, Key

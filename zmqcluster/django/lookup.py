@@ -8,7 +8,7 @@ from typing import cast
 from zmqcluster.core import DEFAULT_TIMEOUT_S
 from zmqcluster.django.records import Record
 from zmqcluster.django.worker import KIND
-from zmqcluster.durable.mail.body import body_of
+from zmqcluster.durable.mail.letter import body_of
 from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import CallTimeout

@@ -18,7 +18,7 @@ from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.job_search import ALL_IDS
 from zmqcluster.durable.jobs.listing import info_of_failed, job_rows, jobs_in
 from zmqcluster.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, records_in, step_name
-from zmqcluster.durable.mail.body import body_of, describe, short_id
+from zmqcluster.durable.mail.letter import body_of, describe, short_id
 from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.rows.stored_format import LOG, ROWS, Head, heads_of
 from zmqcluster.durable.state.state_format import (

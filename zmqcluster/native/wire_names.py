@@ -14,7 +14,7 @@ MAIN = ("__main__", "__mp_main__")  # the second in an OS process that multiproc
 RELEASED_PATHS = {
     "zmqcluster.durable.limits.limit": "zmqcluster.cluster.limits.handle",
     "zmqcluster.durable.mail.transactional.send": "zmqcluster.cluster.workers.mail.transactional.pending_letter",
-    "zmqcluster.durable.workers.job_calls": "zmqcluster.cluster.workers.job_calls",
+    "zmqcluster.durable.workers.call": "zmqcluster.cluster.workers.job_calls",
     "zmqcluster.durable.workers.shards.shard": "zmqcluster.cluster.workers.shards.shard",
     "zmqcluster.durable.workers.via": "zmqcluster.cluster.workers.via",
 }

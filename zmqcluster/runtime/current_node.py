@@ -15,6 +15,7 @@ from zmqcluster.runtime.node import Node, NodeKind
 __all__ = [
     "connect",
     "disconnect",
+    "is_connected",
     "joined",
     "monitor_node",
     "monitor_nodes",
@@ -38,6 +39,12 @@ def nodes(*kinds: NodeKind) -> list[str]:
         kinds: list nodes of these kinds instead: ``visible hidden connected known this``; see ``Node.nodes``.
     """
     return node().nodes(*kinds)
+
+
+def is_connected(peer: str) -> bool:
+    """Return whether this node has a connection to ``peer``. It is cheaper than ``nodes``, and not public."""
+    links = node().links
+    return links is not None and peer in links.up
 
 
 def node_state(name: str) -> NodeState:

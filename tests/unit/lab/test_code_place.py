@@ -3,7 +3,7 @@
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.durable.mail.body import encode_arguments
+from zmqcluster.durable.mail.letter import encode_arguments
 from zmqcluster.lab.code_place import with_place
 
 

@@ -35,7 +35,7 @@ from zmqcluster.durable.cleanup.forgetting import FencedDeletion, remove_rows
 from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.jobs.record import JOBS
-from zmqcluster.durable.mail.posting import CLOCK
+from zmqcluster.durable.mail.letter import CLOCK
 from zmqcluster.durable.state.agenda import Feature, Work
 from zmqcluster.durable.state.fields import DurableFields
 from zmqcluster.durable.state.saved_state import SavedState

@@ -12,12 +12,21 @@ out, or are refused if the backlog is too large (native/process/durable_backlog.
 
 If the store refuses a change because another instance of the server has committed one, this instance is *stale*, and
 stops. A *revision check* asks the store the same question without saving anything. It runs before each reply while the
-instance may be stale (staleness.py).
+instance may be stale.
+
+A node trusts its instances only after it has been in touch for SETTLE_S with all nodes that it knows of. It knows of
+the nodes that its topologies list, and of former peers that have not said goodbye. Why a node is missing does not
+matter: a closed connection may be a killed process or a firewall. After MISSING_S_MAX the node counts as gone.
+
+Until the node trusts its instances, each reply waits for the store: for the commit of its change, or else for a
+revision check. The first reply of each server after that period waits too. The core holds the replies:
+native/process/commit_tracker.pxi.
 
     Committer      the queue of changes and loads, and one pass over it
     StoreQueries   the queue of queries
     StoreStage     how far the store is migrated, as this node knows it
     LoadBatches    how many states one request loads
+    Staleness      the periods in which a server of this node may have a second instance elsewhere
 """
 
 from __future__ import annotations
@@ -25,6 +34,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import time
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
@@ -39,18 +49,32 @@ from zmqcluster.core import (
     on_saved_all,
     on_store_late,
 )
-from zmqcluster.durable.commit.staleness import Staleness
 from zmqcluster.durable.commit.store_requests import ChangeBatch, Lease, LockedChanges, Request, StoreRequests, key_of
 from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
+from zmqcluster.protocol.aligned_timers import until_multiple
+from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import RowChange, RowStore, Stage
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
 
-__all__ = ["POLL_S", "ROWS_MAX", "Committer", "LoadBatches", "Receiver", "StoreQueries", "StoreStage", "Wake"]
+__all__ = [
+    "MISSING_S_MAX",
+    "POLL_S",
+    "ROWS_MAX",
+    "SETTLE_S",
+    "Committer",
+    "LoadBatches",
+    "Receiver",
+    "Staleness",
+    "StoreQueries",
+    "StoreStage",
+    "Wake",
+]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -605,3 +629,76 @@ class LoadBatches:
         was_slow = took_s > 2 * self._quickest_s
         at_least = COUNT_MIN if was_slow else self.count
         self.count = int(min(max(fitting_count, at_least), self._count_max))
+
+
+# --- staleness
+
+SETTLE_S = 10.0  # enough for reconnected nodes to stop their duplicates, and for a paused node to rejoin
+MISSING_S_MAX = 600.0  # a machine that is missing for longer is probably gone; the periodic check remains
+
+
+class Staleness:
+    """Watches the peers of a node that has a name, and sets two times in the node's queue of changes.
+
+    ``trusted_from_s`` is the end of the present period. ``awake_until_s`` moves ahead with each tick, so if the clock
+    passes it, the node was paused, and its peers may have started its servers elsewhere.
+    """
+
+    def __init__(self, queue: ChangeQueue, node: Node) -> None:
+        self._queue = queue
+        self._node = node
+        self._loop = node.scheduler.loop
+        self._pause_s = node.timing.suspect_ms / 1000  # half the time after which peers declare this node down
+        self._peers: list[str] = []  # clients run no workers, and do not count
+        self._lost: list[str] = []
+        self._joined_s = -SETTLE_S  # when the last peer came
+        self._missing_since_s: dict[str, float] = {}
+        self._unwatch = node.watch(self._on_node)
+        self._on_node(None)
+        self._timer = self._tick_later()
+
+    def is_cut_off_since(self, since_s: float) -> bool:
+        """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
+        return bool(self._missing_since_s) and self._joined_s + SETTLE_S < since_s
+
+    def close(self) -> None:
+        self._unwatch()
+        self._timer.cancel()
+
+    def doubt(self) -> None:
+        """Start or extend a period in which any server may be stale."""
+        now_s = self._loop.time()
+        gone_s = (since_s + MISSING_S_MAX for since_s in self._missing_since_s.values())
+        self._queue.trusted_from_s = max([now_s + SETTLE_S, *gone_s])
+        self._queue.awake_until_s = now_s + self._pause_s
+
+    def _on_node(self, _: NodeUp | NodeDown | None) -> None:
+        assert self._node.links is not None
+        before = self._peers
+        self._peers = self._node.nodes_without_clients()
+        if len(self._peers) > len(before):
+            self._joined_s = self._loop.time()
+        self._lost = self._node.links.lost_nodes()
+        if self._update_missing() or self._peers != before:
+            self.doubt()
+
+    def _update_missing(self) -> bool:
+        """Record which nodes are missing, and return whether that has changed."""
+        before = self._missing_since_s
+        missing = {*self._lost, *self._node.unreached_nodes()}
+        if missing == before.keys():
+            return False
+        self._missing_since_s = {name: before.get(name, self._loop.time()) for name in missing}
+        return True
+
+    def _tick_later(self) -> asyncio.TimerHandle:
+        self._queue.awake_until_s = self._loop.time() + self._pause_s
+        scheduler = self._node.scheduler
+        interval_s = self._pause_s / 2
+        delay_s = interval_s if scheduler.virtual else until_multiple(time.time(), interval_s)
+        return self._loop.call_later(delay_s, self._tick, context=scheduler.context)
+
+    def _tick(self) -> None:
+        if self._update_missing() or self._loop.time() > self._queue.awake_until_s or self._node.has_suspects():
+            self.doubt()
+        self._timer = self._tick_later()

@@ -36,10 +36,10 @@ from zmqcluster.durable.jobs.attempt import (
 )
 from zmqcluster.durable.jobs.commands import OWN_METHODS, REFUSED
 from zmqcluster.durable.jobs.handles import BoundJob, JobHandle, check_all_awaited
-from zmqcluster.durable.jobs.history import History
 from zmqcluster.durable.jobs.host import ServerJobs, named
 from zmqcluster.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Outcome, encode_bounded, encode_name
+from zmqcluster.durable.jobs.replay import History
 from zmqcluster.durable.jobs.saved_errors import text_of
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.jobs.steps import STEPS, Steps

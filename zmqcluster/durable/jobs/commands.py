@@ -19,7 +19,6 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.core import CallMethod, CastMethod, encode
-from zmqcluster.durable.jobs.attempt import ASK, RELEASE, Terms
 from zmqcluster.durable.jobs.host import HOST_METHODS, ServerJobs, named
 from zmqcluster.durable.jobs.listing import infos_of
 from zmqcluster.durable.jobs.outcomes import TELL_END, discard_failed, find_failed
@@ -29,6 +28,7 @@ from zmqcluster.durable.jobs.record import (
     Job,
     Outcome,
     StepRecord,
+    check_id,
     encode_bounded,
     encode_name,
     record_of,
@@ -43,7 +43,7 @@ from zmqcluster.otp.server.job_info import JobInfo
 
 __all__ = [
     "CANCEL", "LIST", "OWN_METHODS", "REFUSED", "REPAIR",
-    "accept", "add_durable_methods", "cancel", "check_id", "discard", "is_repair", "retry", "signal",
+    "accept", "add_durable_methods", "cancel", "discard", "is_repair", "retry", "signal",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -55,12 +55,6 @@ REPAIR = "@job repair"
 
 REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
 TOO_EARLY = "%s %r: the job %s (%s) keeps %d signals for which it has not waited yet, and does not take %r"
-
-
-def check_id(job_id: object) -> None:
-    """Raise ConfigError unless this can be the id of a job."""
-    if not isinstance(job_id, str):
-        raise ConfigError(f"a job is named by the id that start() has returned, a str, not {job_id!r:.80}")
 
 
 def _is_of_method(cls: type[Any], saved_name: str, method: str | None) -> bool:
@@ -220,26 +214,8 @@ def _ended(server: Any, job: JobInfo) -> Any:
     return server.handle_job_ended(job)
 
 
-def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...]) -> int:
-    jobs: ServerJobs = server._saved.feature(ServerJobs)
-    job = jobs.running(job_id, number)
-    recheck_ms = jobs.permits(job).acquire(step, Terms(*terms))
-    jobs.on_change()
-    return recheck_ms
-
-
-def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
-    jobs: ServerJobs = server._saved.feature(ServerJobs)
-    job = jobs.running(job_id, number)
-    for step in steps:
-        jobs.permits(job).release(step)
-    jobs.on_change()
-
-
 OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     *HOST_METHODS,
-    CallMethod(named(ASK, _ask)),
-    CallMethod(named(RELEASE, _release)),
     CallMethod(named(CANCEL, _cancel)),
     CallMethod(named(LIST, _list), read_only=True),
 )

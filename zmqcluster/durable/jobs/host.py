@@ -21,8 +21,10 @@ from typing import Any, Protocol
 
 from zmqcluster.core import CallMethod, CastMethod, current_scheduler, hash64
 from zmqcluster.durable.jobs.attempt import (
+    ASK,
     CALL,
     CAST,
+    RELEASE,
     SAVE,
     SAVE_ALL,
     Attempt,
@@ -564,6 +566,24 @@ def _wake(server: Any, job_id: str) -> None:
     server._saved.feature(ServerJobs).wake(job_id)
 
 
+def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...]) -> int:
+    """Ask for the permit of a step."""
+    jobs: ServerJobs = server._saved.feature(ServerJobs)
+    job = jobs.running(job_id, number)
+    recheck_ms = jobs.permits(job).acquire(step, Terms(*terms))
+    jobs.on_change()
+    return recheck_ms
+
+
+def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
+    """Give back the permits of these steps."""
+    jobs: ServerJobs = server._saved.feature(ServerJobs)
+    job = jobs.running(job_id, number)
+    for step in steps:
+        jobs.permits(job).release(step)
+    jobs.on_change()
+
+
 def named(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
     """Give a function the name under which it is called as a typed method."""
     function.__name__ = name
@@ -579,4 +599,6 @@ HOST_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     CallMethod(named(RESULT, _wait), read_only=True),
     CallMethod(named(WATCH, _watch)),
     CallMethod(named(WAKE, _wake)),
+    CallMethod(named(ASK, _ask)),
+    CallMethod(named(RELEASE, _release)),
 )

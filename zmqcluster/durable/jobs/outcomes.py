@@ -37,7 +37,7 @@ from zmqcluster.durable.jobs.record import (
     row_range,
 )
 from zmqcluster.durable.mail.inbox import MailHint
-from zmqcluster.durable.mail.posting import CLOCK, new_body, new_letter
+from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
 from zmqcluster.durable.rows.collection import key_after, reader_of
 from zmqcluster.durable.rows.garbage import delete_later
 from zmqcluster.durable.state.agenda import misfit

@@ -52,15 +52,15 @@ from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.signals import SIGNALS, Signals
 from zmqcluster.durable.state.agenda import backoff_ms, spread_backoff_ms
 from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, entry_of
-from zmqcluster.errors import DecodeError, EncodeError
+from zmqcluster.errors import ConfigError, DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
 
 __all__ = [
     "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",
     "SLEEP", "VALUE_BYTES_MAX", "WAIT", "WAITERS_MAX", "WHOLE_JOB",
     "FailedJob", "Job", "JobRecord", "Outcome", "Permit", "RetryPlan", "Status", "StepRecord", "Tries",
-    "all_just_run", "decode_name", "encode_bounded", "encode_name", "first_due_ms", "is_job_id", "record_of",
-    "records_in", "records_of", "row_key", "row_name", "row_range", "step_name",
+    "all_just_run", "check_id", "decode_name", "encode_bounded", "encode_name", "first_due_ms", "is_job_id",
+    "record_of", "records_in", "records_of", "row_key", "row_name", "row_range", "step_name",
 ]
 
 COUNT = "zc.jobs.count"
@@ -722,6 +722,12 @@ def step_name(name: str, record: StepRecord) -> str:
 def is_job_id(text: str) -> bool:
     """Return whether a row may have this text as its key."""
     return len(text) <= ID_LENGTH_MAX and text.isascii()
+
+
+def check_id(job_id: object) -> None:
+    """Raise ConfigError unless this can be the id of a job."""
+    if not isinstance(job_id, str):
+        raise ConfigError(f"a job is named by the id that start() has returned, a str, not {job_id!r:.80}")
 
 
 def row_key(job_id: str, step: bytes = b"") -> bytes:

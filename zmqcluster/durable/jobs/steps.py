@@ -30,7 +30,6 @@ from typing import Any, Literal, NoReturn
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permits, Step, held
 from zmqcluster.durable.jobs.awaited_tasks import timers_around
-from zmqcluster.durable.jobs.history import History, fingerprint
 from zmqcluster.durable.jobs.record import (
     SLEEP,
     WAIT,
@@ -40,7 +39,7 @@ from zmqcluster.durable.jobs.record import (
     encode_bounded,
     encode_name,
 )
-from zmqcluster.durable.jobs.replay import DeliveryOrder
+from zmqcluster.durable.jobs.replay import DeliveryOrder, History, fingerprint
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
 from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, wait_name
 from zmqcluster.durable.jobs.tries import STEP, RunningStep, StepFunction

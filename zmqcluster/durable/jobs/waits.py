@@ -27,12 +27,11 @@ from typing import Any, Literal, NamedTuple
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Step
 from zmqcluster.durable.jobs.awaited_tasks import Inspect, awaits_only
-from zmqcluster.durable.jobs.history import History
 from zmqcluster.durable.jobs.host import WATCH
 from zmqcluster.durable.jobs.listing import job_rows
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Status, record_of
-from zmqcluster.durable.jobs.replay import DeliveryOrder
+from zmqcluster.durable.jobs.replay import DeliveryOrder, History
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.rows.collection import reader_of
 from zmqcluster.durable.state.state_format import NEVER_MS

@@ -35,7 +35,7 @@ from zmqcluster.durable.state.peer_requests import answers_of_all
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import TIMEOUTS
 from zmqcluster.durable.state.state_writer import AWAKE, current_writer
-from zmqcluster.durable.workers.job_calls import NotHosted, call_job, stored_jobs
+from zmqcluster.durable.workers.call import NotHosted, call_job, stored_jobs
 from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RestartsExceeded, StartFailed
 from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.node_local import NodeKey

@@ -38,7 +38,7 @@ from zmqcluster.durable.jobs.steps import Steps
 from zmqcluster.durable.limits import recovery
 from zmqcluster.durable.limits.protocol import GRANT, Answer, JobSide, Pace, Request, new_ticket, time_of_ticket
 from zmqcluster.durable.limits.settings import is_limit, key_of_limit
-from zmqcluster.durable.mail.posting import CLOCK, new_body, new_letter
+from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import NEVER_MS
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer

@@ -31,7 +31,7 @@ from zmqcluster.durable.state.peer_requests import answers_of_all, is_connected
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import ALARMS, NEVER_MS, entry_of
 from zmqcluster.durable.state.state_writer import AWAKE, current_writer
-from zmqcluster.durable.workers.job_calls import stored_jobs, wake_job, wakeups_in_flight
+from zmqcluster.durable.workers.call import stored_jobs, wake_job, wakeups_in_flight
 from zmqcluster.errors import ClusterError, DecodeError, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.current_node import node

@@ -14,8 +14,7 @@ from typing import NamedTuple
 from zmqcluster.core import Call, current_scheduler, encode, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.commit.pending_rows import ROW_BYTES
-from zmqcluster.durable.mail.body import Body
-from zmqcluster.durable.mail.posting import new_letter
+from zmqcluster.durable.mail.letter import Body, new_letter
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.state.workers_interface import Wakers
 from zmqcluster.errors import CallTimeout, ConfigError, Overloaded

@@ -2,7 +2,7 @@
 cimport cython
 
 from zmqcluster.durable.state.feature cimport Feature
-from zmqcluster.durable.mail.body cimport Body
+from zmqcluster.durable.mail.letter cimport Body
 from zmqcluster.durable.commit.pending_rows cimport PendingRows, WriteSet
 
 

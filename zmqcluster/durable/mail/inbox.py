@@ -57,12 +57,17 @@ from zmqcluster.core import (
     new_tuple,
 )
 from zmqcluster.durable.commit.pending_rows import LIFE, WriteSet
-from zmqcluster.durable.mail.async_handlers import await_each, finish_later
-from zmqcluster.durable.mail.body import FORMAT, Body, body_of, short_id, time_of, with_body
-from zmqcluster.durable.mail.posting import post_body
+from zmqcluster.durable.mail.letter import FORMAT, Body, body_of, post_body, short_id, time_of, with_body
 from zmqcluster.durable.once.once import call_once
 from zmqcluster.durable.state import tracing
-from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, backoff_ms, misfit, spread_backoff_ms
+from zmqcluster.durable.state.agenda import (
+    BACKOFF_MS_MAX,
+    await_each,
+    backoff_ms,
+    finish_later,
+    misfit,
+    spread_backoff_ms,
+)
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState
 from zmqcluster.durable.state.state_format import FORMER_LIVES

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from uuid import uuid4
 
 from zmqcluster.durable.commit.pending_rows import LIFE, ROW_BYTES
-from zmqcluster.durable.mail.body import body_of, is_returnable, returned
+from zmqcluster.durable.mail.letter import body_of, is_returnable, returned
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.errors import DecodeError
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowStore, RowWrites

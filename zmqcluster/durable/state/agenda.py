@@ -10,20 +10,23 @@ one timer, for the feature whose work is due first. An *attempt* is one run of t
     this release lacks what it needs ───> the work is held, and retried; a new instance tries it at once
 
 Work may be what kills its node. An attempt that may not be the first therefore commits a *mark* before it begins, from
-which the next instance learns of the loss. The functions at the end of this file give the pauses between attempts.
+which the next instance learns of the loss. ``backoff_ms`` gives the pauses between attempts.
 
 In a partition, a mark may be that of a *rival*: an instance that still runs on the other side. Each instance would then
 interrupt the other's attempt. A node learns of a rival when the store refuses the node's instance. Its next instances
 then *yield*: they leave marked work alone, for a time that grows with each refusal.
 
 A sleeping server is started for its work by the waker of its ``Workers``.
+
+The file also holds the two coroutines with which an inbox awaits async handlers. The inbox is compiled, and a server
+awaits only Python's own type of coroutine, so this file must stay uncompiled.
 """
 
 from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import lru_cache
 from types import CoroutineType, SimpleNamespace
 from typing import Any
@@ -39,7 +42,7 @@ from zmqcluster.core import (
 )
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.state.feature import Feature, Work
-from zmqcluster.errors import find_process_exit
+from zmqcluster.errors import Refusal, find_process_exit
 from zmqcluster.exits import Crashed, Killed, Superseded, is_expected
 from zmqcluster.ids import Ref
 from zmqcluster.native.timer_failed import TimerFailed
@@ -54,7 +57,9 @@ __all__ = [
     "AgendaDue",
     "Feature",
     "Work",
+    "await_each",
     "backoff_ms",
+    "finish_later",
     "is_failure",
     "is_misfit_error",
     "misfit",
@@ -326,3 +331,22 @@ def is_misfit_error(error: Exception, method: Callable[..., object]) -> bool:
     """Whether ``error`` says that the arguments do not fit ``method``. Of a remote error only the text is known."""
     name = re.escape(getattr(method, "__qualname__", "?").rpartition("<locals>.")[2])
     return isinstance(error, TypeError) and bool(re.search(rf"\b{name}\(\) (got|takes|missing) ", str(error)))
+
+
+# --- coroutines for the inbox
+
+
+async def finish_later(agenda: Agenda, server: Any, handler: Awaitable[Any], finish: Callable[[Any], Any]) -> Any:
+    """Await the handler of a letter, and pass its result or its refusal to ``finish``."""
+    try:
+        result = await agenda.watch(server, handler)
+    except Refusal as refusal:
+        result = refusal
+    return finish(result)
+
+
+async def await_each(results: Iterator[Any]) -> None:
+    """Await those results of handlers that are coroutines, each before the next handler is called."""
+    for result in results:
+        if isinstance(result, CoroutineType):
+            await result

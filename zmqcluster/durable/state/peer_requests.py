@@ -13,9 +13,9 @@ from typing import Any, Generic, TypeVar
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ClusterError
 from zmqcluster.otp import erpc
-from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_node import is_connected, node
 
-__all__ = ["HostAnswer", "answers_of_all", "ask_all", "ask_any", "ask_hosts", "is_connected"]
+__all__ = ["HostAnswer", "answers_of_all", "ask_all", "ask_any", "ask_hosts"]
 
 T = TypeVar("T")
 
@@ -70,12 +70,6 @@ async def ask_any(
         if value is not None:
             return HostAnswer(peer, value, last_error)
     return HostAnswer("", None, last_error)
-
-
-def is_connected(peer: str) -> bool:
-    """Return whether this node has a connection to ``peer``."""
-    links = node().links
-    return links is not None and peer in links.up
 
 
 async def ask_hosts(name: str, hosts: list[str], first: str, request: object, timeout_s: float) -> tuple[str, Any]:

@@ -1,4 +1,6 @@
-"""A call to a worker: its first try, its retries, and the start of the worker that it may need.
+"""Calls to a worker: their first try, their retries, the start that they may need, and the handle that makes them.
+
+The *handle* of a worker is what ``workers[key]`` returns. It has the typed methods of the server class.
 
 A *try* is one sending of the call. The compiled core makes the first try if the worker runs and no earlier message
 waits for it. ``CallRetries`` makes all other tries:
@@ -18,16 +20,23 @@ would come too late. A *host* is a node that runs the workers; a *client* runs n
     a call on a client ──> its one queue ──> a host ──┘
 
 The call is sent after the start, so it has not run if the start is refused, or late.
+
+The package itself calls the worker of a waiting job with ``call_job``: to grant a permit, or to wake the job when
+another job has ended. Such a call asks the store before it starts the worker, which may have been forgotten. A wake-up
+may be lost, so the waiting job also has a time at which it looks again.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
+import logging
 import math
 from asyncio import CancelledError
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica_keys import SUPERVISORS
@@ -35,19 +44,31 @@ from zmqcluster.core import (
     SLOW_STARTS_CAUSE,
     STATE_WRITER,
     BoundCall,
+    CallMethod,
+    CastMethod,
     Scheduler,
+    SlotTemplate,
+    WorkerMethod,
     WorkerRequest,
+    at_end,
     current_scheduler,
     new_pair,
     request_of,
     speed_up_calls,
     with_this_sender,
 )
+from zmqcluster.durable.jobs.api import JobMethod
+from zmqcluster.durable.jobs.handles import BoundJob
+from zmqcluster.durable.jobs.host import WAKE
+from zmqcluster.durable.jobs.record import JobRecord, records_in
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.once.once import STEP_RETRY, TOO_LATE, TRY
 from zmqcluster.durable.state.agenda import is_misfit_error, misfit, spread_backoff_ms
+from zmqcluster.durable.state.peer_requests import ask_any
+from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers.enqueue import Enqueue
+from zmqcluster.durable.workers.follow.reader import log_properties
 from zmqcluster.durable.workers.on_commit import OnCommit
 from zmqcluster.durable.workers.send_queue import (
     CALL_BYTES,
@@ -61,6 +82,7 @@ from zmqcluster.durable.workers.send_queue import (
 from zmqcluster.durable.workers.start_queue import StartQueue, Ticket
 from zmqcluster.durable.workers.starter import WorkerStarter, start_remotely
 from zmqcluster.durable.workers.via import LayoutChanged, Place, WorkerVia, node_at
+from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import (
     CallTimeout,
     ClusterError,
@@ -72,19 +94,33 @@ from zmqcluster.errors import (
     Overloaded,
     ServerExited,
     StartFailed,
+    UsageError,
 )
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.native.error_copies import RefusedCopy
 from zmqcluster.node_local import NodeKey
+from zmqcluster.otp import erpc
+from zmqcluster.otp.streams.method import BoundStream, StreamMethod
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.overload import report_overload
+from zmqcluster.runtime.process import spawn
+from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.store import Key
 
-__all__ = ["CallRetries", "WorkerCall", "start_for_call"]
-
+__all__ = [
+    "CallRetries",
+    "NotHosted",
+    "WorkerCall",
+    "call_job",
+    "handle_template",
+    "start_for_call",
+    "stored_jobs",
+    "wake_job",
+    "wakeups_in_flight",
+]
 
 OTHER_RELEASE = (
     "The arguments fit the method of this program, but the worker runs on {}, whose program is another release. "
@@ -468,3 +504,162 @@ async def _ask_host(starter: WorkerStarter, key: str, left_s: float) -> Pid | No
     except LayoutChanged:
         return await starter.start(key, left_s, lazily=True)
     return starter.named.find(key)
+
+
+# --- the handle of a worker
+
+TYPED_METHODS = (CallMethod, CastMethod, StreamMethod, JobMethod)
+TypedMethod: TypeAlias = "CallMethod[..., Any] | CastMethod[...] | StreamMethod[..., Any] | JobMethod[..., Any]"
+
+
+class WorkerHandle:
+    """A client handle to one worker, with the typed methods of the server class."""
+
+    __slots__ = ("_key", "_starter")
+
+    def __init__(self, starter: WorkerStarter, key: str) -> None:
+        self._starter = starter
+        self._key = key
+
+    def __getattr__(self, name: str) -> Any:
+        method = getattr(self._starter.server, name, None)
+        if not isinstance(method, TYPED_METHODS):
+            raise AttributeError(f"{self._starter.server.__name__} has no call or cast {name!r}")
+        return _binder(method)(self)
+
+    def __repr__(self) -> str:
+        return f"Workers({self._starter.server.__name__})[{self._key!r}]"
+
+
+class WorkerCast(partial[None]):
+    """A cast method of one worker. It is a ``partial``, which is faster to make and to call than an object of ours."""
+
+    __slots__ = ()
+
+    @property
+    def on_commit(self) -> OnCommit:
+        """The same message, sent exactly once if the running handler's change is committed."""
+        method, handle = self.args
+        return OnCommit(new_pair(Key, handle._starter.kind, handle._key), method)
+
+    @property
+    def enqueue(self) -> Enqueue:
+        """The same message, committed to the worker's inbox from outside a durable server."""
+        method, handle = self.args
+        return Enqueue(new_pair(Key, handle._starter.kind, handle._key), method)
+
+
+def _cast(method: CastMethod[...], handle: WorkerHandle, /, *arguments: Any, **keywords: Any) -> None:
+    starter = handle._starter
+    via = WorkerVia(starter.kind, handle._key)
+    current_send_queue().cast(via, starter, method.name, arguments, keywords)
+
+
+def handle_template(starter: WorkerStarter) -> SlotTemplate:
+    """Return what makes the handle for a key. Its class has each typed method, because ``__getattr__`` is slow."""
+    server = starter.server
+    cls = type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **log_properties(server)})
+    handles = SlotTemplate(cls(starter, ""), "_key")
+    for name in dir(server):
+        if not hasattr(WorkerHandle, name) and isinstance(method := getattr(server, name, None), TYPED_METHODS):
+            setattr(cls, name, _descriptor(starter, handles, method))
+    return handles
+
+
+def _descriptor(starter: WorkerStarter, handles: SlotTemplate, method: TypedMethod) -> object:
+    if not isinstance(method, CallMethod):
+        return property(_binder(method))
+    via = WorkerVia(starter.kind, "")
+    calls = SlotTemplate(WorkerCall(starter, method.bind(via)), "_method")
+    return WorkerMethod(method, handles, SlotTemplate(via, "key"), calls)
+
+
+def _binder(method: TypedMethod) -> Callable[[WorkerHandle], Any]:
+    """Return a function that binds ``method`` to the worker of a handle."""
+    if isinstance(method, CastMethod):
+        return partial(WorkerCast, _cast, method)
+    if isinstance(method, StreamMethod):
+        return lambda handle: BoundStream(method.name, _binder(method.opening)(handle))
+    if isinstance(method, JobMethod):
+        return lambda handle: BoundJob(method, None, partial(getattr, handle))
+
+    def bind(handle: WorkerHandle) -> WorkerCall:
+        starter = handle._starter
+        return WorkerCall(starter, method.bind(WorkerVia(starter.kind, handle._key)))
+
+    return bind
+
+
+# --- calls to the worker of a waiting job
+
+log = logging.getLogger("zmqcluster.cluster")
+
+TIMEOUT_S = 30.0  # outlasts a failover
+IN_FLIGHT_MAX = 100_000  # further ones are dropped
+IN_FLIGHT: NodeKey[set[Pid]] = NodeKey("workers.job_wakeups")
+
+
+class NotHosted(UsageError):
+    """No member runs the ``Workers``."""
+
+
+def wakeups_in_flight() -> set[Pid]:
+    """Return the processes that are waking jobs. A graceful shutdown waits for them: jobs often end as they drain."""
+    return current_scheduler().node_local.setdefault(IN_FLIGHT, set())
+
+
+def wake_job(kind: str, key: str, job_id: str) -> None:
+    """Resume a suspended job in the background, because the job whose result it awaits has ended."""
+    if len(in_flight := wakeups_in_flight()) < IN_FLIGHT_MAX:
+        pid = spawn(_wake, kind, key, job_id)
+        if at_end(pid, IN_FLIGHT, in_flight.discard):
+            in_flight.add(pid)
+
+
+async def _wake(kind: str, key: str, job_id: str) -> None:
+    try:
+        await call_job(Key(kind, key), job_id, WAKE, job_id)
+    except (ClusterError, OSError):
+        log.info("%s %r is unreachable, so its job %s gets the result of another job late", kind, key, job_id)
+
+
+async def stored_jobs(worker: Key) -> dict[str, JobRecord]:
+    """Return the unfinished jobs that the store has. It waits out an outage."""
+    writer = current_writer()
+    return records_in((await writer.queries.ask(writer.store.load, worker)).state)
+
+
+async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> Any:
+    """Call an idempotent method through a node that has the ``Workers``. Return None if the store has no such job."""
+    replies = await call_if_hosted(*worker, job_id, method, arguments)
+    if replies:
+        return replies[0]
+    if job_id not in await stored_jobs(worker):
+        return None
+
+    async def ask(peer: str) -> list[Any] | None:
+        return await erpc.call(peer, call_if_hosted, *worker, job_id, method, arguments, timeout_s=TIMEOUT_S) or None
+
+    answer = await ask_any(node().nodes_without_clients(), ask, skip_on=(ClusterError,))
+    if answer.value is None:
+        raise answer.last_error or NotHosted(f"no node runs the Workers of {worker.kind!r}")
+    return answer.value[0]
+
+
+@remote(name="zmqcluster.workers:call_job")
+async def call_if_hosted(kind: str, key: str, job_id: str, method: str, arguments: tuple[Any, ...]) -> list[Any]:
+    """Call a method for a job.
+
+    Return the reply in a list, which is empty if this node does not have the ``Workers``.
+    """
+    waker = current_scheduler().node_local.get(WAKERS, {}).get(kind)
+    if waker is None or (starter := waker.starter) is None or not hasattr(starter.server, method):
+        return []
+    pid = starter.layout.find(key)
+    if pid is not None:
+        with suppress(*NOT_DONE, *MAYBE_DONE):
+            return [await current_scheduler().call(pid, arguments, TIMEOUT_S, method)]
+    if job_id not in await stored_jobs(Key(kind, key)):
+        return [None]
+    call = WorkerCall(starter, getattr(starter.server, method).bind(WorkerVia(kind, key)))
+    return [await call.within(TIMEOUT_S)(*arguments)]

@@ -14,8 +14,7 @@ from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.core import WorkerLookup, current_scheduler
 from zmqcluster.durable.workers.send_queue import current_send_queue
-from zmqcluster.durable.workers.shards.layout import ShardedLayout, address_prefix
-from zmqcluster.durable.workers.shards.shard import LocalShards
+from zmqcluster.durable.workers.shards.shard import LocalShards, ShardedLayout, address_prefix
 from zmqcluster.durable.workers.shards.worker_start import WorkerStart
 from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.durable.workers.via import DIRECTORIES, Layout, Place

@@ -17,7 +17,7 @@ from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_dur
 from zmqcluster.durable.jobs.handles import check_awaited, is_result_dropped
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.mail.enqueuer import current_enqueuer
-from zmqcluster.durable.mail.posting import new_body
+from zmqcluster.durable.mail.letter import new_body
 from zmqcluster.durable.mail.transactional.send import Send, transaction_of
 from zmqcluster.durable.mail.transactional.transaction import SyncTransaction
 from zmqcluster.durable.state.agenda import misfit

@@ -15,7 +15,7 @@ from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.core import CallMethod, CastMethod, running_state
-from zmqcluster.durable.mail.posting import post
+from zmqcluster.durable.mail.letter import post
 from zmqcluster.durable.state.agenda import misfit
 from zmqcluster.durable.state.saved_state import is_dry_run
 from zmqcluster.durable.workers.waker import waker_of

@@ -30,9 +30,8 @@ from zmqcluster.durable.cleanup.sweeper import AwakeLimit
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.mail.transactional.node_lookup import SCHEDULERS
 from zmqcluster.durable.state.workers_interface import NODE_WORKERS
-from zmqcluster.durable.workers.call import start_for_call
+from zmqcluster.durable.workers.call import start_for_call, wake_job, wakeups_in_flight
 from zmqcluster.durable.workers.directory import Directory, directory_of
-from zmqcluster.durable.workers.job_calls import wake_job, wakeups_in_flight
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.durable.workers.starter import START_FOR_CALL, START_FOR_CLIENT, WorkerStarter
 from zmqcluster.durable.workers.waker import WAKERS, waker_of

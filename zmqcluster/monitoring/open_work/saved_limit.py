@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.durable.limits.protocol import STALLED_MS
 from zmqcluster.durable.limits.settings import KIND_PREFIX, key_of_limit
-from zmqcluster.durable.mail.body import time_of
+from zmqcluster.durable.mail.letter import time_of
 from zmqcluster.durable.state.state_format import ALARMS
 from zmqcluster.monitoring.readable_state import is_internal, readable_state
 from zmqcluster.stores.row_store import InboxRange, RowStore

@@ -13,8 +13,8 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.durable.jobs import host, pool, steps
-from zmqcluster.durable.jobs.history import fingerprint
 from zmqcluster.durable.jobs.listing import saved_jobs
+from zmqcluster.durable.jobs.replay import fingerprint
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.durable.state.state_writer import current_writer

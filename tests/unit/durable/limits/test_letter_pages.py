@@ -7,7 +7,7 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.durable.limits.backlog import Backlog
 from zmqcluster.durable.limits.settings import key_of_limit
-from zmqcluster.durable.mail.posting import post
+from zmqcluster.durable.mail.letter import post
 from zmqcluster.durable.state.saved_state import own_state
 
 pages = zc.Limit("unit-pages", running=1)

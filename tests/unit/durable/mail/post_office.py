@@ -7,9 +7,8 @@ from contextlib import suppress
 from typing import Any, ClassVar
 
 import zmqcluster as zc
-from zmqcluster.durable.mail.body import Description, body_of, describe
 from zmqcluster.durable.mail.inbox import MailHint, Undelivered
-from zmqcluster.durable.mail.posting import post
+from zmqcluster.durable.mail.letter import Description, body_of, describe, post
 from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.runtime.wall_clock import wall_clock

@@ -12,9 +12,8 @@ import pytest
 import zmqcluster as zc
 from tests.unit.durable.mail.post_office import KIND, Account, PostOffice
 from tests.unit.durable.slow_store import SlowStore
-from zmqcluster.durable.mail.body import Body, body_of, describe, retried, with_body
 from zmqcluster.durable.mail.inbox import PAGE_LETTERS_MAX
-from zmqcluster.durable.mail.posting import new_body, new_letter, post
+from zmqcluster.durable.mail.letter import Body, body_of, describe, new_body, new_letter, post, retried, with_body
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter

@@ -12,7 +12,7 @@ import zmqcluster as zc
 from tests.unit.durable.mail.post_office import KIND, Account, PostOffice
 from tests.unit.durable.slow_store import SlowStore
 from zmqcluster.durable.mail.inbox import BULK_LETTERS_MAX, DELIVERING, PAGE_LETTERS_MAX, Inbox, MailHint
-from zmqcluster.durable.mail.posting import post
+from zmqcluster.durable.mail.letter import post
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.otp.state_machine import Event, Next, State, StateMachine, Told
 from zmqcluster.runtime.wall_clock import wall_clock

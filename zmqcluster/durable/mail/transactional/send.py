@@ -26,9 +26,8 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, current_scheduler
-from zmqcluster.durable.mail.body import Body, body_of
 from zmqcluster.durable.mail.enqueuer import KIND, SENDER_KIND, current_enqueuer
-from zmqcluster.durable.mail.posting import new_letter
+from zmqcluster.durable.mail.letter import Body, body_of, new_letter
 from zmqcluster.durable.mail.transactional.node_lookup import is_on_node, lazy_node, running_loop
 from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, SyncTransaction, Transaction
 from zmqcluster.durable.state.state_writer import current_writer

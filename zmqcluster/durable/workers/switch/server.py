@@ -38,7 +38,7 @@ from zmqcluster.cluster.supervisor.server import NO_REPLY, Ensure, HostOptions, 
 from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_scheduler
 from zmqcluster.durable.server.server_state import NO_QUORUM
 from zmqcluster.durable.workers.directory import directory_of
-from zmqcluster.durable.workers.shards.layout import shard_of
+from zmqcluster.durable.workers.shards.shard import shard_of
 from zmqcluster.durable.workers.switch.protocol.agreement import LayoutAgreement, LayoutReport
 from zmqcluster.durable.workers.via import LayoutChanged
 from zmqcluster.exits import Shutdown

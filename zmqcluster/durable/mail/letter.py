@@ -1,5 +1,5 @@
 # cython: language_level=3, annotation_typing=False
-"""Stored format of a letter, its description for operators, and its return to its sender.
+"""Letters: their stored format, their return to the sender, their description for operators, and their sending.
 
 A *letter* is a stored message to a durable server, sent with ``on_commit`` or ``enqueue``. It has an id and a body:
 
@@ -10,8 +10,13 @@ A *life* is the number of a server's state from its creation until it is forgott
 returns another one to its sender, with the error. A *parked* letter has no due time, and waits for an operator.
 
 The arguments are encoded apart, with their notes, so a release that lacks one of their classes still reads the rest.
-Unknown entries are kept and written back. A later release that must not be misread raises ``format``. Nothing here
-needs a node, or the classes of the program.
+Unknown entries are kept and written back. A later release that must not be misread raises ``format``. Reading a letter
+needs neither a node nor the classes of the program.
+
+``post`` sends a letter as a write of its sender's commit: a transactional outbox. After that commit a *hint* tells the
+receiver to read its inbox. The ids of one sender grow through restarts, moves and clock skew, because its state holds a
+hybrid logical clock: the highest time that it has seen, and a count of its letters. The id of a delayed letter has the
+time at which it is due.
 
 Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
@@ -23,13 +28,17 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from zmqcluster.constants import STATE_BYTES_MAX
-from zmqcluster.core import decode, encode, failure_code
-from zmqcluster.errors import CallRefused, DecodeError, EncodeError
+from zmqcluster.core import decode, encode, failure_code, new_tuple
+from zmqcluster.durable.state import tracing
+from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.errors import CallRefused, ConfigError, DecodeError, EncodeError
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.native.codec import encode_noted
-from zmqcluster.stores.row_store import Letter
+from zmqcluster.stores.row_store import Letter, Stage
+from zmqcluster.stores.store import Key
 
 __all__ = [
+    "CLOCK",
     "FORMAT",
     "Body",
     "Description",
@@ -38,13 +47,16 @@ __all__ = [
     "encode_arguments",
     "is_returnable",
     "letter_id",
+    "new_body",
+    "new_letter",
+    "post",
+    "post_body",
     "retried",
     "returned",
     "short_id",
     "time_of",
     "with_body",
 ]
-
 
 FORMAT = 1
 ID = struct.Struct(">QQQ")
@@ -213,3 +225,68 @@ def retried(letter: Letter) -> Letter:
         return letter._replace(due_ms=0)
     life = 0 if body.error else body.life
     return with_body(letter, body.replace(life=life, attempts=0, is_running=False, retry_ms=0, problem=""))
+
+
+# --- sending
+
+CLOCK = "zc.clock"  # entry of the state: [Unix time in ms, letters sent]
+
+
+def new_body(
+    method: str,
+    arguments: tuple[Any, ...],
+    keywords: dict[str, Any],
+    once_key: str | None = None,
+    life: int = 0,
+    to: Key | None = None,
+) -> Body:
+    """Return the body of a new letter. With ``to``, it continues the trace of the running code. Raises EncodeError."""
+    body = Body(method, encode_arguments(method, arguments, keywords), life)
+    tracer = tracing.tracer
+    if tracer is not None and to is not None:
+        body = body.replace(trace=tracer.send(tracing.Destination("letter", to, method)))
+    return body if once_key is None else body.replace(once_key=once_key, has_once_key=True)
+
+
+def new_letter(sender: Key, life: int, clock: list[int], to: Key, body: Body, now_ms: int, due_ms: int = 0) -> Letter:
+    """Return a letter with the sender's next id, and advance its ``clock``, which begins as ``[0, 0]``.
+
+    A sender whose kind begins with "zc." is no worker: its undeliverable letters are parked.
+    """
+    if now_ms > clock[0]:
+        clock[0] = now_ms
+    clock[1] += 1
+    time_ms = max(clock[0], due_ms) if due_ms else clock[0]
+    return new_tuple(Letter, to, letter_id(time_ms, clock[1], life), sender, due_ms, body.encoded())
+
+
+def post(
+    state: SavedState,
+    to: Key,
+    method: str,
+    arguments: tuple[Any, ...],
+    keywords: dict[str, Any],
+    delay_s: float = 0.0,
+    once_key: str | None = None,
+) -> None:
+    """Add a letter to the writes of the running handler.
+
+    Raises:
+        ConfigError: the store has no mail. EncodeError: an argument cannot be stored.
+        CommitTooLarge: the handler has added too much. After any of these nothing was added.
+    """
+    writer = state.writer
+    if writer.stages.present is Stage.NO_ROWS:
+        raise ConfigError(f"{writer.store!r} cannot hold messages between workers: use SQLite or PostgreSQL")
+    rows = state.rows or state.pending_rows()
+    body = new_body(method, arguments, keywords, once_key, rows.life, to)
+    rows.reserve(len(to.name) + len(body.arguments), "a message for", method)
+    post_body(state, to, body, writer.clock.unix_ms_after(delay_s) if delay_s > 0 else 0)
+
+
+def post_body(state: SavedState, to: Key, body: Body, due_ms: int = 0) -> None:
+    rows = state.rows or state.pending_rows()
+    writes = rows.writes()
+    entries = state.extra_fields
+    clock = entries.setdefault(CLOCK, [0, 0])
+    writes.send(new_letter(state.store_key, rows.life, clock, to, body, state.writer.clock.unix_ms(), due_ms))
