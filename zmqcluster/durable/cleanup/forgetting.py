@@ -29,7 +29,7 @@ from zmqcluster.durable.state.after_commit import start_after_deletion
 from zmqcluster.durable.state.peer_requests import ask_all
 from zmqcluster.durable.state.saved_state import OWN_KEY, SavedState
 from zmqcluster.durable.state.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
-from zmqcluster.durable.state.workers_interface import NODE_WORKERS
+from zmqcluster.durable.state.workers_interface import SENT_CASTS
 from zmqcluster.errors import CallTimeout, ClusterError, NotInProcess, ProcessExit, UsageError
 from zmqcluster.exits import Kill, Superseded
 from zmqcluster.ids import Pid
@@ -85,9 +85,9 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
     own = caller.own
     if own is not None and _is_handling_letter(own):
         raise UsageError(IN_LETTER)
-    workers = current_scheduler().node_local.get(NODE_WORKERS)
-    if own is None and workers is not None:
-        await workers.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
+    casts = current_scheduler().node_local.get(SENT_CASTS)
+    if own is None and casts is not None:
+        await casts.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
 
     removal = await _begin_removal(writer, key) if mail else None
     deleted = await _delete(writer, key, caller, removal)

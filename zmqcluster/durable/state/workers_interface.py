@@ -1,7 +1,7 @@
 """What the features of a durable server ask of ``Workers``, which are a higher layer.
 
 A *worker* is a durable server that is started on demand. Only ``Workers`` know where one runs and how to start it, so
-mail, jobs and ``forget`` reach them through the two interfaces of this file, without importing them.
+mail, jobs and ``forget`` reach them through the interfaces of this file, without importing them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.stores.row_store import Letter, RowChange
 from zmqcluster.stores.store import Key
 
-__all__ = ["NODE_WORKERS", "NodeWorkers", "Wakers"]
+__all__ = ["NODE_WORKERS", "SENT_CASTS", "NodeWorkers", "SentCasts", "Wakers"]
 
 
 class NodeWorkers(Protocol):
@@ -21,11 +21,18 @@ class NodeWorkers(Protocol):
     def wake_job(self, kind: str, key: str, job_id: str) -> None:
         """Resume a suspended job of a worker, in the background. The wake-up may be lost."""
 
-    async def wait_for_casts(self, kind: str, key: str) -> None:
+
+NODE_WORKERS: NodeKey[NodeWorkers] = NodeKey("durable.node_workers")
+
+
+class SentCasts(Protocol):
+    """The unconfirmed casts of one node. A node that has cast has it under SENT_CASTS, even without ``Workers``."""
+
+    async def wait_for_casts(self, kind: str, name: str) -> None:
         """Wait, for a limited time, until a worker has confirmed the casts that this node has sent to it."""
 
 
-NODE_WORKERS: NodeKey[NodeWorkers] = NodeKey("durable.node_workers")
+SENT_CASTS: NodeKey[SentCasts] = NodeKey("durable.sent_casts")
 
 
 class Wakers(Protocol):

@@ -49,6 +49,7 @@ from zmqcluster.core import (
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.state.lost_casts import report_lost_casts
 from zmqcluster.durable.state.state_writer import END_S_MAX, current_writer
+from zmqcluster.durable.state.workers_interface import SENT_CASTS
 from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.durable.workers.via import Place, WorkerVia, node_at
 from zmqcluster.errors import (
@@ -92,7 +93,9 @@ def current_send_queue() -> SendQueue:
     node_local = current_scheduler().node_local
     queue = node_local.get(SEND_QUEUE)
     if queue is None:
-        queue = node_local[SEND_QUEUE] = SendQueue()
+        queue = SendQueue()
+        node_local[SEND_QUEUE] = queue
+        node_local[SENT_CASTS] = queue  # for ``forget``, which is in a lower layer
     return queue
 
 

@@ -60,13 +60,10 @@ PAUSE_S_MAX = 0.05
 
 
 class RunningWorkers:
-    """What jobs and ``forget`` ask of the ``Workers`` of the running node. It implements ``NodeWorkers``."""
+    """What jobs ask of the ``Workers`` of the running node. It implements ``NodeWorkers``."""
 
     def wake_job(self, kind: str, key: str, job_id: str) -> None:
         wake_job(kind, key, job_id)
-
-    async def wait_for_casts(self, kind: str, key: str) -> None:
-        await current_send_queue().wait_for_casts(kind, key)
 
 
 class WorkersSupervisor(Supervisor):
