@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 import zmqcluster as zc
-from tests.support.layouts import both_layouts
+from tests.support.layouts import both_layouts, only_without_shards
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing.simulation import Simulation
 
@@ -136,23 +136,22 @@ def test_killed_client_is_not_waited_for_by_a_change_of_cookies(web: WithClients
     assert links.lost_nodes() == []
 
 
+@only_without_shards
 def test_forget_waits_for_the_casts_of_a_node_that_runs_only_the_registry() -> None:
-    named = zc.Workers(Tab, shards=None)
-
     async def start(child: object) -> None:
         await zc.Supervisor.start_link([child])
         await zc.forever()
 
     async def tip_and_forget() -> bool:
-        named["ada"].tip(10)
+        tabs["ada"].tip(10)
         return await zc.forget("tabs of clients", "ada")
 
     with Simulation(nodes=2) as simulation:
-        simulation.start("a", partial(start, named))
-        simulation.start("b", partial(start, named.names))
+        simulation.start("a", partial(start, tabs))
+        simulation.start("b", partial(start, tabs.names))
         simulation.run_ms(2_000)
-        simulation.run_on("a", partial(named["ada"].add, 1))
+        simulation.run_on("a", partial(tabs["ada"].add, 1))
         simulation.run_ms(500)
         assert simulation.run_on("b", tip_and_forget)
         simulation.run_ms(8_000)
-        assert simulation.run_on("a", partial(named["ada"].add, 0)) == (0, "a")
+        assert simulation.run_on("a", partial(tabs["ada"].add, 0)) == (0, "a")

@@ -244,9 +244,7 @@ class DurableTimers(Feature):
 
     def _on_attempt(self, name: str) -> None:
         self._attempted = name, self._due_ms(name)
-        agenda = self._state.agenda
-        agenda.attempting = self
-        agenda.has_attempted = True
+        self._state.agenda.on_attempt(self)
 
     # --- after an attempt that has not returned
 

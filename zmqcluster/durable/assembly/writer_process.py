@@ -50,7 +50,7 @@ def start_writer() -> StateWriter:
         )
     writer = WriterProcess(store)
     current_scheduler().node_local[STATE_WRITER] = writer
-    writer.pid = spawn(writer.run)
+    writer.spawn_process()
     return writer
 
 
@@ -65,6 +65,9 @@ class WriterProcess(StateWriter):
         self._other_stores = OtherStores(store)
         self._is_telling_of_duplicates = False
         finish_before_stop(lambda: not (self.count_work() or self.backlogs))
+
+    def spawn_process(self) -> None:
+        self.pid = spawn(self.run)
 
     async def run(self) -> None:
         """Serve until the node stops. Then commit the last changes of the servers, until all have exited."""

@@ -236,7 +236,7 @@ class ExpiryHost:
             apply = partial(self._apply, state, subject, edit, done)
             is_handling = self._server_of(state) is not None and current_scheduler().coroutine_at(state.pid) is not None
             if is_handling:
-                rows_of(state).after_handler = apply
+                rows_of(state).call_after_handler(apply)
             else:
                 apply()
         return await asyncio.wait_for(done, HANDLER_S_MAX)

@@ -183,7 +183,7 @@ def _mark_replies(subject: Subject, generation: int, _: WriteSet, *, ends_genera
     previous_start = prefix_of(generations.number - 1)
     if generations.deleted_count < generations.expired_count:
         subject.discard_below(REPLIES, previous_start)
-        generations.deleted_count = generations.expired_count
+        generations.on_expired_deleted()
     generations.save(subject.entries)
     subject.put(EXPIRY, REPLIES, [generations.number, subject.time.mark(), previous_start])
 

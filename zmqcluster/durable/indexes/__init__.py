@@ -6,4 +6,9 @@
                job_search.py                   the same for the built-in index of jobs
     a deploy   catalog.py, hosts.py            which indexes are complete, and which ones each node maintains
                backfill.py                     keeps the catalog true, and makes an index complete
+
+An *entry* is a key under which an index finds a server. A change of an indexed attribute adds its entries to the
+server's commit. The *catalog* lists the indexes that are complete. A node withdraws from it the indexes that its code
+lacks, before it commits anything. When all nodes that run a kind declare an index, one of them writes the missing
+entries, which is the *backfill*.
 """

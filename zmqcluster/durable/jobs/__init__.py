@@ -6,4 +6,29 @@
 
 Rule: only the server's handlers change what is stored. An attempt talks only to the instance that runs it, and to that
 one's successor after a crash, so the store refuses the writes of a stale attempt together with those of its instance.
+
+An *attempt* is one run of a job's function from its beginning. A *step* is a part of it whose result is saved, and a
+*try* is one call of a step's function. A job's *record* is its status in the server's state, and its *outcome* is what
+remains after its end. A *signal* is a value that is sent to a job by name.
+
+    api.py             ``@job``, ``step``, ``sleep`` and ``wait``
+    handles.py         the objects through which a program reaches jobs, and a job reaches its server
+    command_types.pyi  the types of their commands
+    listing.py         descriptions of jobs and their steps, for programs and people
+    record.py          the stored form of a job, and its transitions
+
+    host.py            the side of the server: begins attempts, saves steps, and commits how an attempt has ended
+    commands.py        cancel, signal, accept, retry and discard
+    signals.py         which wait gets a signal
+    retry.py           which saved steps the retry of a failed job removes
+    outcomes.py        what remains of a job that has ended
+
+    pool.py            which attempts of a node may run, and how they drain before a stop
+    attempt.py         the process of an attempt, and its messages to its server
+    steps.py           the life of a step
+    tries.py           one try of a step
+    waits.py           the waits of an attempt, and the suspension of a job that only waits
+    replay.py          the saved steps, and the order in which a resumed job gets their results
+    awaited_tasks.py   finds out what the tasks of a job await
+    saved_errors/      the stored form of a step's exception
 """

@@ -3,6 +3,10 @@
 The host keeps the record of each unfinished job in its state, and begins an attempt, which is a process that runs the
 job's function. The attempt calls the host to save each step, and the host commits how it has ended.
 
+A job's *record* is its status in the server's state. Its *rows* are its arguments and its saved steps. A *permit* is a
+limit's permission to run a step or a whole job. A *held* job waits for a release of the program that can run it. An
+*instance* is one running process of the server, and its *agenda* is the timer that calls ``run_due``.
+
 Rules:
 - Only the host's handlers run this code, so each change commits with the server's state.
 - An attempt begins when the commit with its number has succeeded. The calls of an earlier attempt are refused.
@@ -567,7 +571,7 @@ def _wake(server: Any, job_id: str) -> None:
 
 
 def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...]) -> int:
-    """Ask for the permit of a step."""
+    """Ask for the permit of a step. Return the Unix time at which to ask again if no grant has come."""
     jobs: ServerJobs = server._saved.feature(ServerJobs)
     job = jobs.running(job_id, number)
     recheck_ms = jobs.permits(job).acquire(step, Terms(*terms))

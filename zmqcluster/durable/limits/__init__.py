@@ -5,6 +5,11 @@ answers with a *grant*, which allows one try. A permit belongs to a job, which a
 
     the job's worker ── ask, a letter ──> backlog ──> holders ── grant, a call ──> the job ── release, a letter ──>
 
+The job's worker commits the request in the job's record, and as a *letter*, a stored message, to the limit. When it is
+the request's turn, the limit moves it from its backlog to its holders. After that commit the limit calls the job's
+worker, until it knows that the try has begun. The commit that ends the try, or the job, has the letter that releases
+the permit. The limit itself frees the slots of workers that are forgotten or cannot start.
+
     limit.py      the public class
     settings.py   a limit's key in the store, its settings, and its status
     protocol.py   the phases of a permit, the messages, and the rate window; no I/O

@@ -97,7 +97,7 @@ class Limit(HasTerms):
         # A supervisor calls this before it starts any child. From now on the limit counts as running here, so the jobs
         # of earlier children wait for it, and are not held.
         with suppress(NotInProcess):
-            waker_of(key_of_limit(self.name).kind).has_workers = True
+            waker_of(key_of_limit(self.name).kind).on_workers_started()
         arguments = (self.name, self._declared, *self._workers.child_spec().args)
         return ChildSpec(f"limit:{self.name}", LimitSupervisor, arguments)
 

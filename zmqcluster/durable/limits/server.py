@@ -233,7 +233,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
             await self._grant_all()
         elif not self._awaits_page:
             self._awaits_page = True
-            inbox.is_bulk = True
+            inbox.read_in_bulk()
             self._set_timer(PAGE_S)
             self._set_alarm(has_work=True)
 

@@ -1,8 +1,13 @@
 """Enqueuer: commits the letters that a node sends from outside its durable servers, in order, a batch at a time.
 
-A batch is a numbered change of a row that only this node writes, so a retry after a lost answer inserts nothing twice.
-It joins the group commit of the state writer. The node deletes the row when it stops. The row's alarm is the time at
-which it expires: if the node is killed, the next node that opens a row after that deletes it.
+A *letter* is a stored message to a worker. The store inserts letters only together with a change of their sender's
+state. So the node has a state of its own, its *row*, which no other node writes.
+
+Each batch is a numbered change of that row, so a retry after a lost answer inserts nothing twice. The batch is
+committed in one transaction with the changes of the node's servers.
+
+The node deletes its row when it stops. The row's alarm is the time at which it expires: if the node is killed, the
+next node that opens a row after that time deletes it.
 """
 
 from __future__ import annotations
@@ -141,7 +146,8 @@ class Enqueuer:
             return
         row = self._row or await self._open_row()
         self._writer.check_stores()
-        self._number, self._used_ms = self._number + 1, self._writer.clock.unix_ms()
+        self._number += 1
+        self._used_ms = self._writer.clock.unix_ms()
         self._row = row = row._replace(wake_ms=self._used_ms + EXPIRY_MS)
         if not await self._writer.submit(RowChange.of(row, RowWrites(self._number, 1, sent=letters))):
             self._row = None

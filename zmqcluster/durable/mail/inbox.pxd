@@ -45,7 +45,7 @@ cdef class Inbox(Feature):
     cdef Delivery _prepared
     cdef readonly Delivery running
     cdef readonly bint is_open
-    cdef public bint is_bulk
+    cdef readonly bint is_bulk
 
     cpdef on_hint(self)
 

@@ -293,6 +293,10 @@ class Inbox(Feature):
         """Whether more letters have been read. Their handlers may never run."""
         return bool(self._letters)
 
+    def read_in_bulk(self) -> None:
+        """From now on read large pages, and handle many letters as one message of the server."""
+        self.is_bulk = True
+
     # --- messages
 
     def on_hint(self) -> None:
@@ -447,11 +451,14 @@ class Inbox(Feature):
         if not delivery.is_counted and not self._may_run(delivery, server.max_delivery_attempts):
             return None
         agenda = self._state.agenda
+        # As ``agenda.on_attempt``, without the cost of a call into Python for each letter.
         agenda.attempting = self
         agenda.has_attempted = True
-        self.running, self._state.is_in_once = delivery, True  # nothing is settled before ``_finish``
+        self.running = delivery
+        self._state.is_in_once = True  # nothing is settled before ``_finish``
         try:
-            result = handler() if (tracer := tracing.tracer) is None else delivery.run_traced(tracer, handler)
+            tracer = tracing.tracer
+            result = handler() if tracer is None else delivery.run_traced(tracer, handler)
         except Refusal as refusal:
             result = refusal
         if isinstance(result, CoroutineType):
@@ -494,7 +501,8 @@ class Inbox(Feature):
         """Write the outcome of a handler that has returned or refused."""
         if isinstance(result, Refusal):
             if self._state.has_changed(server):
-                delivery.refusal, self._state.is_in_once = result, True  # ``call_once`` has reset it
+                delivery.refusal = result
+                self._state.is_in_once = True  # ``call_once`` has reset it
                 raise result  # the restart undoes the change, see ``on_failure``
             delivery.give_up(result.error, result.is_declared)
             result = None
@@ -542,5 +550,6 @@ def pause_inbox(kind: str, name: str) -> None:
     """If this node runs the server, keep it from consuming the letters that ``forget`` is about to return."""
     writer = current_scheduler().node_local.get(STATE_WRITER)
     state = None if writer is None else writer.instance_of(Key(kind, name))
-    if state is not None and (inbox := state.find(Inbox)) is not None:
+    inbox = None if state is None else state.find(Inbox)
+    if inbox is not None:
         inbox.pause()

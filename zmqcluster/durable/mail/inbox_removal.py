@@ -1,5 +1,9 @@
 """InboxRemoval: empties the inbox of a worker that is forgotten, in the commit of its tombstone.
 
+A *letter* is a stored message, and an *inbox* is the letters that wait for one worker. A *tombstone* is the change that
+deletes a worker's state. A removed letter is *returned* to the worker that has sent it, which gets an Undelivered; if
+no worker has sent it, it is deleted. A *parked* letter stays in the inbox, but is not delivered.
+
     read the inbox ──> commit the tombstone, which consumes the letters and sends the returns ──> remove what is left
           ^                 │ refused: the worker has consumed one of them meanwhile
           └── pause its inbox; if that does not help, withdraw the due letters one by one
@@ -7,7 +11,8 @@
 With two commits, either a letter could create the worker again, or a worker that survives would have lost letters.
 Rule: before the tombstone a letter may be returned or parked, but none is deleted.
 
-It removes the letters of its first read, and those that the worker sends to itself. Others belong to the next life.
+The removal takes the letters of its first read, and those that the worker sends to itself. Any other letter has come
+after ``forget`` began, and is left for the worker's next state.
 """
 
 from __future__ import annotations
@@ -40,10 +45,10 @@ class InboxRemoval:
         self._store = store
         self._key = key
         self._unix_ms = unix_ms
-        self._first_ids: set[bytes] | None = None
-        self._ids: list[bytes] = []  # this and the next two are of the last read
-        self._held: list[Letter] = []
-        self.returns: list[Letter] = []
+        self._first_ids: set[bytes] | None = None  # the letters of the first read
+        self._ids: list[bytes] = []  # the letters of the last read, which the tombstone consumes
+        self._held: list[Letter] = []  # the first of those letters, up to HELD_BYTES_MAX
+        self.returns: list[Letter] = []  # the Undelivered letters that the tombstone sends
         self._counted_ids: set[bytes] = set()  # a custom store may ignore the writes of a tombstone
         self.returned_count = 0
         self.deleted_count = 0

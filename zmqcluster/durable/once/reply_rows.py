@@ -331,6 +331,10 @@ class Generations:
         self.deleted_count = min(self.deleted_count + SLICE_ROWS, self.expired_count)
         return start, self._first_undeleted()
 
+    def on_expired_deleted(self) -> None:
+        """Note that all expired rows are deleted at once, so that no slice is left."""
+        self.deleted_count = self.expired_count
+
     def _first_undeleted(self) -> bytes:
         """Return the row key up to which the expired generation is deleted: its number, then a share of all digests."""
         share = (self.deleted_count << 64) // self.expired_count

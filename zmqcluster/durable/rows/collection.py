@@ -341,6 +341,10 @@ class ServerRows(RowSource):
         self._size_bytes = 0
         self.after_handler: Callable[[], None] | None = None  # called once, if the checks pass
 
+    def call_after_handler(self, function: Callable[[], None]) -> None:
+        """Call ``function`` once, when the running handler has passed its checks. It replaces an earlier one."""
+        self.after_handler = function
+
     def head(self, name: str) -> list[Any]:
         try:
             head: list[Any] = self._state.extra_fields[ROWS][name]

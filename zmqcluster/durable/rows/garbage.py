@@ -2,9 +2,11 @@
 
     the state lists a range as garbage ──commit──> ask where its first rows end ──> delete up to there ──commit──> ...
 
-The state lists the ranges that are left, so a later instance continues. A step begins after a commit, or in the node's
-idle round. It deletes only between two handlers, because it settles the state, which a running handler may have half
-changed.
+A *collection* is the rows of one Log or Table in the store. *Garbage* is a range of their keys that the server no
+longer uses. The state lists the ranges that are left, in its entry GARBAGE, so a later instance continues.
+
+A step begins after a commit, or when the node makes its periodic round over idle servers. A step deletes only between
+two handlers, because it queues the server's state for a commit, and a running handler may have half changed that.
 """
 
 from __future__ import annotations
@@ -64,7 +66,7 @@ def _on_answer(state: SavedState, collection: str, start: bytes, end: bytes, ans
     if current_scheduler().coroutine_at(state.pid) is None:
         step()
     else:
-        rows_of(state).after_handler = step
+        rows_of(state).call_after_handler(step)
 
 
 def _delete(state: SavedState, collection: str, start: bytes, end: bytes) -> None:

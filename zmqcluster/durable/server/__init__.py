@@ -1,0 +1,10 @@
+"""The life cycle of a durable server, with all of its features, and the checks of a node's store before the first one.
+
+A *feature* is a part that only some servers use, such as alarms, an inbox or jobs. A state is *settled* when a handler
+has returned, and the state is encoded for the next commit.
+
+    server_state.py    loads the state before ``init``, takes the answer to each commit, and ends the server
+    settled_state.py   the last settled state, for a stream that runs beside the mailbox
+    store_upgrade.py   migrates an older store before the node's first load
+    other_stores.py    notices connected nodes that use different stores
+"""

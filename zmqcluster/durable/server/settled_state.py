@@ -1,8 +1,11 @@
 """A durable server's state as its last finished handler has left it, for a stream that runs beside the mailbox.
 
-Attributes are decoded from the bytes that go to the store, so they never show half of a handler's change. A change to
-such a copy would not be saved, and is an error at the next ``yield``. A Log or a Table shows only the
-rows that belong to those bytes.
+A *stream* is a method of the server that is an async generator. It runs in a process of its own, also while a handler
+is half way through a change. A state is *settled* when a handler has returned, and the state is encoded for the store.
+
+The stream gets copies of the attributes, decoded from those bytes, so it never sees half of a change. A change to such
+a copy would not be saved, and is an error at the next ``yield``. A Log or a Table shows only the rows that belong to
+those bytes.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ class Copy(NamedTuple):
 
 
 class SettledState:
-    """The ``StreamState`` of one stream: see otp/server/durability.py. ``stream`` names the stream in errors."""
+    """What one stream reads of its server. It implements ``StreamState``. ``stream`` names the stream in errors."""
 
     def __init__(self, state: SavedState, stream: str) -> None:
         self._state = state
@@ -57,12 +60,14 @@ class SettledState:
         dictionary()[OWN_KEY] = self._state.store_key  # for ``zc.own_key()``
 
     def check_if_old(self) -> None:
+        """Ask the store whether this instance has the latest state, if the last such check is too old."""
         self._state.check_if_old()
 
     def confirm(self, confirmed: Call) -> None:
         self._state.confirm(confirmed)
 
     def read(self, name: str) -> Any:
+        """Return a copy of a durable attribute, or a read-only view if it is a Log or a Table."""
         declared = self._state.fields.collections.get(name)
         if declared is not None:
             return declared.cls._of(SettledRows(self._state, self), name)

@@ -1,0 +1,21 @@
+"""The state of a running durable server, and what all of its features share.
+
+A *feature* is a part that only some servers use, such as alarms, an inbox or jobs. It keeps its own *entries*, named
+``zc.*``, in the state. A state is *settled* when a handler returns: it is then encoded, and queued for the next commit.
+The *state writer* is the one object of a node that commits for its servers. This folder imports no feature.
+
+    saved_state.py         the state of one server, as its features and its handlers see it
+    fields.py              which attributes of a class are saved, and their defaults
+    state_format.py        the stored form of a state
+    feature.py             the interface of a feature
+    agenda.py              the timer for a server's later work, and the rules by which that work is retried
+    after_commit.py        functions that run once the change of a handler is committed
+    tracing.py             the trace context of stored work
+    state_writer.py        the state writer, and the servers that are awake on its node
+    start_gate.py          delays the start of a server while its stored state is rewritten
+    orphans.py             what a crashed server leaves for its restart
+    lost_casts.py          counts and logs the casts that no server has confirmed
+    walker.py              a slow walk over the stored states of a kind
+    peer_requests.py       asks all other nodes, or finds one that can answer
+    workers_interface.py   what features ask of ``Workers``, which are a higher layer
+"""

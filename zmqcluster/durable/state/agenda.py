@@ -2,6 +2,8 @@
 
 A *feature* is a part of a server that has such work: its alarms, its timeouts, its inbox or its jobs. The agenda has
 one timer, for the feature whose work is due first. An *attempt* is one run of the handler for one piece of work.
+An *instance* is one running process of the server. It is *stale* if another instance has committed a later state. A
+state is *settled* when a handler has returned, and the state is encoded for the next commit.
 
     an attempt returns ─────────────────> the commit of its change removes the work
     it raises ──────────────────────────> the last settled state is committed with a retry, and the server restarts
@@ -16,7 +18,7 @@ In a partition, a mark may be that of a *rival*: an instance that still runs on 
 interrupt the other's attempt. A node learns of a rival when the store refuses the node's instance. Its next instances
 then *yield*: they leave marked work alone, for a time that grows with each refusal.
 
-A sleeping server is started for its work by the waker of its ``Workers``.
+A sleeping server has no agenda. Its ``Workers`` find its due work in the store, and start it.
 
 The file also holds the two coroutines with which an inbox awaits async handlers. The inbox is compiled, and a server
 awaits only Python's own type of coroutine, so this file must stay uncompiled.
@@ -113,6 +115,11 @@ class Agenda:
         """Hide the agenda from the garbage collector. Only the state may refer to it, and drops it at the exit."""
         for each in (self, self.features, DUE):
             hide_from_collector(each)
+
+    def on_attempt(self, feature: Feature) -> None:
+        """Note that a feature begins to run a handler. If the server then fails, that feature commits the retry."""
+        self.attempting = feature
+        self.has_attempted = True
 
     def on_job_attempt(self) -> None:
         """Note that an attempt of a job runs on this instance of the server."""

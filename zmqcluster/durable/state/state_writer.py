@@ -274,6 +274,18 @@ class AwakeServers(UseOrder):
         """Call ``on_added`` whenever a server is added. None ends that."""
         self._on_added = on_added
 
+    def on_workers_started(self) -> None:
+        """Note that ``Workers`` of this kind run on this node, or are about to."""
+        self.has_workers = True
+
+    def keep_awake(self, keys: frozenset[str]) -> None:
+        """Exempt the servers with these keys from sleep."""
+        self.kept_awake = keys
+
+    def add_class(self, fields: Any) -> None:
+        """Note the DurableFields of a class of this kind, even if none of its servers is awake."""
+        self.classes[fields] = None
+
     def count_eviction(self) -> None:
         self.evicted_count += 1
 

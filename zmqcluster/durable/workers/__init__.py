@@ -1,1 +1,25 @@
-"""Workers: durable servers that start on demand (virtual actors). api.py has the public class ``Workers``."""
+"""Workers: durable servers that start on demand, and sleep when they are idle (virtual actors).
+
+The workers of one class are a *kind*. A *host* is a node that runs them; a *client* only calls them. A *layout* is the
+way in which they are placed: each by itself, or in groups that are called *shards*. A *letter* is a stored message, and
+a *hint* tells a worker to read its letters.
+
+    api.py              the public class ``Workers``
+    supervisor.py       the processes of one kind on one node, and their graceful shutdown
+
+    call.py             the handle of a worker, and the tries of a call
+    send_queue.py       the messages that wait for their workers, and the casts that are not confirmed yet
+    on_commit.py        sends a letter with the commit of the running handler
+    enqueue.py          sends a letter from outside a durable server
+    follow/             reads the Log of a worker from any node, as it grows
+
+    via.py              a worker as a destination, and the interface of a layout
+    directory.py        the layout that is in force on a node
+    starter.py          starts a worker by that layout; and the layout without shards
+    start_queue.py      refuses a call whose worker would start too late
+    shards/             the layout with shards
+    switch/             changes the number of shards in a running cluster
+
+    waker.py            starts sleeping workers for their alarms, letters and jobs, and passes on hints
+    other_clusters.py   notices nodes that use the same store, but are not connected
+"""

@@ -5,7 +5,7 @@
     donors["aisha"].give.on_commit(10)         # in a handler of a worker: exactly once
 
 A worker stops after it has been idle for ``sleep_after_s`` of its class, and the next message starts it again from its
-committed state. Messages that did not reach it are retried: see call.py and send_queue.py.
+committed state. Calls and casts that did not reach it are sent again, in their order.
 Source: the virtual actors of Orleans.
 """
 
@@ -158,7 +158,8 @@ class Workers(HandleSource, Generic[S]):
             IndexNotReady: this node has no store, and reaches no host.
         """
         wanted = JobFilter.of(status, method, signal)
-        if method is not None and isinstance(job := getattr(self.server, method, None), JobFunction):
+        job = None if method is None else getattr(self.server, method, None)
+        if isinstance(job, JobFunction):
             aliases = [name for name in dir(self.server) if getattr(self.server, name, None) is job]
             wanted = wanted._replace(methods=tuple(aliases))
         return find_jobs(self.names.scope, wanted)

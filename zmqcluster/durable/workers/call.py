@@ -329,7 +329,10 @@ class CallRetries:
         via = self._method.dest
         timeout_s = self._method.timeout_s
         directory = current_scheduler().node_local.get(self._starter.directory_key)
-        if directory is not None and (count := self._refused_behind_count or directory.refuses(via.key, timeout_s)):
+        if directory is None:
+            return
+        count = self._refused_behind_count or directory.refuses(via.key, timeout_s)
+        if count:
             raise Overloaded(via, timeout_s, count, SLOW_STARTS_CAUSE)
 
     def _may_repeat(self, error: ClusterError) -> bool:
@@ -435,8 +438,10 @@ async def start_for_call(starter: WorkerStarter, key: str, timeout_s: float | No
     queue = queues.get(name)
     if queue is None:
         queue = queues[name] = StartQueue(starter.kind, on_idle=partial(queues.pop, name))
-    elif ahead_count := queue.refuses(limit_s):
-        raise Overloaded(WorkerVia(starter.kind, key), timeout_s, ahead_count, SLOW_STARTS_CAUSE)
+    else:
+        ahead_count = queue.refuses(limit_s)
+        if ahead_count:
+            raise Overloaded(WorkerVia(starter.kind, key), timeout_s, ahead_count, SLOW_STARTS_CAUSE)
     ticket = CallTicket(limit_s)
     left_s = limit_s
     queue.add(ticket)
@@ -561,7 +566,10 @@ def handle_template(starter: WorkerStarter) -> SlotTemplate:
     cls = type(WorkerHandle.__name__, (WorkerHandle,), {"__slots__": (), **log_properties(server)})
     handles = SlotTemplate(cls(starter, ""), "_key")
     for name in dir(server):
-        if not hasattr(WorkerHandle, name) and isinstance(method := getattr(server, name, None), TYPED_METHODS):
+        if hasattr(WorkerHandle, name):
+            continue
+        method = getattr(server, name, None)
+        if isinstance(method, TYPED_METHODS):
             setattr(cls, name, _descriptor(starter, handles, method))
     return handles
 
@@ -610,7 +618,8 @@ def wakeups_in_flight() -> set[Pid]:
 
 def wake_job(kind: str, key: str, job_id: str) -> None:
     """Resume a suspended job in the background, because the job whose result it awaits has ended."""
-    if len(in_flight := wakeups_in_flight()) < IN_FLIGHT_MAX:
+    in_flight = wakeups_in_flight()
+    if len(in_flight) < IN_FLIGHT_MAX:
         pid = spawn(_wake, kind, key, job_id)
         if at_end(pid, IN_FLIGHT, in_flight.discard):
             in_flight.add(pid)
@@ -653,7 +662,8 @@ async def call_if_hosted(kind: str, key: str, job_id: str, method: str, argument
     Return the reply in a list, which is empty if this node does not have the ``Workers``.
     """
     waker = current_scheduler().node_local.get(WAKERS, {}).get(kind)
-    if waker is None or (starter := waker.starter) is None or not hasattr(starter.server, method):
+    starter = None if waker is None else waker.starter
+    if starter is None or not hasattr(starter.server, method):
         return []
     pid = starter.layout.find(key)
     if pid is not None:

@@ -2,7 +2,11 @@
 
 A *shard* is a group of workers that are placed together. A *layout* finds and starts workers for one number of shards;
 0 stands for no shards. A *switch* changes that number in a running cluster, and ``SwitchingLayout`` is in force until
-it is over. ``Addresses`` lets the core find a worker in a shard, which has no registered name.
+it is over. The numbers that were in force before it are the *former* ones.
+
+A worker in a shard has no registered name. Messages go to its *address*, a name made of its kind and its key, and
+``Addresses`` resolves that for the compiled core. A *host* is a node that runs the workers. A *client* runs none, and
+uses the layout that a host has named.
 """
 
 from __future__ import annotations
@@ -105,7 +109,8 @@ class Directory(WorkerLookup):
     def sharded(self, shards: int) -> ShardedLayout:
         """Return the layout with this number of shards, whether or not it is in force."""
         if shards not in self._sharded:
-            addresses = self._scheduler.addresses = self._scheduler.addresses or Addresses()
+            addresses = self._scheduler.addresses or Addresses()
+            self._scheduler.addresses = addresses
             addresses.add(self.starter.kind, self)
             self._sharded[shards] = ShardedLayout(self.starter, LocalShards(self.starter, shards, addresses.starts))
         return self._sharded[shards]
@@ -126,7 +131,7 @@ class Directory(WorkerLookup):
         return any(layout.local.leaving for layout in self._sharded.values())
 
     def stop_finishing(self, reason: object) -> None:
-        """See ``LocalShards.stop_finishing``."""
+        """Stop the busy workers that have stayed on this node to finish their work after their shard has moved."""
         for layout in self._sharded.values():
             layout.local.stop_finishing(reason)
 
@@ -171,7 +176,8 @@ class Addresses:
         self._by_kind: dict[str, Directory] = {}
 
     def add(self, kind: str, directory: Directory) -> None:
-        self._by_prefix[address_prefix(kind)] = self._by_kind[kind] = directory
+        self._by_prefix[address_prefix(kind)] = directory
+        self._by_kind[kind] = directory
 
     def find(self, name: str) -> Pid | None:
         prefix, _, key = name.partition("/")
@@ -196,8 +202,8 @@ class Addresses:
         if start is not None:
             return start.on_end(pid, reason)
         state = getattr(server, "_saved", None)
-        if state is not None and (directory := self._by_kind.get(state.store_key.kind)) is not None:
-            directory.on_end(state.store_key.name, pid, reason)
+        if state is not None and state.store_key.kind in self._by_kind:
+            self._by_kind[state.store_key.kind].on_end(state.store_key.name, pid, reason)
         return None
 
 
@@ -214,7 +220,7 @@ class SwitchingLayout:
     """
 
     shards = -1
-    tables = None  # see ShardedLayout
+    tables = None  # so the core has no shortcut, and asks ``whereis`` for each message
 
     def __init__(self, named: Layout, layouts: list[Layout], holder_of: Callable[[str], int | None]) -> None:
         self._named = named
@@ -252,6 +258,7 @@ class SwitchingLayout:
 
     async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
         layout = self.layout_of(key)
-        if layout is self._named and (pid := layout.find(key)) is not None:
+        pid = layout.find(key) if layout is self._named else None
+        if pid is not None:
             return pid  # it may be no child, but a worker that still drains after its shard has ended
         return await layout.start(key, timeout_s)

@@ -1,5 +1,7 @@
 """OtherClusters: detects nodes that use the same store but are not connected to this one. Both ring the same alarms.
 
+A *mark* is a note that a node writes into a shared row. A *stranger* is a node that has written one, and is no peer.
+
     a node starts its first worker for an alarm ──> it writes its mark into a row in the store
     a node reads a new mark of a stranger ────────> it writes a new one of its own, which the stranger answers
     the stranger has answered often enough ───────> it is alive: log its name

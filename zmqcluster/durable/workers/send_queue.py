@@ -571,7 +571,8 @@ class SendBudget:
             raise MailboxFull(via, 0 if route is None else route.casts_count)
 
     def _end_burst(self, bytes_max: int) -> None:
-        self._is_in_burst, self._excess_bytes = False, max(0, self.casts_bytes - bytes_max) * 5 // 4
+        self._is_in_burst = False
+        self._excess_bytes = max(0, self.casts_bytes - bytes_max) * 5 // 4
 
     def count_cast(self, route: WorkerRoute, size_bytes: int) -> None:
         """Count a cast that was added to ``route``, or removed from it if ``size_bytes`` is negative."""
@@ -588,7 +589,10 @@ class SendBudget:
 
     def throttle(self, route: WorkerRoute, worker: Pid | None) -> None:
         """Pause the running process, which has just cast to ``worker``, if too much waits."""
-        if not self._is_behind(route) or (resume := pause_self()) is None:
+        if not self._is_behind(route):
+            return
+        resume = pause_self()
+        if resume is None:
             return
         sender = current_pid()
         if sender == worker or sender in self._paused or sender in self._unpaused:

@@ -1,9 +1,12 @@
 """Load shedding of starts: a call whose worker would start too late fails with Overloaded, and starts nothing.
 
+Each start has a *ticket*, its place in a ``StartQueue``. A *held* start waits there for its turn. The times of the
+starts that have completed are the *samples* from which the queue estimates the wait.
+
     a call ── refuses ──> held ──> running ──> complete ──> samples
                  └─> refused └────────┴──> refused: half of its time is over, and the rest is too short
 
-The rule is that of a mailbox (native/process/overload_state.pxi). The expected wait is the number of starts ahead,
+A call is refused if the expected wait is too long for its timeout. The expected wait is the number of starts ahead,
 times the recent interval between two completions, so it does not matter what limits them: the processor, the store, or
 something in ``init``. That holds only while starts are seen to wait for each other (``StartTimes``). Until then, and
 while none completes, as in an outage of the store, nothing is refused. A start that a later one has overtaken is slow
@@ -117,7 +120,8 @@ class StartQueue:
         if len(self._running) < self._running_max and not self._held:
             self._begin(ticket, ticket.came_s)
         else:
-            self._held[ticket], ticket.turn = None, self._scheduler.loop.create_future()
+            self._held[ticket] = None
+            ticket.turn = self._scheduler.loop.create_future()
         if not self._is_checking:
             self._check_later()
 
@@ -161,7 +165,8 @@ class StartQueue:
     # --- the periodic check
 
     def _check_later(self) -> None:
-        self._is_checking, self._check_at_s = True, self._time() + CHECK_S
+        self._is_checking = True
+        self._check_at_s = self._time() + CHECK_S
         self._scheduler.loop.call_later(CHECK_S, self._check, context=self._scheduler.context)
 
     def _check(self) -> None:

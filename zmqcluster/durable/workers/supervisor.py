@@ -1,6 +1,8 @@
 """Supervisor of the parts of one ``Workers`` on one node, and their graceful shutdown.
 
-The running steps of their jobs finish first: see durable/jobs/pool.py. Then:
+The *parts* are the registry of the workers, their cluster supervisor, and the server that wakes sleeping workers.
+
+At a shutdown the running steps of the workers' jobs finish first. Then:
 
 1. If no node that keeps running can take the workers, they stay until all nodes that stop have finished their work.
 2. The workers drain their mailboxes and move to other nodes. This node can still call and start workers elsewhere.
@@ -86,7 +88,7 @@ class WorkersSupervisor(Supervisor):
         if starter.max_awake is not None:
             at_end(current_pid(), AwakeLimit, AwakeLimit(kind, starter.max_awake).close)
         self._has_given_up = False  # whether a wait for its casts has failed already
-        waker_of(kind).has_workers = True  # before the first worker starts
+        waker_of(kind).on_workers_started()  # before the first worker starts
         SCHEDULERS[kind] = current_scheduler()
         node_jobs().drain.open(kind, starter.shutdown_s)
         current_scheduler().node_local[NODE_WORKERS] = RunningWorkers()
@@ -105,7 +107,8 @@ class WorkersSupervisor(Supervisor):
         queue.closed.add(self._kind)
         await _wait_for_casts([self])
         clients = [peer for peer in node().nodes() if node().is_client(peer)]
-        peers = () if (replica := self._replica()) is None else (*replica.peers, *clients)
+        replica = self._replica()
+        peers = () if replica is None else (*replica.peers, *clients)
         await super().terminate(reason)
         await _stop_leaving([self._directory])
         node_jobs().drain.open(self._kind, self._limit_s)  # for servers of the class that are started without Workers
@@ -142,7 +145,8 @@ class DrainTimeout:
 
     def __init__(self, stopping: list[WorkersSupervisor]) -> None:
         self._limit_s = max(each._limit_s for each in stopping)
-        self._began_s = self._progress_s = asyncio.get_running_loop().time()
+        self._began_s = asyncio.get_running_loop().time()
+        self._progress_s = self._began_s
         self._lowest = math.inf
 
     async def lasts(self, amount: int) -> bool:
@@ -169,7 +173,8 @@ async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
     kinds = [each._kind for each in stopping]
     timeout = DrainTimeout(stopping)
     while True:
-        replicas = [replica for each in stopping if (replica := each._replica()) is not None]
+        found = [each._replica() for each in stopping]
+        replicas = [replica for replica in found if replica is not None]
         work = await _work_of_stopping({peer for replica in replicas for peer in replica.peers}, kinds)
         leaving = [replica for replica in replicas if set(replica.successors) - work.keys()]
         if replicas and len(leaving) == len(replicas):
@@ -224,7 +229,8 @@ def _work_here(kinds: Collection[str]) -> int:
 async def start_for_client(kind: str, key: str, timeout_s: float | None = None) -> tuple[InUse | None, Pid | None]:
     """Start a worker unless it runs. Return the layouts in use, or None if this node cannot start it, and the pid."""
     waker = current_scheduler().node_local.get(WAKERS, {}).get(kind)
-    if waker is None or (starter := waker.starter) is None:
+    starter = None if waker is None else waker.starter
+    if starter is None:
         return None, None
     try:
         is_shed = timeout_s is not None and not starter.layout.shards

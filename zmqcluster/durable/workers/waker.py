@@ -93,7 +93,8 @@ def on_mail(changes: list[RowChange]) -> None:
                 waker.parked_count += 1
             elif letter_id not in replaced:
                 waker.sent_count += 1
-                if due_ms or (inbox := waker.open_inbox(to.name)) is None:
+                inbox = None if due_ms else waker.open_inbox(to.name)
+                if inbox is None:
                     waker.hint(to.name, due_ms)
                 else:
                     inbox.on_letter()
@@ -147,9 +148,8 @@ class Waker:
         """Whether ``Workers`` of this kind run on this node, or ever did."""
         return self._servers.has_workers
 
-    @has_workers.setter
-    def has_workers(self, has_workers: bool) -> None:
-        self._servers.has_workers = has_workers
+    def on_workers_started(self) -> None:
+        self._servers.on_workers_started()
 
     def attach(self, starter: WorkerStarter, starts_max: int) -> None:
         """Let this waker start workers, at most ``starts_max`` at a time: their ``Workers`` run on this node."""
@@ -229,12 +229,14 @@ class Waker:
 
     def open_inbox(self, name: str) -> Inbox | None:
         """Return the inbox of a worker of this node, if it takes hints without a message."""
-        inbox = None if (state := self._servers.find(name)) is None else state.find(Inbox)
+        state = self._servers.find(name)
+        inbox = None if state is None else state.find(Inbox)
         return inbox if inbox is not None and inbox.is_open else None
 
     def hint(self, name: str, due_ms: int = 0) -> None:
         """Have the worker read its inbox at ``due_ms``, which is a Unix time."""
-        if due_ms and (delay_ms := due_ms - wall_clock().unix_ms()) > 0:
+        delay_ms = due_ms - wall_clock().unix_ms() if due_ms else 0
+        if delay_ms > 0:
             if delay_ms <= TIMER_S_MAX * 1000 and len(self._timers) < TIMERS_MAX and (name, due_ms) not in self._timers:
                 self._timers.add((name, due_ms))
                 loop = self._scheduler.loop
@@ -572,12 +574,12 @@ class WakerServer(GenServer):
     def init(self, starter: WorkerStarter, starts_max: int) -> None:
         waker = self._waker = waker_of(starter.kind)
         waker.attach(starter, starts_max)
-        awake_servers(starter.kind).kept_awake = frozenset(starter.start_keys)
+        awake_servers(starter.kind).keep_awake(frozenset(starter.start_keys))
         at_end(current_pid(), WakerServer, lambda _: waker.detach())
         if node().store is not None:
             writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
             writer.kinds_with_rows.add(starter.kind)
-            awake_servers(starter.kind).classes[starter.server._durable] = None  # the sweep needs it while all sleep
+            awake_servers(starter.kind).add_class(starter.server._durable)  # the sweep needs it while all sleep
             writer.indexes.host(starter.server._durable)
             writer.subscribe_to_mail(on_mail)
             spawn_link(DueScan(waker).run)
@@ -662,7 +664,8 @@ class DueScan:
         self._awake: list[str] = []  # the workers in this node's shards that were awake and due at the last scan
         self._start_keys = () if waker.starter is None else waker.starter.start_keys
         self._deadlines: DeadlineBackfill | None = None
-        if waker.starter is not None and (fields := waker.starter.server._durable).forget_after_s is not None:
+        fields = None if waker.starter is None else waker.starter.server._durable
+        if fields is not None and fields.forget_after_s is not None:
             self._deadlines = DeadlineBackfill(fields, self._own_sleepers)
 
     async def run(self) -> None:

@@ -8,6 +8,9 @@ The class of the copy depends on what was saved, and on the deployed code:
     its module is not loaded                              a class of that name, with all bases that are
     several classes have its name, as those of a factory  a subclass of all of them
 
+The stored form is (the wire names of its class and its bases, its text, its plain attributes, the members of a group).
+The attribute DETAILS holds all other attributes. Classes that have the same name are *namesakes*.
+
 Attributes are stored as *parts*: tuples of a tag, which BUILDERS lists, and its arguments. A library's object, such as
 a response, comes back as a *stand-in* with the attributes that were saved. Reading one that was *lost* raises an
 AttributeError that says why.
@@ -154,18 +157,23 @@ def _classes(names: list[str]) -> list[Class]:
     found: dict[str, dict[Class, None]] = {name: {} for name in names}
     queue: list[Class] = [Exception]
     for cls in queue:
-        if TEXT not in vars(cls) and (name := wire_name(cls)) in found:
+        if TEXT in vars(cls):  # a subclass that this file has made for an earlier copy
+            continue
+        name = wire_name(cls)
+        if name in found:
             found[name][cls] = None
             queue += cls.__subclasses__()
     classes: list[Class] = []
     for namesakes in found.values():
         newest = [*filter(_is_global, namesakes)] or [*reversed(namesakes)][:NAMESAKES_MAX]
-        classes += [cls for cls in newest if all(wire_name(base) in found for base in cls.__mro__)] or newest[:1]
+        with_saved_bases = [cls for cls in newest if all(wire_name(base) in found for base in cls.__mro__)]
+        classes += with_saved_bases or newest[:1]
     return classes
 
 
 @lru_cache(maxsize=256)
 def _namesake(name: str, bases: tuple[Class, ...]) -> Class:
+    """Make a class with the saved name, in place of one whose module is not loaded."""
     module, _, qualname = name.partition(":")
     return type(qualname.rpartition(".")[2], bases, {"__module__": module, "__qualname__": qualname, TEXT: ""})
 
@@ -175,6 +183,7 @@ def _is_global(cls: Class) -> bool:
 
 
 def _build(bases: tuple[Class, ...], state: ErrorState) -> Exception:
+    """Return an instance of the first base, or of a subclass of all if that instance would be a poor copy."""
     if LINE_ERRORS in state.attributes and hasattr(bases[0], "from_exception_data"):
         attributes = dict(state.attributes)
         error = _validation_error(bases[0], *attributes.pop(LINE_ERRORS))

@@ -1,6 +1,8 @@
 """Masking of the secrets in an exception, before it is stored.
 
-Libraries put the URL of a request into their messages, so a message loses more than other text, which a job may use.
+The *message* of an exception is its text. *Content* is any other text in it, such as the body of a response. Both lose
+what looks like a credential. A message also loses the query values and the tokens of its URLs, because libraries put
+the URL of a request there. Content keeps those, because a job may need them.
 """
 
 from __future__ import annotations
@@ -44,13 +46,13 @@ def text_of(error: BaseException) -> str:
 
 
 def _summary(error: BaseException) -> str:
-    """The ``repr`` of a library's error may have the headers of its request."""
+    """Describe an error in a group. The ``repr`` of a library's error is avoided: it may show a request's headers."""
     is_plain = type(error).__repr__ is BaseException.__repr__ and all(type(each) in (str, int) for each in error.args)
     return repr(error) if is_plain else f"{type(error).__name__}({text_of(error)!r})"
 
 
 def masked_message(text: str) -> str:
-    """As ``masked_content``, and without the values in queries and the tokens in the paths of URLs."""
+    """Return an error's message without credentials, the values in URL queries, and the tokens in URL paths."""
     text = masked_content(text)
     for pattern in IN_MESSAGE:
         text = pattern.sub(rf"\1{MASK}", text)
@@ -61,7 +63,8 @@ def masked_content(text: str) -> str:
     """Return ``text`` without credentials. JSON stays JSON."""
     if text.lstrip().startswith(("{", "[")):
         with suppress(ValueError, RecursionError):
-            masked = _masked_json(parsed := json.loads(text))
+            parsed = json.loads(text)
+            masked = _masked_json(parsed)
             return text if masked == parsed else json.dumps(masked)
     for pattern in IN_TEXT:
         text = pattern.sub(rf"\1{MASK}", text)
@@ -102,4 +105,7 @@ def has_secret(value: Any) -> bool:
         return any(is_secret(name, part) or has_secret(part) for name, part in value.items())
     if isinstance(value, list | tuple | set | frozenset):
         return any(map(has_secret, value))
-    return not isinstance(value, int) and masked_content(text := str(value)) != text
+    if isinstance(value, int):
+        return False
+    text = str(value)
+    return masked_content(text) != text

@@ -1,5 +1,7 @@
 """Adapter for a connection of Django: it inserts a letter in its transaction, and calls back after the commit.
 
+A *letter* is a stored message to a worker. A *hook* is the callback for one letter, which a rollback must drop.
+
 Django's ``on_commit`` ignores a savepoint that ``atomic()`` did not make, and is refused without autocommit (in a
 *manual* transaction). No signal reports either, and ``execute_wrapper`` sees neither a commit nor a rollback. So from
 our first hook until the end of that transaction, the public methods in ``OBSERVED`` are wrapped on that one connection.

@@ -44,8 +44,10 @@ def running_loop(kind: str) -> AbstractEventLoop | None:
     for node in LAZY_NODES:
         node._stop_for_django_test()
     test = current_test()
-    if test is not None and not _is_hosted_by_test(kind, test) and (lazy := _client_of(kind)) is not None:
-        return lazy._loop_of_test()  # which starts the workers
+    if test is not None and not _is_hosted_by_test(kind, test):
+        lazy = _client_of(kind)
+        if lazy is not None:
+            return lazy._loop_of_test()  # which starts the workers
     if is_on_node():
         return current_scheduler().loop
     if test is not None and (_is_hosted_by_test(kind, test) or len(_backgrounds()) != 1):
@@ -61,7 +63,8 @@ def lazy_node(kind: str) -> LazyNode:
     client = _client_of(kind)
     if client is not None:
         return client
-    if len(backgrounds := _backgrounds()) != 1:
+    backgrounds = _backgrounds()
+    if len(backgrounds) != 1:
         raise UsageError(NO_NODE.format(kind))
     return backgrounds[0]
 
@@ -75,7 +78,8 @@ def _backgrounds() -> list[LazyNode]:
 
 
 def _is_hosted_by_test(kind: str, test: CurrentTest) -> bool:
-    return (scheduler := SCHEDULERS.get(kind)) is not None and scheduler.loop is test.loop
+    scheduler = SCHEDULERS.get(kind)
+    return scheduler is not None and scheduler.loop is test.loop
 
 
 def _is_running(scheduler: Scheduler) -> bool:

@@ -1,4 +1,7 @@
-"""Adapters for psycopg 3. They ignore the connection's factories, and prepare nothing, which a pooler may refuse."""
+"""Adapters for psycopg 3: they insert a stored message (a *letter*) in the user's transaction.
+
+They ignore the row and cursor factories of the connection. They prepare no statement, because a pooler may refuse that.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,12 @@
 """Adapters for SQLAlchemy, with any driver: they insert a letter in the user's transaction.
 
-Only a Session has an event that follows its commit, so only a Session can call back. This is the one module that uses
-private names of SQLAlchemy.
+A *letter* is a stored message to a worker. For each send, an adapter gets three calls: ``begin`` finds the connection,
+``execute`` runs the INSERT, and ``on_commit`` registers the callback that tells the receiver after the commit.
+``on_commit`` returns False if it cannot call back: only a Session has an event that follows its commit.
+
+An async send first passes its coroutine to ``expect``, so that a commit fails if the send was never awaited.
+
+This is the one module that uses private names of SQLAlchemy.
 """
 
 from __future__ import annotations
@@ -42,6 +47,8 @@ MIXED_BINDS = (
 
 
 class AlchemyTransaction(SyncTransaction):
+    """The transaction of a Session or a Connection. ``name`` names the send in errors and in the log."""
+
     def __init__(self, given: Session | Connection, name: str) -> None:
         self._given = given
         self._name = name
@@ -75,6 +82,8 @@ class AlchemyTransaction(SyncTransaction):
 
 
 class AsyncAlchemyTransaction(AsyncTransaction):
+    """The transaction of an AsyncSession or an AsyncConnection. It runs the sync adapter through ``run_sync``."""
+
     def __init__(self, given: AsyncSession | AsyncConnection, name: str) -> None:
         self._given = given
         self._name = name

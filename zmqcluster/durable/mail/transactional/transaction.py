@@ -1,4 +1,8 @@
-"""Interface of the adapters for database libraries."""
+"""Interface of the adapters for database libraries.
+
+An *adapter* wraps the connection that a user passes to ``enqueue.using``. It inserts a stored message (a *letter*) in
+the transaction of that connection, and calls back after the commit if the library allows that.
+"""
 
 from __future__ import annotations
 

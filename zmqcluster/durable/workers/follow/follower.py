@@ -223,6 +223,14 @@ class Waiter:
         self.version = UNCHECKED  # of the cursor after the page
         self.woken: asyncio.Future[None] | None = None
 
+    def begin_wait(self) -> asyncio.Future[None]:
+        """Return a future that ``finish`` completes. The reader calls ``end_wait`` when it no longer awaits it."""
+        self.woken = asyncio.get_running_loop().create_future()
+        return self.woken
+
+    def end_wait(self) -> None:
+        self.woken = None
+
     def finish(self, page: LogPage | None, version: int = UNCHECKED) -> None:
         self.is_done = True
         self.page = page
@@ -255,7 +263,8 @@ class Feed:
         self._address = address
         self._reads = reads
         self._versions = versions
-        self._version = self._trusted_from = next(versions)
+        self._version = next(versions)
+        self._trusted_from = self._version
         self._source: tuple[object, int | None] = (None, None)  # of the pushed items: an instance, and the life
         self._first = 0
         self._values: list[bytes] = []
@@ -278,7 +287,8 @@ class Feed:
             self._source = (instance, life)
             self._first = first
             self._values = []
-            self._version = self._trusted_from = next(self._versions)
+            self._version = next(self._versions)
+            self._trusted_from = self._version
         elif first != self._first + len(self._values):
             self._first = first
             self._values = []

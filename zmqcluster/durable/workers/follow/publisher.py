@@ -1,5 +1,8 @@
 """Publisher: pushes what the workers of one kind commit to their Logs on this node to the nodes that follow them.
 
+A *follower* is the process that serves the readers of that kind on one node. An *address* names one Log of one worker,
+and a *cursor* is a reader's position in it. The two processes exchange these messages:
+
     follower                                              publisher
                 <── ("started", node) ──────────────────  to each node, when it starts
     ("follow", pid, added, removed, is_all) ────────────> to each node, because a worker may start on any

@@ -1,11 +1,13 @@
 """Reader: the iterator of ``follow``. It holds its cursor and one page, and nothing of it is registered anywhere.
 
-It is no generator, which ``break`` would leave to a finalizer task, and which a cancelled read would end.
+``follow`` yields the committed items of a worker's Log. A *cursor* is the reader's position in it, and a *page* is the
+next items. The reader asks for each page from a *feed*, which all readers of that Log on this node share.
+
+The reader is no generator, which ``break`` would leave to a finalizer task, and which a cancelled read would end.
 """
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any, NoReturn
 from zlib import crc32
 
@@ -105,7 +107,8 @@ class Reader(Iteration[tuple[Position, Any]]):
 
     def is_at_end(self) -> bool:
         """Return whether the reader has asked for an item that the log does not have yet. Safe in any thread."""
-        return (waiter := self._waiter) is not None and waiter.is_at_end
+        waiter = self._waiter  # read once, because the loop may replace it
+        return waiter is not None and waiter.is_at_end
 
     def started_after(self) -> str | None:
         """Return the ``after`` of a reader that starts where this one did, or None while that is unknown.
@@ -123,7 +126,8 @@ class Reader(Iteration[tuple[Position, Any]]):
                 f"a handler cannot follow its own {self._log}, which gets no item while it waits: read "
                 f"self.{self._address[1]}, or follow it in a job or in the caller"
             )
-        if not self._has_answer and (on_follow := ON_FOLLOW.get(None)):
+        on_follow = None if self._has_answer else ON_FOLLOW.get(None)
+        if on_follow:
             on_follow(self)
         if self._page.values:
             self._page = LogPage(self._page.cursor.after(self._page.values), [])
@@ -133,12 +137,11 @@ class Reader(Iteration[tuple[Position, Any]]):
             self._waiter = feed.ask(Place(self._page.cursor, self._version))
         waiter = self._waiter
         if not waiter.is_done:
-            waiter.woken = asyncio.get_running_loop().create_future()
             self._is_waiting = True
             try:
-                await waiter.woken
+                await waiter.begin_wait()
             finally:
-                waiter.woken = None
+                waiter.end_wait()
                 self._is_waiting = False
         self._has_answer |= waiter.is_at_end or waiter.page is not None
         self._waiter = None

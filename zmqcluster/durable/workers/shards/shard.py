@@ -125,7 +125,8 @@ class Shard(GenServer):
         if type(key) is not str or not key:
             raise Refusal(UsageError(f"a worker is named by a non-empty string, not {key!r:.100}"))
         pid = self._host.on_message(key)
-        if pid is None and (refusal := self._local.refusal()) is not None:
+        refusal = self._local.refusal() if pid is None else None
+        if refusal is not None:
             caller().fail(refusal)  # a Refusal would turn it into a timeout
             return NoReply()
         return pid, pid in self._local.starts
@@ -204,7 +205,9 @@ class LocalShards:
             start = WorkerStart(self, self._starter.server, key)
             shard = self.pids[number]
             pid = self._scheduler.start_server(self._behaviour, start.server, start.initialise(), parent=shard)
-            table[key], self.starts[pid], start.ticket.pid = pid, start, pid
+            table[key] = pid
+            self.starts[pid] = start
+            start.on_spawned(pid)
             self.queue.add(start.ticket)
         return pid
 
@@ -246,7 +249,10 @@ class LocalShards:
 
     def on_end(self, key: str, pid: Pid, reason: object) -> None:
         """Remove a worker that has ended, and restart it if its exit reason asks for that."""
-        if self._remove(key, pid) and (pause_s := self._restarts.pause_after(key, reason)) is not None:
+        if not self._remove(key, pid):
+            return
+        pause_s = self._restarts.pause_after(key, reason)
+        if pause_s is not None:
             self._pause(key, pause_s, self._restart)
 
     def _remove(self, key: str, pid: Pid) -> bool:
@@ -273,8 +279,8 @@ class LocalShards:
     def _restart(self, key: str) -> None:
         self._paused.discard(key)
         pid = self.find_or_start(key)
-        if pid is not None and (start := self.starts.get(pid)) is not None:
-            start.is_restart = True
+        if pid is not None and pid in self.starts:
+            self.starts[pid].mark_as_restart()
 
     def _later(self, delay_s: float, function: Callable[..., None], *arguments: Any) -> None:
         scheduler = self._scheduler
@@ -290,7 +296,8 @@ class LocalShards:
 
     def open(self, number: int, shard: Pid) -> None:
         self.kill(number, self.pids.get(number))  # its supervisor has crashed, and it is exiting
-        self.tables[number], self.pids[number] = {}, shard
+        self.tables[number] = {}
+        self.pids[number] = shard
         self._awake.count_shards(1)
 
     def kill(self, number: int, shard: Pid | None) -> None:

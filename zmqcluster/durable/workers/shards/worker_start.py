@@ -88,13 +88,21 @@ class WorkerStart(ServerStart):
         self.is_restart = False
         self.ticket = WorkerTicket()
 
+    def on_spawned(self, pid: Pid) -> None:
+        """Tell the ticket in whose mailbox the calls wait."""
+        self.ticket.pid = pid
+
+    def mark_as_restart(self) -> None:
+        self.is_restart = True
+
     async def _load_state(self) -> None:
         ticket = self.ticket
         if ticket.turn is not None:
             await ticket.turn
             self._check_needed()
         await ServerStart._load_state(self)
-        if not ticket.is_abandoned and (turn := self._owner.pacing.turn()) is not None:
+        turn = None if ticket.is_abandoned else self._owner.pacing.turn()
+        if turn is not None:
             await turn
         if ticket.is_abandoned:
             self._check_needed()
@@ -168,7 +176,8 @@ class InitPacing:
 
     def _release(self) -> None:
         for _ in range(min(len(self._waiting), 1 + int(STEP_S / max(self._took_s, QUICK_S)))):
-            if not (turn := self._waiting.popleft()).done():
+            turn = self._waiting.popleft()
+            if not turn.done():
                 turn.set_result(None)
         if self._waiting:
             self._loop.call_soon(self._release)

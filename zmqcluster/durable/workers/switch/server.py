@@ -2,6 +2,9 @@
 
 A *layout* is a number of shards; 0 stands for none. A *switch* changes it in a running cluster. A *child* of the
 supervisor is a shard, or a worker without shards. Each member sends a *report* of the layout that it wants and uses.
+A *member* is a node that runs the supervisor, and a *record* is what all members know of one child. The layouts that
+were in use before a switch are the *former* ones. ``LayoutAgreement`` decides from the reports which layout is in use,
+and ``FormerChildren`` terminates the children of the others.
 
     the number in use changes ──> no child of a former layout starts again ──> the records, then the report, are sent
         ──> those children are terminated ──> each key may start in the new layout once its own has ended
@@ -72,7 +75,7 @@ class LayoutServer(SupervisorServer):
     Its reports travel in order with the supervisor's records, and its members are the supervisor's.
 
     Attributes:
-        differing: as ``LayoutAgreement.differing``, for readers in other threads.
+        differing: the number that each member wants, if it differs from this one's. Other threads may read it.
     """
 
     agreement: LayoutAgreement
@@ -95,7 +98,9 @@ class LayoutServer(SupervisorServer):
         """Create the agreement before the core runs, because the first hellos need it."""
         members = self._supervisor.members
         stable_ms = STABLE_DIGESTS * node().timing.digest_ms
-        now_ms = int((current_scheduler().loop.time() if current_scheduler().virtual else time.time()) * 1000)
+        scheduler = current_scheduler()
+        now_s = scheduler.loop.time() if scheduler.virtual else time.time()  # it ranks members, so all must share it
+        now_ms = int(now_s * 1000)
         self._children = FormerChildren(self._supervisor, self._layout_of)
         self.agreement = LayoutAgreement(members, self._directory.shards, stable_ms, now_ms)
         super().run_core(name, core)
@@ -216,19 +221,21 @@ class LayoutServer(SupervisorServer):
         if agreement.shards != before:
             self._leave_layout(before, now_ms)
         if self._children.have_ended and not self._directory.has_leaving:
-            agreement.own_former = ()
+            agreement.on_former_ended()
         self.perform(agreement.report())
         self._use(agreement.former())
-        differing = self.differing = agreement.differing()
+        differing = agreement.differing()
+        self.differing = differing
         self._name_differing(differing, now_ms)
-        if (differing or self._former or agreement.wanted != agreement.shards) and not self._is_check_due:
+        is_unsettled = differing or self._former or agreement.wanted != agreement.shards
+        if is_unsettled and not self._is_check_due:
             self._is_check_due = True
             send_after(self._node.timing.digest_ms / 1000, self._me, LayoutCheck())
 
     def _leave_layout(self, before: int, now_ms: int) -> None:
         agreement = self.agreement
         log.info("Workers of %r: switching from %s to %s", self.kind, _setting(before), _setting(agreement.shards))
-        agreement.own_former = tuple(sorted({before, *agreement.own_former} - {agreement.shards}))
+        agreement.on_layout_left(before)
         self.perform(self._children.begin(agreement.shards, now_ms))
         self.flush_now()
 
@@ -309,7 +316,10 @@ class FormerChildren:
         self._busy = []
         for child_id, run in self._runs.items():
             if not run.record.has_ended and self._layout_of(child_id, spec_of(run.record)) not in (None, shards):
-                (self._ending if run.phase is not RunPhase.RUNNING else self._waiting).append(run)
+                if run.phase is RunPhase.RUNNING:
+                    self._waiting.append(run)
+                else:
+                    self._ending.append(run)
         return [*(effect for run in self._ending for effect in self.terminate(run, now_ms)), *self.step(now_ms)]
 
     def step(self, now_ms: int) -> list[Effect]:
@@ -317,14 +327,16 @@ class FormerChildren:
         effects: list[Effect] = []
         self._ending = list(filter(self._is_here, self._ending))
         while self._waiting and len(self._ending) < ENDING_MAX:
-            if not self._is_here(run := self._waiting.popleft()):
+            run = self._waiting.popleft()
+            if not self._is_here(run):
                 continue
             if run.phase is RunPhase.RUNNING and self._moves.is_busy(run.number):
                 effects.append(Emit(StopWhenIdle(run.number)))
                 self._busy.append(run)
             else:
                 effects += self.terminate(run, now_ms)
-                self._ending += filter(self._is_here, [run])
+                if self._is_here(run):
+                    self._ending.append(run)
         return effects
 
     def terminate(self, run: ChildRun, now_ms: int) -> list[Effect]:

@@ -57,12 +57,13 @@ class LayoutAgreement:
 
     Attributes:
         shards: the number in use.
-        own_former: the other layouts of which children run here; the driver sets it before ``report``.
+        own_former: the other layouts of which children run here.
         is_agreed: whether all members use ``shards``.
     """
 
     def __init__(self, members: SupervisorMembers, wanted: int, stable_ms: int, now_ms: int) -> None:
-        self.wanted = self.shards = wanted
+        self.wanted = wanted
+        self.shards = wanted
         self.own_former: tuple[int, ...] = ()
         self.is_agreed = True
         self._members = members
@@ -144,6 +145,14 @@ class LayoutAgreement:
     def is_stable(self, now_ms: int) -> bool:
         return now_ms >= self._stable_at_ms
 
+    def on_layout_left(self, before: int) -> None:
+        """Note that this member has changed its number, and still runs children of the layout ``before``."""
+        self.own_former = tuple(sorted({before, *self.own_former} - {self.shards}))
+
+    def on_former_ended(self) -> None:
+        """Note that no child of a former layout runs on this member any more."""
+        self.own_former = ()
+
     def former(self) -> tuple[int, ...]:
         """Return the other layouts of which any member may run children, sorted. Empty unless a switch is under way."""
         counts = {*self.own_former, *map(self._used_by, self._members.peers)}
@@ -151,21 +160,24 @@ class LayoutAgreement:
 
     def differing(self) -> dict[str, int | None]:
         """Return what the members want that differ from this one; None for one that was lost."""
-        wishes = {peer: wanted for peer in self._members.peers if (wanted := self._wanted_by(peer)) != self.wanted}
-        return {**wishes, **dict.fromkeys(self._lost_until_ms)}
+        wishes = {peer: self._wanted_by(peer) for peer in self._members.peers}
+        other_wishes = {peer: wanted for peer, wanted in wishes.items() if wanted != self.wanted}
+        return {**other_wishes, **dict.fromkeys(self._lost_until_ms)}
 
     def _own_report(self) -> LayoutReport:
         return LayoutReport(self._members.me, self.wanted, self.shards, self._rank, self.own_former)
 
     def _reports(self) -> list[LayoutReport]:
-        return [report for peer in self._members.peers if (report := self._report_of(peer)) is not None]
+        return [report for report in map(self._report_of, self._members.peers) if report is not None]
 
     def _report_of(self, peer: str) -> LayoutReport | None:
         report = self._heard.get(peer)
         return report if report is not None and report.replica == self._members.by_node[peer] else None
 
     def _wanted_by(self, peer: str) -> int:
-        return 0 if (report := self._report_of(peer)) is None else report.wanted
+        report = self._report_of(peer)
+        return 0 if report is None else report.wanted
 
     def _used_by(self, peer: str) -> int:
-        return 0 if (report := self._report_of(peer)) is None else report.shards
+        report = self._report_of(peer)
+        return 0 if report is None else report.shards
