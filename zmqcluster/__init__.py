@@ -54,7 +54,7 @@ from zmqcluster.core import (  # first of all, because it explains how to build 
     time_left_s,
 )
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
-from zmqcluster.lazy_imports import IMPORTERS, SlottedPackage, import_name, is_common
+from zmqcluster.lazy_imports import IMPORTERS, import_name, is_common, make_slotted, names_in, use_slots
 
 __version__ = constants.VERSION
 
@@ -172,13 +172,13 @@ def __getattr__(name: str) -> object:
     """Import the module that has ``name``; Python calls this for what is not in this module yet."""
     if name not in MODULE_OF and not name.startswith("_"):
         load_all()  # so zmqcluster.otp.registry works as if all modules had been imported here
-        if name in vars(_package.module):
-            return vars(_package.module)[name]
+        if name in names_in(__name__):
+            return names_in(__name__)[name]
     return import_name(__name__, MODULE_OF, name)
 
 
 def __dir__() -> list[str]:
-    return sorted({*vars(_package.module), *__all__})
+    return sorted({*names_in(__name__), *__all__})
 
 
 def load_all() -> None:
@@ -187,11 +187,11 @@ def load_all() -> None:
 
 
 def _load(everything: bool) -> None:
-    for name in MODULE_OF.keys() - vars(_package.module).keys():
+    for name in MODULE_OF.keys() - names_in(__name__).keys():
         if everything or is_common(MODULE_OF[name]):
             import_name(__name__, MODULE_OF, name)
-    _package.use_slots()
+    use_slots(__name__)
 
 
 IMPORTERS.append(_load)
-_package = SlottedPackage(__name__, __all__)  # last, because it copies what is defined above
+make_slotted(__name__, __all__)  # last, because it copies what is defined above

@@ -4,7 +4,7 @@ The *bus* is all of this package except durable workers. A program that uses onl
 
 Python does not optimise the attribute lookups of a module that has a ``__getattr__``: ``zc.send`` then takes 340 more
 instructions, a third of a local message. The function cannot simply be removed while some names are not imported.
-``SlottedPackage`` solves that.
+So ``make_slotted`` gives the package a module object with a slot for each name, and ``use_slots`` switches to these.
 """
 
 from __future__ import annotations
@@ -13,17 +13,19 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
 from types import ModuleType
-from typing import Any
+from typing import Any, ClassVar
 
 __all__ = [
     "DURABLE_PACKAGE",
     "IMPORTERS",
-    "SlottedPackage",
     "import_all",
     "import_common",
     "import_name",
     "is_common",
     "is_durable",
+    "make_slotted",
+    "names_in",
+    "use_slots",
     "uses_durable",
 ]
 
@@ -39,6 +41,11 @@ RARE = (
 
 # Each imports what its package would import lazily: all of it with the argument True, else the common modules.
 IMPORTERS: list[Callable[[bool], None]] = []
+
+
+def names_in(package: str) -> dict[str, Any]:
+    """Return the names that a package has now. After ``make_slotted``, ``globals()`` of its functions is outdated."""
+    return vars(sys.modules[package])
 
 
 def is_durable(module: str) -> bool:
@@ -85,51 +92,79 @@ def import_name(package: str, module_of: Mapping[str, str], name: str) -> object
     return found
 
 
-class SlottedPackage:
-    """Replaces a package in ``sys.modules`` by a module that has a slot for each of these ``names``.
+class _SlottedModule(ModuleType):
+    """A module whose public names can be read from slots, which Python optimises like attributes of a plain module.
 
-    That module behaves like any other until ``use_slots``. From then on a name is read from its slot, which Python
-    optimises as well as an attribute of a plain module. A name that is not imported yet has a descriptor instead, which
-    calls the package's ``__getattr__``.
+    Its ``__dict__`` always has the same values as the slots, because ``mock.patch`` and ``vars`` read from there.
     """
 
-    def __init__(self, package: str, names: Iterable[str]) -> None:
-        slot_names = tuple(names)
-        members = {"__slots__": slot_names, "__reduce__": lambda _: (import_module, (package,))}  # for cloudpickle
-        self._class: Any = type("module", (ModuleType,), members)
-        self._slots = {name: vars(self._class)[name] for name in slot_names}
-        for name in slot_names:
-            delattr(self._class, name)
-        self.module: ModuleType = self._class(package)
-        vars(self.module).update(vars(sys.modules[package]))
-        sys.modules[package] = self.module
+    __slots__ = ()
 
-    def use_slots(self) -> None:
-        """Copy the names that are imported into their slots, and stop calling ``__getattr__`` for all others."""
-        imported = vars(self.module)
-        members = vars(self._class)  # each change of the class undoes Python's optimisations, so none is repeated
-        for name, slot in self._slots.items():
-            if members.get(name) is slot:
-                continue
-            if name in imported:
-                slot.__set__(self.module, imported[name])
-                setattr(self._class, name, slot)
-            elif name not in members:
-                setattr(self._class, name, _LazyName(self, name))
-        if "__getattribute__" not in members:
-            self._class.__getattribute__ = object.__getattribute__  # Python optimises slots only with this one
+    _slots: ClassVar[dict[str, Any]]  # the descriptor of each name's slot; it is in use while the class has it
+
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, value)
+        if name in self._slots:
+            vars(self)[name] = value
+
+    def __delattr__(self, name: str) -> None:
+        if name in self._slots and name in vars(type(self)):
+            setattr(type(self), name, _LazyName(name))  # in place of the slot, so the next line acts on ``__dict__``
+        super().__delattr__(name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the module by its name, as cloudpickle does with a plain one."""
+        return import_module, (self.__name__,)
 
 
 class _LazyName:
-    """Imports one name of a ``SlottedPackage`` at its first use, and makes way for its slot."""
+    """Stands for a name that is not imported yet. Its first use imports the name, and moves it into its slot."""
 
-    def __init__(self, package: SlottedPackage, name: str) -> None:
-        self._package = package
+    def __init__(self, name: str) -> None:
         self._name = name
 
     def __get__(self, module: ModuleType | None, owner: object = None) -> object:
         if module is None:
             return self
         found = vars(module)["__getattr__"](self._name)
-        self._package.use_slots()
+        use_slots(module.__name__)
         return found
+
+
+def make_slotted(package: str, names: Iterable[str]) -> None:
+    """Replace a package in ``sys.modules`` by a copy that has a slot for each of these ``names``.
+
+    The copy behaves like any other module until ``use_slots``.
+    """
+    original = sys.modules[package]
+    if isinstance(original, _SlottedModule):  # ``importlib.reload`` runs the package again, in the copy
+        return
+    slot_names = tuple(names)
+    cls: Any = type("module", (_SlottedModule,), {"__slots__": slot_names})
+    cls._slots = {name: vars(cls)[name] for name in slot_names}
+    for name in slot_names:
+        delattr(cls, name)
+    module = cls(package)
+    vars(module).update(vars(original))
+    sys.modules[package] = module
+
+
+def use_slots(package: str) -> None:
+    """Serve the imported names of a package from their slots, and all other public names through a ``_LazyName``.
+
+    From then on Python itself no longer calls the package's ``__getattr__``.
+    """
+    module = sys.modules[package]
+    imported = vars(module)
+    cls: Any = type(module)
+    members = vars(cls)  # each change of the class undoes Python's optimisations, so none is repeated
+    for name, slot in cls._slots.items():
+        if members.get(name) is slot:
+            continue
+        if name in imported:
+            slot.__set__(module, imported[name])
+            setattr(cls, name, slot)
+        elif name not in members:
+            setattr(cls, name, _LazyName(name))
+    if "__getattribute__" not in members:
+        cls.__getattribute__ = object.__getattribute__  # Python optimises slots only with this one

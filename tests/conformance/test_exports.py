@@ -100,6 +100,32 @@ def test_after_run_names_are_fast_and_the_others_are_still_imported_at_their_fir
     assert ended.returncode == 0, ended.stderr
 
 
+PATCHED_DURING_RUN = """
+import importlib, sys
+from unittest import mock
+import zmqcluster as zc
+
+async def main():
+    pass
+
+send = zc.send
+with mock.patch("zmqcluster.send", "first"):
+    zc.run(main)
+with mock.patch("zmqcluster.send", "second"):
+    assert zc.send == vars(zc)["send"] == "second"
+assert zc.send is send
+del zc.send
+assert "send" not in vars(zc)
+zc.send = send
+assert importlib.reload(zc) is zc is sys.modules["zmqcluster"] and zc.send is send
+"""
+
+
+def test_package_can_be_patched_around_run_and_reloaded() -> None:
+    ended = subprocess.run([sys.executable, "-c", PATCHED_DURING_RUN], capture_output=True, text=True, check=False)
+    assert ended.returncode == 0, ended.stderr
+
+
 def test_message_of_a_module_that_the_program_has_not_used_can_be_received() -> None:
     payload = zmqcluster.encode(zmqcluster.Joined(None, "group", ()))
     program = f"import zmqcluster; print(zmqcluster.decode({payload!r}))"
