@@ -18,8 +18,9 @@ from functools import reduce
 from typing import Any, TypeVar, overload
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.lazy_imports import import_all, import_common
+from zmqcluster.lazy_imports import import_all, import_common, uses_durable
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.runtime.remote.without_workers import WITHOUT_WORKERS
 
 __all__ = ["Function", "exported_function", "function_name", "remote"]
 
@@ -88,6 +89,8 @@ def exported_function(name: str, allowed: Sequence[str] = ()) -> Callable[..., A
     Args:
         allowed: modules whose public functions are all exported, including submodules; imported at the first use.
     """
+    if name in WITHOUT_WORKERS and not uses_durable():
+        return WITHOUT_WORKERS[name]
     if name not in _exported and name.startswith("zmqcluster."):
         import_common()  # what the program has not used of this package
         if name not in _exported:
