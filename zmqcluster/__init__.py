@@ -187,6 +187,8 @@ def load_all() -> None:
 
 
 def _load(everything: bool) -> None:
+    import zmqcluster.transport.zeromq.transport  # noqa: F401  each node with a name needs it
+
     for name in MODULE_OF.keys() - names_in(__name__).keys():
         if everything or is_common(MODULE_OF[name]):
             import_name(__name__, MODULE_OF, name)

@@ -17,7 +17,6 @@ from typing import Any
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.worker_counts import listed_pids
-from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 from zmqcluster.otp.supervision.child_table import ChildInfo
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.shown_text import encodable
@@ -115,6 +114,8 @@ class TreeBuilder:
 
     def _children(self, pid: Pid) -> tuple[list[ChildInfo], int]:
         """Return the first children, up to the limit, and the number of all."""
+        from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor  # slow to import, and most nodes are not asked
+
         server = self._server(pid)
         if isinstance(server, Supervisor | DynamicSupervisor):
             try:

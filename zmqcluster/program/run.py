@@ -23,7 +23,6 @@ from zmqcluster.discovery.local import AnnounceOnly, Local
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Shutdown
 from zmqcluster.lazy_imports import import_all, import_common, uses_durable
-from zmqcluster.monitoring import inspect
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import ProgramSettings, complete
 from zmqcluster.runtime.current_test import current_test
@@ -39,9 +38,16 @@ from zmqcluster.runtime.process import forever
 
 __all__ = ["SERVICES", "run", "running", "running_node", "running_with"]
 
-SERVICES = (inspect.serve,)  # of every node with a name that ``run`` or ``running`` starts
-
 T = TypeVar("T")
+
+
+def _serve_inspector() -> Coroutine[Any, Any, None]:
+    from zmqcluster.monitoring import inspect  # a node without a name is spared this import
+
+    return inspect.serve()
+
+
+SERVICES = (_serve_inspector,)  # of every node with a name that ``run`` or ``running`` starts
 
 
 @overload

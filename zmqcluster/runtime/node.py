@@ -42,7 +42,6 @@ from zmqcluster.protocol.session.handshake import (
 )
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel
-from zmqcluster.runtime.connections.network import Network
 from zmqcluster.runtime.connections.node_monitors import NodeMonitors
 from zmqcluster.runtime.connections.node_subscriptions import NodeEvent, NodeSelection, NodeSubscriptions
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
@@ -66,10 +65,11 @@ from zmqcluster.transport.name_holder import NameHolder
 from zmqcluster.transport.run_directory import RunDirectories, is_of_this_host
 from zmqcluster.transport.security.auth_mechanisms import Encryption
 from zmqcluster.transport.security.cookie import find_keyring
-from zmqcluster.transport.zeromq.transport import ZmqTransport
 
 if TYPE_CHECKING:
+    from zmqcluster.runtime.connections.network import Network
     from zmqcluster.stores.copies.store import CopiesStore
+    from zmqcluster.transport.zeromq.transport import ZmqTransport
 
 __all__ = ["Node", "NodeKind"]
 
@@ -120,7 +120,8 @@ class Node:
         CookieFileError: the cookie file cannot be used, for example because other users may read it.
     """
 
-    transport_type: ClassVar[type[ZmqTransport]] = ZmqTransport  # for nodes with a name, unless ``transport`` is given
+    # Replaces ZmqTransport for nodes with a name, unless ``transport`` is given.
+    transport_type: ClassVar[type[ZmqTransport] | None] = None
 
     def __init__(self, name: str | None = None, **given: Unpack[KeywordOptions]) -> None:
         escape_logs()
@@ -169,7 +170,10 @@ class Node:
     vars(__init__)["__signature__"] = init_signature()
 
     def _sockets(self, options: NodeOptions) -> Transport:
-        return self.transport_type(
+        from zmqcluster.transport.zeromq.transport import ZmqTransport  # a node without a name is spared this import
+
+        transport_type = self.transport_type or ZmqTransport
+        return transport_type(
             self.name,
             cookie=self.keyring,
             encryption=self.encryption,
@@ -283,6 +287,10 @@ class Node:
                 await self.stop()
 
     async def _open(self, transport: Transport) -> None:
+        # A node without a name is spared these imports.
+        from zmqcluster.runtime.connections.network import Network
+        from zmqcluster.transport.zeromq.transport import ZmqTransport
+
         if DIALS in self.capabilities and isinstance(transport, ZmqTransport):
             transport.has_ports = False
             transport.raises_fd_limit = CLIENT not in self.capabilities
