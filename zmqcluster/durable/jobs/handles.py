@@ -26,11 +26,12 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec
 from zmqcluster.core import THREAD_POOL, CallMethod, CastMethod, current_scheduler, decode
 from zmqcluster.durable.jobs import commands
 from zmqcluster.durable.jobs.attempt import CALL, Attempt, JobFunction
-from zmqcluster.durable.jobs.commands import CANCEL, LIST, check_id
+from zmqcluster.durable.jobs.commands import CANCEL, LIST
 from zmqcluster.durable.jobs.host import RESULT, ServerJobs
 from zmqcluster.durable.jobs.listing import infos_of
 from zmqcluster.durable.jobs.outcomes import POLL_S
 from zmqcluster.durable.jobs.pool import node_jobs
+from zmqcluster.durable.jobs.record import check_id
 from zmqcluster.durable.jobs.steps import STEPS, Steps
 from zmqcluster.durable.jobs.tries import STEP, StepFunction
 from zmqcluster.durable.once.once import STEP_RETRY, TRY

@@ -27,14 +27,14 @@ from zmqcluster.durable.jobs.record import JobRecord
 from zmqcluster.durable.limits.delivery import ANSWER_S, Courier, Presence, Report, permit_of, presence_of, worker_of
 from zmqcluster.durable.limits.protocol import STALLED_MS, JobSide, Pace, Phase, Request, time_of_ticket
 from zmqcluster.durable.limits.settings import KIND_PREFIX, LimitStatus, key_of_limit
-from zmqcluster.durable.state.peer_requests import answers_of_all, is_connected
+from zmqcluster.durable.state.peer_requests import answers_of_all
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import ALARMS, NEVER_MS, entry_of
 from zmqcluster.durable.state.state_writer import AWAKE, current_writer
 from zmqcluster.durable.workers.call import stored_jobs, wake_job, wakeups_in_flight
 from zmqcluster.errors import ClusterError, DecodeError, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.remote.exported_functions import remote

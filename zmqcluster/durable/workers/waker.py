@@ -38,7 +38,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.retention import DeadlineBackfill
 from zmqcluster.durable.mail.inbox import AT_EXIT, Inbox, MailHint
 from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, backoff_ms
-from zmqcluster.durable.state.peer_requests import ask_hosts, is_connected
+from zmqcluster.durable.state.peer_requests import ask_hosts
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.other_clusters import OtherClusters
@@ -49,7 +49,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, register, send, send_after, spawn_link

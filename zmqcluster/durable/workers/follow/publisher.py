@@ -24,14 +24,13 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.durable.commit.pending_rows import ROW_BYTES, WriteSet
 from zmqcluster.durable.rows.log import Log
 from zmqcluster.durable.rows.stored_format import heads_of
-from zmqcluster.durable.state.peer_requests import is_connected
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers.follow.log_pages import Address, Cursor, life_of, read_pages
 from zmqcluster.errors import MailboxOverloaded, NotRegistered
 from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.process import monitor, send, spawn
 from zmqcluster.stores.store import Key
 
