@@ -186,7 +186,7 @@ class OpenSteps(dict[str, Step]):
     __slots__ = ("names", "process", "working_count")
 
     def __init__(self, process: Any) -> None:
-        self.process = process
+        self.process: Any = process
         self.names: dict[str, None] = {}  # unlike a set, it is not tracked by the garbage collector
         self.working_count = 0
 

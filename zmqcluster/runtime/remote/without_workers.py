@@ -16,6 +16,11 @@ __all__ = ["WITHOUT_WORKERS"]
 
 NOT_HOSTED = 0  # the presence of a worker whose kind this node does not run
 
+
+def _presence(keys: list[tuple[str, str]]) -> list[int]:
+    return [NOT_HOSTED] * len(keys)
+
+
 WITHOUT_WORKERS: Mapping[str, Callable[..., Any]] = {
     "zmqcluster.indexes:count": lambda *_: None,
     "zmqcluster.indexes:declared": lambda *_: None,
@@ -25,7 +30,7 @@ WITHOUT_WORKERS: Mapping[str, Callable[..., Any]] = {
     "zmqcluster.letters:pause_inbox": lambda *_: None,
     "zmqcluster.workers:call_job": lambda *_: [],
     "zmqcluster.workers:logs_of": lambda *_: None,
-    "zmqcluster.workers:presence": lambda keys: [NOT_HOSTED] * len(keys),
+    "zmqcluster.workers:presence": _presence,
     "zmqcluster.workers:runs_limit": lambda *_: False,
     "zmqcluster.workers:start_for_call": lambda *_: (None, None),
     "zmqcluster.workers:start_for_client": lambda *_: (None, None),
