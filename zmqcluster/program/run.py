@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
+from importlib import import_module
 from typing import Any, TypeVar, Unpack, overload
 
 from zmqcluster.core import current_scheduler, set_label
@@ -33,6 +34,7 @@ from zmqcluster.runtime.lifecycle.phase import set_phase
 from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop, stop_node
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_identity import NO_NAME
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
 
@@ -160,6 +162,8 @@ async def running_node(
     """``running`` with a node that is not started yet."""
     _check_tree(tree)
     time = ShutdownTime(shutdown_s)
+    if node.name != NO_NAME:
+        import_module("zmqcluster.monitoring.inspect")  # before the start, after which a blocked loop is reported
     await node.start()
     try:
         scheduler = node.scheduler
