@@ -66,7 +66,7 @@ groups:
           summary: '{{ $labels.instance }} sheds load: {{ $value | printf "%.0f" }} times {{ $labels.reason }} in 5 minutes'
           runbook_url: docs/reference/metrics.md#zmqclusteroverloaded
       - alert: ZmqclusterMessagesDropped
-        expr: increase(zmqcluster_overload_total{reason!~"call_refused|call_expired|send_refused|store_backlog|inbox_full|job_refused|callback_refused|sender_paused"}[5m]) > 0
+        expr: increase(zmqcluster_overload_total{reason!~"call_refused|call_expired|send_refused|store_backlog|inbox_full|job_refused|callback_refused|sender_paused|alarm_lost"}[5m]) > 0
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} dropped {{ $value | printf "%.0f" }} messages in 5 minutes: {{ $labels.reason }}'
@@ -78,6 +78,12 @@ groups:
         annotations:
           summary: "senders on {{ $labels.instance }} have been paused repeatedly for 5 minutes"
           runbook_url: docs/reference/metrics.md#zmqclusterbackpressure
+      - alert: ZmqclusterAlarmLost
+        expr: increase(zmqcluster_overload_total{reason="alarm_lost"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "an alarm on {{ $labels.instance }} is lost again and again, and may be what kills the nodes"
+          runbook_url: docs/reference/metrics.md#zmqclusteralarmlost
       - alert: ZmqclusterChildrenRestart
         expr: increase(zmqcluster_child_restarts_total[10m]) > 10
         labels: {severity: warning}

@@ -286,6 +286,20 @@ def test_task_ends_after_a_fault_at_each_commit(failure, number):
         assert runs in ([1], [2], [1, 2])
 
 
+def test_a_task_that_kills_its_node_fails_with_the_cause():
+    with Simulation(seed=1, nodes=1, store=SimulatedStore()) as cluster:
+        cluster.start("a", Tree)
+        cluster.run_ms(1_000)
+        result = cluster.run_on("a", attempt.aenqueue)
+        for number in range(1, 13):
+            cluster.store.fail_commit("kill before", when=lambda _, number=number: number in runs)
+            cluster.eventually(lambda: not cluster.running, 330_000, step_ms=1_000)
+            cluster.restart("a")
+        cluster.run_on("a", lambda: after(20, result), within_ms=30_000)
+    assert result.status == "FAILED" and len(runs) == 12
+    assert "lost with its worker or node 12 times" in result.errors[0].traceback
+
+
 def test_task_of_a_committed_transaction_outlasts_an_outage_of_the_store(caplog):
     with Simulation(seed=1, nodes=2, store=SimulatedStore()) as cluster:
         cluster.start("a", Tree)

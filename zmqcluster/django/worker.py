@@ -79,7 +79,8 @@ class TaskWorker(GenServer):
         """An operator has cancelled the job, or it has failed outside of the task."""
         if "finished_at" not in self.progress:
             kind = JobFailed if job.status == "failed" else JobCancelled
-            self.progress = self.progress | failure(kind, f"the job of this task has the status {job.status!r}")
+            cause = f": {job.error_type}: {job.error}" if job.error_type and job.status == "failed" else ""
+            self.progress = self.progress | failure(kind, f"the job of this task has the status {job.status!r}{cause}")
 
 
 def _why_held(alias: str, result_id: str, request: Record) -> str:

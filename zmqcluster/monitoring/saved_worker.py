@@ -23,6 +23,7 @@ from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.rows.stored_format import LOG, ROWS, Head, heads_of
 from zmqcluster.durable.state.state_format import (
     ALARMS,
+    MARKS,
     REPEATS,
     RETRIES,
     TIMEOUTS,
@@ -70,7 +71,7 @@ async def saved_worker(key: Key, values: ShownValues) -> Fields:
     entries = {} if saved.state is None else noted_entries(saved.state)
     own: Fields = {
         name: decode_or_keep(entries[name])
-        for name in (LIFE, ROWS, FAILED, ALARMS, REPEATS, *RETRIES.values())
+        for name in (LIFE, ROWS, FAILED, ALARMS, REPEATS, *RETRIES.values(), *MARKS.values())
         if name in entries
     }
     alarms = _alarms(own, entries.get(TIMEOUTS))
@@ -125,9 +126,16 @@ def _alarms(own: Fields, timeouts: bytes | None) -> list[Fields]:
             "due_ms": due_ms,
             "every_ms": repeats[name][1] if table == ALARMS and name in repeats else None,
             "failures": attempts_of(own, table, name, due_ms)[1],
+            "losses": _losses_of(own, table, name, due_ms),
         }
         for due_ms, name, table in sorted(due)
     ]
+
+
+def _losses_of(own: Fields, table: str, name: str, due_ms: int) -> int:
+    """Return how often the attempt of a timer was lost with its worker or node."""
+    marked_ms, losses = own.get(MARKS[table], {}).get(name, (None, 0))[:2]
+    return int(losses) if marked_ms == due_ms else 0
 
 
 async def _collection(reader: RowReader, name: str, head: Head, values: ShownValues) -> Fields:

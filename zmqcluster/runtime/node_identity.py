@@ -10,6 +10,7 @@ from secrets import token_hex
 
 from zmqcluster.ids import NodeName
 from zmqcluster.protocol.session.handshake import (
+    ALIVE,
     ARGUMENTS,
     BROADCASTS,
     CLIENT,
@@ -52,7 +53,7 @@ def new_incarnation() -> int:
 
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
-    common = (BROADCASTS, ARGUMENTS, PICK)
+    common = (BROADCASTS, ARGUMENTS, PICK, ALIVE)
     if hidden:
         return (HIDDEN, *REQUIRED, *common)
     return (MESH, *REQUIRED, WATCH, *common) if connect_all else (*REQUIRED, *common)

@@ -94,6 +94,11 @@ REASONS = {
         "refused, too many are unfinished",
         "Start fewer jobs, spread them over more workers or nodes, or look in the log for jobs that wait",
     ),
+    "alarm_lost": Wording(
+        "alarm",
+        "delayed, lost with the worker or node again and again",
+        "Its handler may be the cause. The log names the worker and the alarm",
+    ),
     "mailbox_full": Wording(
         "message",
         "dropped or refused by a full mailbox",

@@ -6,7 +6,7 @@ from tests.life_events.owned.alarms import Alarms
 from tests.life_events.row import Release
 from zmqcluster.stores.store import Key
 
-PERIOD_S = 45  # longer than a cell runs after its last change
+PERIOD_S = 100  # longer than a cell runs after its last change
 
 
 class Deadlines(Alarms):

@@ -315,12 +315,13 @@ def test_one_event_of_any_reason_raises_one_alert_and_pauses_only_when_they_last
     refusals = {"call_refused", "call_expired", "send_refused", "store_backlog", "inbox_full", "job_refused"}
     refusals.add("callback_refused")
     once = "0 0 1x30"
-    drops = sorted(REASONS.keys() - refusals - {"sender_paused"})
+    drops = sorted(REASONS.keys() - refusals - {"sender_paused", "alarm_lost"})
     cases = [
         *(case(reason, once, 2, "Overloaded") for reason in sorted(refusals)),
         *(case(reason, once, 2, "MessagesDropped") for reason in drops),
         *(case(reason, once, 7, None) for reason in ("call_refused", "cast_lost", "sender_paused")),
         case("sender_paused", once, 2, None),
+        case("alarm_lost", once, 2, "AlarmLost"),
         case("sender_paused", "0+5x30", 7, "BackPressure"),
     ]
     (tmp_path / "cases.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": cases}))

@@ -74,7 +74,8 @@ const mail = (saved, when) => section("mail", "Mail", saved.has_more_mail ? `the
 
 const alarms = (saved, when) => section("alarms", "Alarms", first(saved.alarms, saved.alarms_count), entries(saved.alarms.map(alarm => [
   element("p", {}, element("code", {}, alarm.name), ` ${when(alarm.due_ms)}`, alarm.every_ms && `, then every ${duration(alarm.every_ms)}`,
-    alarm.failures > 0 && element("span", { class: "bad" }, ` after ${count(alarm.failures, "failed attempt")}`)),
+    alarm.failures > 0 && element("span", { class: "bad" }, ` after ${count(alarm.failures, "failed attempt")}`),
+    alarm.losses > 0 && element("span", { class: "bad" }, ` after ${count(alarm.losses, "attempt")} lost with the worker or its node`)),
 ]), "No alarm is set."))
 
 const crash = (last, when) => section("crash", "Last crash", last ? `${when(last.clock_ms)} on ${last.node}` : "", !last ? faint("None that a running node remembers.")

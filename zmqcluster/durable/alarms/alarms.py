@@ -30,7 +30,7 @@ from types import CoroutineType
 from typing import Any, ClassVar
 
 from zmqcluster.constants import STATE_BYTES_MAX
-from zmqcluster.core import hide_from_collector
+from zmqcluster.core import current_scheduler, hide_from_collector
 from zmqcluster.durable.alarms.schedule import Schedule, time_of, unix_ms_of
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import (
@@ -47,6 +47,7 @@ from zmqcluster.durable.state.state_format import ALARMS, MARKS, REPEATS, RETRIE
 from zmqcluster.errors import CommitTooLarge, ConfigError
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.server.callback_arguments import Alarm
+from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX, wall_clock
 
 __all__ = [
@@ -67,6 +68,7 @@ log = logging.getLogger("zmqcluster.durable")
 EVERY_S_MIN = 0.001
 
 MARKED_MAX = 100  # in one commit
+REPORTED_LOSSES_MIN = 4  # fewer may be ordinary failovers, and raise no alert
 LOGGED_EVERY = 100  # attempts between two log lines: about eight hours
 FAILED = (
     "%s %r: attempt %d of the %s %r has failed, and is retried with pauses that grow to %d s. "
@@ -239,6 +241,7 @@ class DurableTimers(Feature):
             for each in marked:
                 state.put(table, each, [self._due_ms(each), losses, True])
                 overdue[each] = True
+            state.agenda.on_mark()
             state.take_state(server)
         return await state.is_current()
 
@@ -252,6 +255,8 @@ class DurableTimers(Feature):
         state = self._state
         self._retry_after(name, delay_ms, 0)
         state.put(MARKS[self.table], name, [self._due_ms(name), losses, False])
+        if losses >= REPORTED_LOSSES_MIN:
+            report_overload(current_scheduler(), "alarm_lost", state.store_key.kind, is_logged=True)
         if state.writer.may_log((state.store_key.kind, LOST)):
             log.warning(LOST, *state.store_key, self.noun, name, losses, round(delay_ms / 1000))
 

@@ -54,6 +54,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.aligned_timers import until_multiple
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.protocol.session.handshake import ALIVE
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import send
@@ -167,6 +168,10 @@ class Committer(ChangeQueue):
     def is_cut_off_since(self, since_s: float) -> bool:
         """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
         return self._staleness is not None and self._staleness.is_cut_off_since(since_s)
+
+    def misses_node_without_signs(self) -> bool:
+        """Whether a node is missing whose release commits no signs of life for its contested servers."""
+        return self._staleness is not None and self._staleness.misses_node_without_signs()
 
     @property
     def has_work(self) -> bool:
@@ -651,6 +656,7 @@ class Staleness:
         self._pause_s = node.timing.suspect_ms / 1000  # half the time after which peers declare this node down
         self._peers: list[str] = []  # clients run no workers, and do not count
         self._lost: list[str] = []
+        self._without_signs: set[str] = set()  # the connected or lost peers that lack the capability ALIVE
         self._joined_s = -SETTLE_S  # when the last peer came
         self._missing_since_s: dict[str, float] = {}
         self._unwatch = node.watch(self._on_node)
@@ -660,6 +666,9 @@ class Staleness:
     def is_cut_off_since(self, since_s: float) -> bool:
         """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
         return bool(self._missing_since_s) and self._joined_s + SETTLE_S < since_s
+
+    def misses_node_without_signs(self) -> bool:
+        return not self._without_signs.isdisjoint(self._missing_since_s)
 
     def close(self) -> None:
         self._unwatch()
@@ -679,6 +688,12 @@ class Staleness:
         if len(self._peers) > len(before):
             self._joined_s = self._loop.time()
         self._lost = self._node.links.lost_nodes()
+        self._without_signs.intersection_update([*self._lost, *self._missing_since_s])
+        for peer in self._peers:
+            if ALIVE in self._node.links.up[peer].capabilities:
+                self._without_signs.discard(peer)
+            else:
+                self._without_signs.add(peer)
         if self._update_missing() or self._peers != before:
             self.doubt()
 

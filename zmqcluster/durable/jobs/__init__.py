@@ -24,6 +24,7 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     outcomes.py        what remains of a job that has ended
 
     pool.py            which attempts of a node may run, and how they drain before a stop
+    suspects.py        when a job that may kill its node is given up, and how it is told from its neighbours
     attempt.py         the process of an attempt, and its messages to its server
     steps.py           the life of a step
     tries.py           one try of a step

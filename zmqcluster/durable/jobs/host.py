@@ -11,7 +11,8 @@ Rules:
 - Only the host's handlers run this code, so each change commits with the server's state.
 - An attempt begins when the commit with its number has succeeded. The calls of an earlier attempt are refused.
 - A job that is "running" without an attempt on this node was lost. Losses without a new step between them are retried
-  after growing delays. A graceful shutdown commits "interrupted" instead, which does not count.
+  after growing delays, until suspects.py gives the job up. A graceful shutdown commits "interrupted" instead, which
+  does not count.
 - After a crash of the server its attempts continue as orphans. The next instance adopts those that are still current.
 - Each handler that changes a job ends with ``on_change``.
 """
@@ -58,6 +59,7 @@ from zmqcluster.durable.jobs.record import (
     step_name,
 )
 from zmqcluster.durable.jobs.signals import signal_of
+from zmqcluster.durable.jobs.suspects import is_suspicious, losses_max_of, queue_delay_ms
 from zmqcluster.durable.once.once import call_once, refuse_misfit
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.feature import Feature
@@ -83,6 +85,8 @@ WAKE = "@job wake"  # that job has ended, and the waiter is a job of this host
 
 HELD = "%s %r: the job %s (%s) waits for a release that can run it: %s"
 LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
+KILLS = "it was lost with its worker or node %d times without finishing a step, and may be what kills them"
+GIVEN_UP = "%s %r: the job %s (%s) has failed, and is kept for a retry: " + KILLS
 NOT_RECEIVED = "%s %r: the job %s (%s) had taken the signal %r, but %s"
 ENDS_WITHOUT_SIGNAL = {
     "done": "has ended without receiving it. The signal is lost",
@@ -228,7 +232,7 @@ class ServerJobs(Feature):
         now_ms = self._now_ms()
         job.wake(now_ms)
         if not self._is_closed:
-            self._resume(job, now_ms)
+            self._resume_in_turn(job, now_ms)
         self._state.agenda.plan()
 
     def _resume_for_cleanup(self, job_id: str) -> None:
@@ -236,6 +240,13 @@ class ServerJobs(Feature):
         job = self.find(job_id)
         if job is not None and job.status == "interrupted" and not self._is_moving:
             self._resume(job, self._now_ms())
+
+    def _resume_in_turn(self, job: Job, now_ms: int) -> None:
+        """Resume a job, unless it is a suspect that must wait for others."""
+        if self._node_jobs.suspects.has_room_for(job, self._state.fields.cls, now_ms):
+            self._resume(job, now_ms)
+        else:
+            job.interrupt(now_ms + queue_delay_ms(job.id, now_ms))
 
     def _resume(self, job: Job, now_ms: int) -> None:
         cls = self._state.fields.cls
@@ -245,6 +256,8 @@ class ServerJobs(Feature):
             return
         job.resume(now_ms)
         self._begin_attempt(function, job, job.snapshot())
+        self._node_jobs.suspects.on_resumed(job, self._attempts[job.id], now_ms)
+        self._state.agenda.on_mark()
         if job.has_permits:
             self.permits(job).on_resume()
 
@@ -352,16 +365,17 @@ class ServerJobs(Feature):
         self._adopt_orphans()
         jobs = self._jobs_without_attempt()
         # A rival is another live instance of this worker. The attempts that seem lost may be running there.
-        has_rival = agenda.has_rival
-        if has_rival and any(job.status == "running" for job in jobs) and agenda.yields():
+        if any(job.status == "running" for job in jobs) and agenda.yields():
             self._is_new = is_new
             return
         for job in jobs:
             if job.status == "running":
-                self._lose(job, now_ms, is_counted=not has_rival)
+                self._lose(job, now_ms, may_count=not agenda.has_rival)
+                if self.find(job.id) is None:  # it was given up
+                    continue
             may_fit_now = is_new and job.status == "waiting"  # this instance may be of another release
             if job.wake_ms <= now_ms or may_fit_now:
-                self._resume(job, now_ms)
+                self._resume_in_turn(job, now_ms)
         self.on_change()
 
     # --- the end of an attempt
@@ -382,7 +396,7 @@ class ServerJobs(Feature):
 
     def _leave_to_next_attempt(self, job: Job, pause: Pause | None, attempt: Attempt) -> None:
         if pause is None:
-            self._lose(job, self._now_ms(), is_counted=True)
+            self._lose(job, self._now_ms(), may_count=True)
         else:
             self._pause(job, pause)
         if attempt.is_draining and job.id in self._node_jobs.drain.awaited:
@@ -409,11 +423,18 @@ class ServerJobs(Feature):
                 misses_permit=misses_permit,
             )
 
-    def _lose(self, job: Job, now_ms: int, *, is_counted: bool) -> None:
+    def _lose(self, job: Job, now_ms: int, *, may_count: bool) -> None:
+        """Plan the next attempt of a job whose attempt has vanished, or give the job up."""
+        state = self._state
+        is_counted = may_count and is_suspicious(job, now_ms)
         job.lose(now_ms, is_counted=is_counted)
-        self._node_jobs.count(self._state.store_key.kind, "lost")
+        self._node_jobs.count(state.store_key.kind, "lost")
         delay_ms = job.wake_ms - now_ms
-        if delay_ms:
+        if is_counted and job.losses >= losses_max_of(state.fields.cls):
+            self.end(job, Failure("Interrupted", KILLS % job.losses, [], 0, b""), None)
+            about = (*state.store_key, job.name, job.id, job.losses)
+            state.pending_rows().writes().callbacks.append(partial(log.error, GIVEN_UP, *about))
+        elif delay_ms:
             self._warn(LOST, job, job.losses, round(delay_ms / 1000))
 
     def _warn(self, text: str, job: Job, *arguments: object) -> None:

@@ -20,6 +20,7 @@ from collections.abc import Collection, Container, Sequence
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.jobs.attempt import Attempt
+from zmqcluster.durable.jobs.suspects import Suspects
 from zmqcluster.durable.state.orphans import Orphans
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.shutdown import DRAINS
@@ -60,6 +61,7 @@ class NodeJobs:
         running_attempts: those that have a slot.
         queued: the attempts that wait for a slot, each with the futures of its steps; none if it has not begun.
         orphans: the attempts whose server has crashed, until its next instance adopts them.
+        suspects: the attempts of jobs that may be what kills their nodes.
         events: how often something has happened to a job, by the kind of its server and the event.
     """
 
@@ -70,6 +72,7 @@ class NodeJobs:
         self.running: Counter[str] = Counter()  # the same, counted by kind
         self.queued: dict[Attempt, list[asyncio.Future[None]]] = {}
         self.orphans = Orphans(self._stop_orphans)
+        self.suspects = Suspects()
         self.events: Counter[tuple[str, str]] = Counter()
         self.drain = Drain(self._attempts, self.running_attempts)
 

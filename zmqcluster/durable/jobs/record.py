@@ -10,7 +10,7 @@ Only these methods of ``Job`` change the status. "-" is a job without a record i
     start      -                                           running, suspended                the second: for a permit
     resume     sleeping, suspended, interrupted, waiting   running                           the next attempt begins
     suspend    running                                     sleeping, suspended, interrupted  the attempt only waited
-    interrupt  running                                     interrupted                       a shutdown or a move
+    interrupt  running; a suspect that is due              interrupted                       a stop, a move, no room
     lose       running                                     interrupted                       the attempt has vanished
     hold       any                                         waiting                           this release cannot run it
     wake       sleeping, suspended, interrupted, waiting   interrupted                       it need wait no longer
@@ -74,6 +74,7 @@ WHOLE_JOB = ""  # in place of the name of a step, for a permit that covers all o
 ID_LENGTH_MAX = 64
 VALUE_BYTES_MAX = 1024 * 1024  # of the arguments of a job, and of each result
 WAITERS_MAX = 100  # suspended jobs that one job wakes; further ones wait in memory
+ORDINARY_LOSSES = 2  # in a row, as by two failovers
 ERRORS_MAX = 5  # earlier failures that a job keeps: the first, and the latest
 # Each commit of a server writes its inline rows again, so they are few.
 INLINE_BYTES_MAX = 384  # of one job
@@ -92,6 +93,7 @@ _REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated 
 _FIRST_RUNS = "first_runs"  # {encoded name of a step that a retry has removed: Unix time in ms of its first try}
 _WAITERS = "waiters"  # [[kind, key, id]] of the suspended jobs that wait for its result
 _ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a retry
+_LIVED = "lived"  # ms from the beginning of its last lost attempt until the loss was noticed, after repeated losses
 _TRACE = "trace"  # of the handler that has started it
 
 Status = Literal["running", "sleeping", "suspended", "interrupted", "waiting"]
@@ -152,6 +154,11 @@ class JobRecord:
     def losses(self) -> int:
         """How many attempts were lost since it has last finished a step."""
         return int(self._optional(_LOSSES))
+
+    @property
+    def lived_ms(self) -> int | None:
+        """How long its last lost attempt has lived; None unless it has more than ORDINARY_LOSSES."""
+        return self._details.get(_LIVED) if self.losses > ORDINARY_LOSSES else None
 
     @property
     def holds(self) -> int:
@@ -375,13 +382,17 @@ class Job(JobRecord):
             self._set_status("interrupted", now_ms)
 
     def interrupt(self, wake_ms: int) -> None:
-        """End an attempt on purpose, which does not count as a loss."""
+        """End an attempt on purpose, or put the next one off. That does not count as a loss."""
         self._set_status("interrupted", wake_ms, "")
 
     def lose(self, now_ms: int, *, is_counted: bool = True) -> None:
         """End an attempt that has vanished. The job may be the cause, so repeated losses have growing delays."""
+        if self.lived_ms is None:  # release 0.3 also counts the losses that another job has caused
+            self._fields[_LOSSES] = min(self.losses, ORDINARY_LOSSES)
         if is_counted:
             self._fields[_LOSSES] += 1
+        if self.losses > ORDINARY_LOSSES:
+            self._own_details()[_LIVED] = max(0, now_ms - self.wake_ms)
         self._set_status("interrupted", now_ms + spread_backoff_ms(self.losses, self.id), "")
 
     def hold(self, problem: str, step_number: int, now_ms: int) -> None:

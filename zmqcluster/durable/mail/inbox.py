@@ -159,6 +159,7 @@ class Delivery:
     def mark(self) -> None:
         """Write that an attempt begins. If no other outcome follows, its node was killed, perhaps by this letter."""
         self.is_counted = True
+        self._state.agenda.on_mark()
         attempts = self.body.attempts + 1
         self._replace(attempts=attempts, is_running=True, retry_ms=self._retry_ms(attempts), problem=INTERRUPTED)
 

@@ -9,6 +9,7 @@ The *state writer* is the one object of a node that commits for its servers. Thi
     state_format.py        the stored form of a state
     feature.py             the interface of a feature
     agenda.py              the timer for a server's later work, and the rules by which that work is retried
+    rivals.py              when an instance leaves work to one across a partition, and its own signs of life
     after_commit.py        functions that run once the change of a handler is committed
     tracing.py             the trace context of stored work
     state_writer.py        the state writer, and the servers that are awake on its node

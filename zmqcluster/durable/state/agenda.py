@@ -14,9 +14,8 @@ state is *settled* when a handler has returned, and the state is encoded for the
 Work may be what kills its node. An attempt that may not be the first therefore commits a *mark* before it begins, from
 which the next instance learns of the loss. ``backoff_ms`` gives the pauses between attempts.
 
-In a partition, a mark may be that of a *rival*: an instance that still runs on the other side. Each instance would then
-interrupt the other's attempt. A node learns of a rival when the store refuses the node's instance. Its next instances
-then *yield*: they leave marked work alone, for a time that grows with each refusal.
+In a partition, a mark may be that of a *rival*: an instance that still runs on the other side. The agenda then
+*yields*: it leaves marked work alone. rivals.py decides for how long.
 
 A sleeping server has no agenda. Its ``Workers`` find its due work in the store, and start it.
 
@@ -36,7 +35,6 @@ from typing import Any
 from zmqcluster.core import (
     CommitTracker,
     UndroppableMessage,
-    current_scheduler,
     hash64,
     hide_from_collector,
     is_exiting,
@@ -44,13 +42,13 @@ from zmqcluster.core import (
 )
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.state.feature import Feature, Work
+from zmqcluster.durable.state.rivals import Rivalry
+from zmqcluster.durable.state.state_format import MARKS
 from zmqcluster.errors import Refusal, find_process_exit
 from zmqcluster.exits import Crashed, Killed, Superseded, is_expected
 from zmqcluster.ids import Ref
 from zmqcluster.native.timer_failed import TimerFailed
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.process import cancel_timer, send_after
-from zmqcluster.stores.store import Key
 
 __all__ = [
     "BACKOFF_MS_MAX",
@@ -70,12 +68,7 @@ __all__ = [
 
 BACKOFF_MS_MAX = 300_000
 SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
-YIELD_S_MIN = 60.0
-YIELD_S_MAX = BACKOFF_MS_MAX / 1000
 YIELD_CHECK_MS = 2_000  # how soon an instance that yields notices the end of the partition
-RIVALS_MAX = 100_000
-# By server: until when this node yields, on the clock of its loop, and for how long. The oldest entry is the first.
-RIVALS: NodeKey[dict[Key, tuple[float, float]]] = NodeKey("durable.rivals")
 
 
 class AgendaDue(UndroppableMessage):
@@ -95,7 +88,7 @@ class Agenda:
     """
 
     __slots__ = (
-        *("_due_ms", "_message", "_round", "_state", "_timer", "_writer"),
+        *("_due_ms", "_message", "_rivalry", "_round", "_state", "_timer", "_writer"),
         *("attempting", "features", "has_attempted", "yields_until_ms"),
     )
 
@@ -106,6 +99,7 @@ class Agenda:
         self._due_ms: int | None = None  # of the timer
         self._message = DUE  # a new one with each round, which outdates those in the mailbox
         self._round: list[Work] | None = None  # in reverse order, so the next piece is the last
+        self._rivalry: Rivalry | None = None  # made at its first use
         self.features: dict[object, Feature] = {}  # by class
         self.attempting: Feature | None = None
         self.has_attempted = False
@@ -251,50 +245,42 @@ class Agenda:
     # --- the mark of another instance
 
     @property
+    def _rivals(self) -> Rivalry:
+        if self._rivalry is None:
+            self._rivalry = Rivalry(self._state, self._writer, self._has_attempt)
+        return self._rivalry
+
+    def _has_attempt(self) -> bool:
+        """Whether a job, a letter or a marked timer may be running."""
+        timers = (self._state.extra_fields.get(table, {}) for table in MARKS.values())
+        has_timer_begun = any(mark[2] for marks in timers for mark in marks.values())
+        return has_timer_begun or any(feature.is_busy for feature in self.features.values())
+
+    @property
     def has_rival(self) -> bool:
         """Whether the store has lately refused this node's instance. A lost attempt then does not count as one."""
-        return self._yield_left_s() > -YIELD_S_MAX
+        return self._rivals.is_contested
 
     def yields(self) -> bool:
         """Return whether to leave marked work to a rival. If so, the agenda rests until ``yields_until_ms``."""
-        is_yielding = self._yield_left_s() > 0
+        is_yielding = self._rivals.must_yield()
         self.yields_until_ms = self._writer.clock.unix_ms() + YIELD_CHECK_MS if is_yielding else 0
         return is_yielding
 
-    def _yield_left_s(self) -> float:
-        """Return how much longer this node yields for this server. It is negative after the end of that time."""
-        entry = current_scheduler().node_local.get(RIVALS, {}).get(self._state.store_key)
-        if entry is None:
-            return -YIELD_S_MAX
-        until_s, yield_s = entry
-        left_s = until_s - self._writer.now_s()
-        if self._writer.is_cut_off_since(until_s - yield_s):
-            return left_s
-        return min(left_s, 0.0)  # the partition has ended
+    def on_mark(self) -> None:
+        """Note that the running handler marks an attempt, or resumes a job. A rival must learn that it is alive."""
+        self._rivals.on_mark()
 
     def on_superseded(self) -> None:
         """The store has refused this instance. If it has attempted work, make the node's next instances yield."""
-        if not self.has_attempted or self._yield_left_s() > 0:
-            return
-        rivals = current_scheduler().node_local.setdefault(RIVALS, {})
-        key = self._state.store_key
-        now_s = self._writer.now_s()
-        yield_s = YIELD_S_MIN
-        if self.has_rival:
-            last_until_s, last_yield_s = rivals[key]
-            if last_until_s <= now_s:  # the node has yielded for the whole time, and that was not enough
-                yield_s = min(2 * last_yield_s, YIELD_S_MAX)
-        rivals.pop(key, None)  # so that the new entry is the last
-        rivals[key] = now_s + yield_s, yield_s
-        while True:
-            oldest = next(iter(rivals))
-            is_outdated = rivals[oldest][0] < now_s - YIELD_S_MAX
-            if not is_outdated and len(rivals) <= RIVALS_MAX:
-                return
-            del rivals[oldest]
+        if self.has_attempted:
+            self._rivals.on_refused()
 
     def on_exit(self) -> None:
         self._set_timer(None)
+        if self._rivalry is not None:
+            self._rivalry.close()
+            self._rivalry = None  # it refers to this agenda, and the garbage collector does not see that cycle
         for feature in self.features.values():
             feature.on_exit()
 

@@ -133,6 +133,20 @@ class SavedState(CommitTracker):
         if not entries:
             del self.extra_fields[table]
 
+    def take_settled(self, settled: object, entries: dict[str, Any]) -> None:
+        """Queue the last settled attributes with these entries, and leave out what a running handler has changed since.
+
+        This does not count as a use of the server, and begins no new period of ``forget_after_s``.
+        """
+        unsettled = (self.extra_fields, self.rows, self.indexed)
+        self.extra_fields = entries
+        self.rows = None
+        self.indexed = None
+        try:
+            CommitTracker.take_state(self, settled)
+        finally:
+            self.extra_fields, self.rows, self.indexed = unsettled
+
     def next_wake_ms(self) -> int | None:
         """Return when the server must be started again if it sleeps; None if nothing is due."""
         entries = self.extra_fields

@@ -1,0 +1,152 @@
+"""Jobs and alarms that kill their nodes are given up or shown, and the work beside them finishes."""
+
+import asyncio
+from collections import Counter
+from contextlib import contextmanager
+from functools import partial
+
+import pytest
+
+import zmqcluster as zc
+from tests.simulation.test_agenda import running
+from zmqcluster.durable.jobs.record import Job
+from zmqcluster.monitoring.saved_worker import saved_worker
+from zmqcluster.monitoring.shown_values import ShownValues
+from zmqcluster.runtime.overload import overload_counts
+from zmqcluster.stores.store import Key
+
+HOUR_S = 3_600
+DOOMED = []  # the nodes that have run out of memory
+BEGUN = Counter()
+ENDED = {}
+REPAIRED = []
+slots = zc.Limit("killer-slots", running=1)
+
+
+async def work(seconds, kills):
+    BEGUN[zc.own_key()] += 1
+    await asyncio.sleep(seconds)
+    if kills and not REPAIRED:
+        DOOMED.append(zc.node().name[0])
+        await zc.forever()
+
+
+class Report(zc.GenServer, durable="killer reports"):
+    @zc.job
+    async def build(report, seconds, kills=False, where="step"):
+        await zc.step("prepare", asyncio.sleep, 0)
+        if where == "body":
+            await work(seconds, kills)
+        else:
+            await zc.step("work", work, seconds, kills, limit=slots if where == "limit" else None)
+        ENDED[zc.own_key()] = "done"
+
+    @zc.call
+    def remind(self):
+        zc.set_alarm("digest", 1)
+
+    async def handle_info(self, alarm):
+        await work(0, True)
+
+    def handle_job_ended(self, job):
+        ENDED[zc.own_key()] = job
+
+
+@contextmanager
+def cluster_of_reports(nodes=1, shards=None):
+    for each in (DOOMED, BEGUN, ENDED, REPAIRED):
+        each.clear()
+    reports = zc.Workers(Report, shards=shards)
+    with running(reports, slots, nodes=nodes) as cluster:
+        yield cluster, reports
+
+
+def restart(cluster, name):
+    cluster.crash(name)
+    cluster.restart(name)
+
+
+def restart_doomed_until(cluster, is_done, within_s):
+    """Act as the kernel and a process manager. Return the number of kills."""
+    kills_count = 0
+    deadline_s = cluster.loop.time() + within_s
+    while not is_done():
+        assert cluster.loop.time() < deadline_s, (kills_count, ENDED)
+        cluster.run_ms(1_000)
+        for name in sorted(set(DOOMED)):
+            restart(cluster, name)
+            kills_count += 1
+        DOOMED.clear()
+    return kills_count
+
+
+def start(cluster, reports, keys, *arguments):
+    return cluster.run_on("a", lambda: asyncio.gather(*(reports[key].build.start(*arguments) for key in keys)))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "shards", "killers_count", "after_s", "where", "attempts"),
+    [(1, None, 3, 0, "body", 10), (2, 4, 1, 0, "step", 4), (1, 4, 1, 320, "step", 5)],
+)
+def test_killers_fail_and_their_neighbours_finish(nodes, shards, killers_count, after_s, where, attempts, monkeypatch):
+    monkeypatch.setattr(Report, "max_delivery_attempts", attempts)
+    killers = [f"killer {number}" for number in range(killers_count)]
+    neighbours = [f"neighbour {number}" for number in range(4)]
+    with cluster_of_reports(nodes, shards) as (cluster, reports):
+        start(cluster, reports, neighbours, 600)
+        start(cluster, reports, killers, after_s, True, where)
+        kills_count = restart_doomed_until(cluster, lambda: len(ENDED) == len(killers + neighbours), 5 * HOUR_S)
+    assert [ENDED[key] for key in neighbours] == ["done"] * len(neighbours)
+    assert {(ENDED[key].status, ENDED[key].error_type) for key in killers} == {("failed", "Interrupted")}
+    assert kills_count <= (attempts + 3) * killers_count
+
+
+def test_a_killer_frees_its_permit_names_the_cause_and_continues_after_a_retry(caplog):
+    with cluster_of_reports() as (cluster, reports):
+        (job_id,) = start(cluster, reports, ["killer"], 0, True, "limit")
+        cluster.run_ms(500)
+        start(cluster, reports, ["next"], 1, False, "limit")
+        assert restart_doomed_until(cluster, lambda: len(ENDED) == 2, HOUR_S) == 12
+        assert ENDED["next"] == "done"
+        assert "lost with its worker or node 12 times" in ENDED["killer"].error
+        assert f"'killer': the job build ({job_id}) has failed" in caplog.text
+        REPAIRED.append(True)
+        cluster.run_on("a", lambda: reports["killer"].build.retry(job_id))
+        cluster.eventually(lambda: ENDED["killer"] == "done", 5_000)
+
+
+def test_a_long_step_outlasts_a_machine_that_is_lost_every_hour(monkeypatch):
+    monkeypatch.setattr(Report, "max_delivery_attempts", 3)
+    with cluster_of_reports() as (cluster, reports):
+        start(cluster, reports, ["long"], 1.1 * HOUR_S)
+        for _ in range(6):
+            cluster.run_ms(HOUR_S * 1000)
+            restart(cluster, "a")
+        restart_doomed_until(cluster, lambda: ENDED, 2 * HOUR_S)
+    assert ENDED == {"long": "done"}
+
+
+def test_after_failovers_in_a_row_all_jobs_resume_together():
+    keys = [str(number) for number in range(300)]  # more than the suspects that may run at once
+    with cluster_of_reports(shards=4) as (cluster, reports):
+        start(cluster, reports, keys, 600)
+        for attempt in (1, 2, 3):
+            cluster.eventually(lambda attempt=attempt: BEGUN.total() == attempt * len(keys), 10_000, step_ms=500)
+            if attempt < 3:
+                restart(cluster, "a")
+
+
+def test_the_losses_that_an_older_release_has_counted_give_no_job_up():
+    job = Job("id", ["build", "running", 40, 0, 0, 39, ""])
+    job.lose(1_000)
+    assert (job.losses, job.lived_ms) == (3, 1_000)
+
+
+def test_an_alarm_that_kills_its_node_is_counted_and_shown():
+    with cluster_of_reports() as (cluster, reports):
+        cluster.run_on("a", reports["x"].remind)
+        reported = ("alarm_lost", "killer reports", 1)
+        restart_doomed_until(cluster, lambda: reported in overload_counts(cluster.node("a").scheduler), 120)
+        values = ShownValues(Report, is_allowed=True)
+        shown = cluster.run_on("a", partial(saved_worker, Key("killer reports", "x"), values))
+    assert [(alarm["name"], alarm["losses"]) for alarm in shown["alarms"]] == [("digest", 4)]
