@@ -46,7 +46,7 @@ class Mailer(zc.GenServer, durable="stopped_mailers"):
         await zc.step("next", say, "next")
 
 async def main():
-    mailers = zc.Workers(Mailer, shutdown_s=20)
+    mailers = zc.Workers(Mailer)
     await zc.Supervisor.start_link([mailers])
     job_id = await mailers["m"].send.start.once("only")()
     if sys.argv[1] == "resume":

@@ -49,6 +49,8 @@ class Chat(zc.GenServer, durable="typed job chats"):
         assert_type(await zc.step("write", chat.write, text), bool)
         assert_type(await chat.write(text), bool)
         assert_type(await zc.step("child", chat.answer.start, text), str)
+        assert_type(await zc.step("slowly", search, text, backoff=lambda _, number: 2.5 * number), list[str])
+        await zc.step("never", search, text, backoff=5)  # E: No overload variant of "step"
         await zc.sleep("pause", 1.5)
         await zc.step("wrong", measure, text)  # E: Argument 2 to "step" has incompatible type
         return await zc.step("measure", measure, text, zc.current_job().attempt)

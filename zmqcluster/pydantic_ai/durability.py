@@ -17,6 +17,7 @@ from pydantic_ai.tools import AgentDepsT
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.durable.jobs.api import check_tries, sleep
 from zmqcluster.durable.jobs.attempt import HasTerms, Terms, terms_of
+from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.errors import UsageError
 from zmqcluster.pydantic_ai.idle_runs import RUN
@@ -33,6 +34,7 @@ class JobDurability(durable.BaseDurabilityCapability[AgentDepsT]):
     Args:
         limit: of each model request: as for ``zc.step``, or a function of the ``RunContext`` that returns that.
         retries: of a model request. An error that would recur, such as status 401, is not retried.
+        backoff: as for ``zc.step``. By default a retry waits as long as the provider asks for, up to an hour.
         timeout_s: of each try of a model request.
         event_stream_handler: gets the model's events as they arrive, and none of a step that has finished.
         models: further instances that a run may choose by their keys.
@@ -54,16 +56,17 @@ class JobDurability(durable.BaseDurabilityCapability[AgentDepsT]):
         *,
         limit: HasTerms | Terms | Callable[[RunContext[AgentDepsT]], HasTerms | Terms | None] | None = None,
         retries: int = 0,
+        backoff: Backoff | None = None,
         timeout_s: float | None = None,
         event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
         models: Mapping[str, Model] | None = None,
         name: str | None = None,
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
-        check_tries(retries, timeout_s)
+        check_tries(retries, timeout_s, backoff)
         if limit is not None and not callable(limit):
             limit = terms_of(limit)
-        self._options = {"limit": limit, "retries": retries, "timeout_s": timeout_s}
+        self._options = {"limit": limit, "retries": retries, "backoff": backoff, "timeout_s": timeout_s}
 
     @property
     def in_durable_context(self) -> bool:

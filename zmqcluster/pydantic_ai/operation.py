@@ -26,7 +26,7 @@ Options = Mapping[str, Any]  # keywords of ``zc.step``
 
 TRANSIENT_STATUSES = (408, 409, 429)  # and all from 500 on
 METADATA_KEY = "zmqcluster"
-KEYWORDS = ("retries", "retry_on", "timeout_s", "limit")
+KEYWORDS = ("retries", "retry_on", "backoff", "timeout_s", "limit")
 BAD_METADATA = "the tool {!r} did not run: its metadata[{!r}] is a dict with some of {}, not {!r:.80}"
 NAMER = durable.JournalOperationNamer("")
 

@@ -369,6 +369,16 @@ async def test_transient_errors_are_retried_and_a_failed_job_continues(job, stat
     assert (await job.result(), called()) == ("SLOW", ["request", "slow", *["request"] * (tries + 1)])
 
 
+@pytest.mark.parametrize(("backoff", "delay_s"), [(None, 150), (lambda *_: 30, 30)])
+async def test_a_retry_waits_as_the_provider_or_backoff_asks(job, backoff, delay_s):
+    FAILURES.append(ModelHTTPError(429, "model", headers={"Retry-After": "150"}))
+    await job.start(lambda: output(agent_with(retries=1, backoff=backoff), "hello"))
+    await asyncio.sleep(delay_s - 5)
+    assert called() == ["request"]
+    await asyncio.sleep(10)
+    assert called() == ["request", "request"]
+
+
 async def test_a_job_whose_tool_has_failed_beside_another_continues(job):
     async def flaky():
         await effect("flaky")

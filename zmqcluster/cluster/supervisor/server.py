@@ -116,6 +116,10 @@ class Leave(LocalMessage):
     """See ``leave_soon``."""
 
 
+class Vacate(LocalMessage):
+    """See ``vacate_soon``."""
+
+
 class ReconcileStep(UndroppableMessage):
     """Time for the next step, because the messages before this one are handled. See ``ContinueReconciling``."""
 
@@ -210,6 +214,10 @@ class SupervisorServer(Replica):
     def leave_soon(self) -> None:
         """Hand all children over to other nodes, and accept no new ones. The replica still serves its callers."""
         send(self._me, Leave())
+
+    def vacate_soon(self) -> None:
+        """Accept no new children, and move each one to another node when it is idle. The busy ones keep running."""
+        send(self._me, Vacate())
 
     def child_id_of(self, pid: Pid) -> str | None:
         """Return the id of the child with this process; None if it has none here."""
@@ -351,6 +359,8 @@ class SupervisorServer(Replica):
                 self.perform(self._move(self._supervisor.reconciler.runs.by_number[run]))
             case Leave():
                 self.perform(self._supervisor.leave(self.now_ms()))
+            case Vacate():
+                self.perform(self._supervisor.vacate(self.now_ms()))
             case ReconcileStep():
                 self.perform(self._supervisor.continue_reconciling(self.now_ms()))
             case Down(_, replica, reason) if not isinstance(reason, NoConnection):  # else NodeDown follows
@@ -456,7 +466,7 @@ class SupervisorServer(Replica):
 
 
 CHILD_REPORTS = (Exit, ShutdownTimeout, NotStarted, SpawnFailed)
-STALE = (Tick, Flush, ReconcileStep, StatesLoaded, Departing, PeerMessage, Gossip)  # once this replica ends
+STALE = (Tick, Flush, ReconcileStep, StatesLoaded, Departing, Vacate, PeerMessage, Gossip)  # once this replica ends
 
 
 def _is_for_shutdown(message: Any) -> bool:

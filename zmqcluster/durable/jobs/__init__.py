@@ -28,6 +28,7 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     attempt.py         the process of an attempt, and its messages to its server
     steps.py           the life of a step
     tries.py           one try of a step
+    backoff.py         the delay before the next try, and ``Retry-After``
     waits.py           the waits of an attempt, and the suspension of a job that only waits
     replay.py          the saved steps, and the order in which a resumed job gets their results
     awaited_tasks.py   finds out what the tasks of a job await

@@ -34,6 +34,7 @@ from zmqcluster.durable.jobs.attempt import (
     held,
     terms_of,
 )
+from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.commands import OWN_METHODS, REFUSED
 from zmqcluster.durable.jobs.handles import BoundJob, JobHandle, check_all_awaited
 from zmqcluster.durable.jobs.host import ServerJobs, named
@@ -373,6 +374,7 @@ async def step(
     *arguments: *Ts,
     retries: int = 0,
     retry_on: RetryOn = Exception,
+    backoff: Backoff | None = None,
     timeout_s: float | None = None,
     limit: HasTerms | Terms | None = None,
 ) -> R: ...
@@ -384,6 +386,7 @@ async def step(
     *arguments: *Ts,
     retries: int = 0,
     retry_on: RetryOn = Exception,
+    backoff: Backoff | None = None,
     timeout_s: float | None = None,
     limit: HasTerms | Terms | None = None,
 ) -> R: ...
@@ -394,6 +397,7 @@ async def step(
     *arguments: *Ts,
     retries: int = 0,
     retry_on: RetryOn = Exception,
+    backoff: Backoff | None = None,
     timeout_s: float | None = None,
     limit: HasTerms | Terms | None = None,
 ) -> Any:
@@ -403,8 +407,11 @@ async def step(
     running. A plain ``def`` runs in a thread. A call to a worker in a step counts once.
 
     Args:
-        retries: how often an exception is retried: at once, then after 2 s, 4 s, and so on up to 5 minutes.
+        retries: how often an exception is retried: at once, then after 2 s, 4 s, and so on up to 5 minutes. If
+            the exception carries a longer ``Retry-After``, the step waits for that, up to an hour.
         retry_on: which exceptions are retried: a class, a tuple of classes, or a function that gets the exception.
+        backoff: gets the exception and the number of the failed try, from 1. It returns the seconds until the next
+            try, or None for the default. If it fails, that is logged, and the default applies.
         timeout_s: of each try, which then raises TimeoutError. A thread cannot be interrupted, and keeps running.
         limit: a ``Limit``, or ``limit(group=..., priority=..., cost=...)``. Each try first waits for a permit.
     Raises:
@@ -417,21 +424,23 @@ async def step(
     steps = STEPS.get() or current_steps("zc.step()")
     if not callable(function):
         raise UsageError(f"the step {name!r} needs a function, not {function!r:.80}: zc.step(name, function, ...)")
-    if retries or type(retries) is not int or timeout_s is not None:
-        check_tries(retries, timeout_s)
+    if retries or type(retries) is not int or timeout_s is not None or backoff is not None:
+        check_tries(retries, timeout_s, backoff)
     if retry_on is not Exception:
         _check_retry_on(retry_on)
     terms = None if limit is None else terms_of(limit)
-    call = new_tuple(StepFunction, function, arguments, retries, retry_on, timeout_s, terms)
+    call = new_tuple(StepFunction, function, arguments, retries, retry_on, timeout_s, terms, backoff)
     return await steps.run(name, call)
 
 
-def check_tries(retries: int, timeout_s: float | None) -> None:
+def check_tries(retries: int, timeout_s: float | None, backoff: Backoff | None) -> None:
     """Raise ConfigError if these options of a step are invalid."""
     if type(retries) is not int or retries < 0:
         raise ConfigError(f"retries= is an int of at least 0, not {retries!r}")
     if timeout_s is not None and not is_duration(timeout_s):
         raise ConfigError(f"timeout_s= is None or a number of seconds, not {timeout_s!r}")
+    if backoff is not None and (not callable(backoff) or inspect.iscoroutinefunction(backoff)):
+        raise ConfigError(f"backoff= is a plain def of the error and the number of the try, not {backoff!r:.80}")
 
 
 def _check_retry_on(retry_on: Any) -> None:

@@ -7,14 +7,14 @@ A *drain* ends the attempts of the node, or of one kind of server, without losin
 
     begin ──> no step begins ──> the running ones are saved, or their time is over ──> the attempts end as interrupted
 
-The drain precedes the exit signals, so the servers still handle calls as usual, also those of the steps.
+The drain precedes the exit signals, so the servers still handle calls as usual, also those of the steps. When the node
+stops, the steps get the time that it offers, unless their ``Workers`` have set a shorter ``shutdown_s``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import math
 from collections import Counter
 from collections.abc import Collection, Container, Sequence
 
@@ -32,9 +32,10 @@ log = logging.getLogger("zmqcluster.durable")
 
 RUNNING_MAX = 10_000  # slots of a node
 QUEUED_MAX = 100_000  # with so many attempts waiting for a slot, no job is started
-SHUTDOWN_S = 5.0  # the time to drain a kind without ``Workers``: the default of a supervised child
+SHUTDOWN_S = 5.0  # the default time of a drain for which the node offers none: that of a supervised child
 POLL_S = 0.01  # how often a drain looks whether it has ended
 NO_SLOT = "%d jobs run on this node, so further ones wait until one of them ends or only waits"
+DRAINING = "%s %r: the job %s (%s) gets %.0f s to finish its running steps. Jobs that drain: %d"
 INTERRUPTED = (
     "%s %r: a step of the job %s (%s) has not finished within shutdown_s, and runs again when the job resumes. "
     "Jobs that are affected: %d"
@@ -170,7 +171,7 @@ class Drain:
         self._attempts = attempts
         self._running = running
         self._scheduler = current_scheduler()
-        self._shutdowns_s: dict[str, float] = {}  # by kind
+        self._shutdowns_s: dict[str, float | None] = {}  # by kind; None unless the program has set it
         self._closed: set[str | None] = set()  # kinds; None stands for all
         self._deadlines_s: dict[Attempt, float] = {}  # of the attempts that are draining
         self.awaited: set[str] = set()
@@ -180,8 +181,8 @@ class Drain:
         """How many attempts are draining."""
         return len(self._deadlines_s)
 
-    def open(self, kind: str, shutdown_s: float) -> None:
-        """Let the jobs of a kind run, unless the node stops. Their steps get ``shutdown_s`` in the next drain."""
+    def open(self, kind: str, shutdown_s: float | None) -> None:
+        """Let the jobs of a kind run, unless the node stops. ``shutdown_s`` bounds their steps in a drain."""
         self._shutdowns_s[kind] = shutdown_s
         self._closed.discard(kind)
 
@@ -197,20 +198,39 @@ class Drain:
         if not self._deadlines_s:
             self.awaited.add(job_id)
 
-    def begin(self, limit_s: float = math.inf, kind: str | None = None) -> asyncio.Future[None]:
-        """Drain one kind, or all; return a future of the end. A further call extends no deadline."""
+    def begin(self, limit_s: float | None = None, kind: str | None = None) -> asyncio.Future[None]:
+        """Drain one kind, or all; return a future of the end. Only the node can bring a deadline forward.
+
+        Args:
+            limit_s: the time that a stopping node offers. None if only a supervisor stops.
+        """
         loop = self._scheduler.loop
         self._closed.add(kind)
         self.awaited.clear()
         attempts = [each for each in self._attempts if kind in (None, each.kind)]
         for attempt in reversed(attempts):  # the queued ones first, or they would get the slots of the others
             if not attempt.is_over:
-                deadline_s = loop.time() + min(limit_s, self._shutdowns_s.get(attempt.kind, SHUTDOWN_S))
-                self._deadlines_s[attempt] = min(deadline_s, self._deadlines_s.get(attempt, math.inf))
+                deadline_s = loop.time() + self._time_s(attempt.kind, limit_s)
+                earlier_s = self._deadlines_s.setdefault(attempt, deadline_s)
+                if limit_s is not None:
+                    self._deadlines_s[attempt] = min(earlier_s, deadline_s)
                 attempt.drain()
+        self._log_running(attempts)
         drained: asyncio.Future[None] = loop.create_future()
         self._poll(attempts, drained)
         return drained
+
+    def _log_running(self, attempts: list[Attempt]) -> None:
+        running = [each for each in attempts if each in self._running and not each.is_over]
+        if running:
+            first = running[0]
+            left_s = self._deadlines_s[first] - self._scheduler.loop.time()
+            log.info(DRAINING, *first.key, first.function.name, first.id, left_s, len(running))
+
+    def _time_s(self, kind: str, limit_s: float | None) -> float:
+        """Return the time that the steps of a kind get."""
+        times_s = [each for each in (limit_s, self._shutdowns_s.get(kind)) if each is not None]
+        return min(times_s, default=SHUTDOWN_S)
 
     def _poll(self, attempts: list[Attempt], drained: asyncio.Future[None]) -> None:
         self._remove_ended()

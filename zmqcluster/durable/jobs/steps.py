@@ -30,6 +30,7 @@ from typing import Any, Literal, NoReturn
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permits, Step, held
 from zmqcluster.durable.jobs.awaited_tasks import timers_around
+from zmqcluster.durable.jobs.backoff import chosen_delay_ms, retry_after_ms
 from zmqcluster.durable.jobs.record import (
     SLEEP,
     WAIT,
@@ -60,6 +61,7 @@ STEPS_BYTES_MAX = 64 * 1024 * 1024  # the steps that are running when it is reac
 ORIGIN = "_zc_step"  # attribute of an exception: the step that has raised it
 REACTION = "_zc_reaction"  # attribute of an exception: the first step that the job has begun while it handled it
 RETRIED = "%s %r: the step %r of the job %s (%s) has failed at try %d of %d, and is retried in %d s: %s: %r"
+BAD_BACKOFF = "%s %r: backoff= of the step %r of the job %s (%s) has failed, so the default delay applies"
 OTHER_ARGUMENTS = (
     "its step {0!r} has finished with other arguments than it has now. Roll back, or accept the saved result with "
     "`jobs --accept`. What may change between attempts, such as the time, belongs in a step of its own"
@@ -243,13 +245,28 @@ class Steps:
         now_ms = attempt.writer.clock.unix_ms()
         count = 1 if earlier is None else earlier.failed_count + 1
         first_ms = now_ms if earlier is None else earlier.first_ms
-        delay_ms = backoff_ms(count)
+        delay_ms = self._delay_ms(step, call, error, count, now_ms)
         tries = Tries(count, now_ms + delay_ms, first_ms, type(error).__name__, text_of(error))
         attempt.pool.count(attempt.kind, "step_retried")
         if attempt.writer.may_log((attempt.kind, attempt.function.name, tries.error_type, RETRIED)):
             about = (*attempt.key, step.name, attempt.function.name, attempt.id)
             log.warning(RETRIED, *about, count, call.retries + 1, delay_ms // 1000, tries.error_type, tries.text)
         return tries
+
+    def _delay_ms(self, step: Step, call: StepFunction, error: Exception, number: int, now_ms: int) -> int:
+        """Return the delay after the failed try with this number. A faulty ``backoff=`` does not cost the retries."""
+        attempt = self.attempt
+        try:
+            chosen_ms = None if call.backoff is None else chosen_delay_ms(call.backoff, error, number)
+        except Exception:
+            chosen_ms = None
+            if attempt.writer.may_log((attempt.kind, attempt.function.name, BAD_BACKOFF)):
+                log.exception(BAD_BACKOFF, *attempt.key, step.name, attempt.function.name, attempt.id)
+        if chosen_ms is not None:
+            return chosen_ms
+        # A step in an ``except`` clause of the job has the error of an earlier step as the context of its own.
+        asked_ms = retry_after_ms(error, now_ms, is_unrelated=lambda each: ORIGIN in vars(each))
+        return max(backoff_ms(number), asked_ms)
 
     async def _check_failure(self, step: Step, error: Exception) -> None:
         """Call this before an error is saved. If the node stops, that may be its cause, so the next attempt decides."""

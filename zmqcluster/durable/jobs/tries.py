@@ -28,6 +28,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, THREAD_POOL, BoundCall, current_scheduler
 from zmqcluster.durable.jobs.attempt import Terms
+from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.replay import full_fingerprint
 from zmqcluster.durable.once.kept_replies import STEP_KEY
 from zmqcluster.durable.state import tracing
@@ -125,6 +126,7 @@ class StepFunction(NamedTuple):
     retry_on: RetryOn
     timeout_s: float | None
     terms: Terms | None = None
+    backoff: Backoff | None = None
 
     def try_once(self, running: RunningStep, has_permit: bool) -> Awaitable[Any]:
         """Begin a try. ``has_permit`` says whether a limit bounds it, so that the pool of threads need not."""

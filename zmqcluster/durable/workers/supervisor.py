@@ -2,7 +2,8 @@
 
 The *parts* are the registry of the workers, their cluster supervisor, and the server that wakes sleeping workers.
 
-At a shutdown the running steps of the workers' jobs finish first. Then:
+At a shutdown the running steps of the workers' jobs finish first. If that takes a while, the node *vacates* meanwhile:
+each worker moves to a node that keeps running as soon as it is idle, as in a voluntary move. After the steps:
 
 1. If no node that keeps running can take the workers, they stay until all nodes that stop have finished their work.
 2. The workers drain their mailboxes and move to other nodes. This node can still call and start workers elsewhere.
@@ -45,6 +46,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.lifecycle.shutdown import DRAINS
 from zmqcluster.runtime.remote.exported_functions import remote
 
 __all__ = ["RUNNING", "STAND_INS", "WorkersSupervisor"]
@@ -57,6 +59,7 @@ RUNNING: NodeKey[dict[str, WorkersSupervisor]] = NodeKey("workers.running")
 # By kind: stops the workers that the test kit has started for a client, when the test starts them itself.
 STAND_INS: NodeKey[dict[str, Callable[[], Awaitable[None]]]] = NodeKey("workers.stand_ins")
 LIMITS_MAX = 4  # overall deadline, as a multiple of ``shutdown_s``: 20 s by default; Kubernetes kills after 30 s
+VACATE_S = 1.0  # steps that take longer do not keep the other workers on a stopping node
 PAUSE_S_MIN = 0.001
 PAUSE_S_MAX = 0.05
 
@@ -81,6 +84,7 @@ class WorkersSupervisor(Supervisor):
         self._kind = kind
         self._scope = starter.supervisor.scope
         self._limit_s = starter.shutdown_s
+        self._steps_s = starter.options.get("shutdown_s")
         directory = self._directory = Directory(starter, shards)
         at_end(current_pid(), Directory, lambda _: directory.close())
         queue = current_send_queue()
@@ -90,7 +94,8 @@ class WorkersSupervisor(Supervisor):
         self._has_given_up = False  # whether a wait for its casts has failed already
         waker_of(kind).on_workers_started()  # before the first worker starts
         SCHEDULERS[kind] = current_scheduler()
-        node_jobs().drain.open(kind, starter.shutdown_s)
+        node_jobs().drain.open(kind, self._steps_s)
+        current_scheduler().node_local[DRAINS]["workers"] = _begin_to_vacate  # after that of the jobs
         current_scheduler().node_local[NODE_WORKERS] = RunningWorkers()
         stop = await super().init(children)
         if stop is None:
@@ -111,7 +116,7 @@ class WorkersSupervisor(Supervisor):
         peers = () if replica is None else (*replica.peers, *clients)
         await super().terminate(reason)
         await _stop_leaving([self._directory])
-        node_jobs().drain.open(self._kind, self._limit_s)  # for servers of the class that are started without Workers
+        node_jobs().drain.open(self._kind, self._steps_s)  # for servers of the class that are started without Workers
         queue.abandon(self._kind)
         await self._wait_for_peers(peers)
 
@@ -165,6 +170,33 @@ def _running() -> dict[str, WorkersSupervisor]:
     return current_scheduler().node_local.setdefault(RUNNING, {})
 
 
+def _begin_to_vacate(_: float) -> asyncio.Future[None]:
+    """Move the idle workers while steps drain. The future is done: the shutdown waits only for those steps."""
+    scheduler = current_scheduler()
+    if node_jobs().drain.attempts_count:
+        scheduler.spawn(_vacate())
+    done: asyncio.Future[None] = scheduler.loop.create_future()
+    done.set_result(None)
+    return done
+
+
+async def _vacate() -> None:
+    """Repeat the move while steps run: a successor may join later, and a worker may have been on its way here."""
+    await asyncio.sleep(VACATE_S)
+    while node_jobs().drain.attempts_count:
+        replicas = _replicas_of(_running().values())
+        stopping = await _work_of_stopping({peer for replica in replicas for peer in replica.peers}, [])
+        for replica in replicas:
+            if set(replica.successors) - stopping.keys():  # else the steps may need its workers here
+                replica.vacate_soon()
+        await asyncio.sleep(VACATE_S)
+
+
+def _replicas_of(supervisors: Collection[WorkersSupervisor]) -> list[SupervisorServer]:
+    found = [each._replica() for each in supervisors]
+    return [replica for replica in found if replica is not None]
+
+
 async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
     """Move the workers to the nodes that keep running.
 
@@ -173,8 +205,7 @@ async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
     kinds = [each._kind for each in stopping]
     timeout = DrainTimeout(stopping)
     while True:
-        found = [each._replica() for each in stopping]
-        replicas = [replica for replica in found if replica is not None]
+        replicas = _replicas_of(stopping)
         work = await _work_of_stopping({peer for replica in replicas for peer in replica.peers}, kinds)
         leaving = [replica for replica in replicas if set(replica.successors) - work.keys()]
         if replicas and len(leaving) == len(replicas):

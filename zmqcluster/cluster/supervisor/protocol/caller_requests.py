@@ -194,9 +194,8 @@ class CallerRequests:
         if not self._members.is_alive(record.owner):
             chosen = self._selection.chosen(record.id)
             return Redirect(chosen) if chosen not in (None, self._me.node) and hops < HOPS_MAX else RetryLater()
-        if self._members.is_leaving(record.owner.node):
-            return RetryLater()  # its process is ending, and another node starts it then
-        if record.pid is not None:
+        # Only a node that is leaving knows whether the process is ending, or still finishes its work there.
+        if record.pid is not None and not self._members.is_leaving(record.owner.node):
             return ChildFound(record.pid)
         return Redirect(record.owner.node) if record.owner != self._me and hops < HOPS_MAX else RetryLater()
 

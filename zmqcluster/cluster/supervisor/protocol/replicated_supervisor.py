@@ -165,13 +165,22 @@ class ReplicatedSupervisor:
             self._crashed[replica] = now_ms + self._digest_ms
         return []
 
+    def vacate(self, now_ms: int) -> list[Effect]:
+        """Take no more children, and move each one when it is idle. It may be repeated, and ``leave`` follows it."""
+        if self.reconciler.is_leaving or not self.moves.may_vacate():
+            return []
+        return [*self._decline(), *self.moves.vacate(now_ms)]
+
+    def _decline(self) -> list[Effect]:
+        self.members.decline()
+        return [Send(peer, Members(())) for peer in self.members.peers]
+
     def leave(self, now_ms: int) -> list[Effect]:
         """Stop all children here. Others start each when its exit is reported. After the last, perform ``left``.
 
         This stops the first batch; ``continue_reconciling`` stops the next ones, until ``is_ending`` is false.
         """
-        self.members.decline()
-        return [*(Send(peer, Members(())) for peer in self.members.peers), *self.reconciler.stop_all(now_ms)]
+        return [*self._decline(), *self.reconciler.stop_all(now_ms)]
 
     def left(self) -> list[Effect]:
         """Tell the other members that no child runs here any more."""

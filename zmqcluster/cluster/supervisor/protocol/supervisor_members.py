@@ -157,7 +157,7 @@ class SupervisorMembers:
         self.accepting = tuple(node for node in self.nodes if node not in self._declined)
 
     def is_leaving(self, node: str) -> bool:
-        """Whether the children of ``node`` are ending: it takes none any more."""
+        """Whether the children of ``node`` are ending or moving: it takes none any more."""
         return node in self._declined
 
     def on_report(self, node: str, replicas: tuple[Pid, ...], *, has_sent_records: bool = False) -> None:

@@ -651,7 +651,8 @@ def test_ensure_retries_until_the_child_of_a_leaving_node_has_moved() -> None:
 
     core.on_message(B, Members(()), 2)
     assert core.requests.ensured_pid("x") is None
-    assert replies(core.ensure("x", SPEC, "ref", 0, 3)) == [("ref", RetryLater())]
+    assert replies(core.ensure("x", SPEC, "ref", 0, 3)) == [("ref", Redirect("b@host"))]  # it may still be busy there
+    assert replies(core.ensure("x", SPEC, "ref", HOPS_MAX, 3)) == [("ref", RetryLater())]
 
     core.on_message(B, ChildrenUpdate(2, [record("x", replica(C), generation=2, pid=process(C))]), 4)
     assert core.requests.ensured_pid("x") == process(C)

@@ -1,0 +1,103 @@
+"""Backoff: the delay between a failed try of a step and its next one.
+
+The step's ``backoff=`` decides. By default the delay doubles, and lasts at least as long as the error's ``Retry-After``
+(RFC 9110, section 10.2.3) asks for. No HTTP library is imported. Their errors are recognised by attributes:
+
+    error.response.headers    httpx, requests, and the SDKs that are built on them
+    error.headers             aiohttp, urllib
+    error.retry_after         Pydantic AI, in seconds
+
+A header comes from outside, so a value that cannot be read asks for nothing, and a large one for RETRY_AFTER_S_MAX.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import UTC
+from numbers import Real
+from typing import Any
+
+from zmqcluster.runtime.wall_clock import DELAY_S_MAX
+
+__all__ = ["RETRY_AFTER_S_MAX", "Backoff", "chosen_delay_ms", "retry_after_ms"]
+
+Backoff = Callable[[Exception, int], float | None]  # gets the error, and the number of the failed try from 1
+
+RETRY_AFTER_S_MAX = 3_600.0
+SECONDS = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*(?:,|$)")  # clients join a repeated header with commas
+
+
+def chosen_delay_ms(backoff: Backoff, error: Exception, number: int) -> int | None:
+    """Return the delay that ``backoff`` chooses; None if it leaves that to the default. A negative one counts as 0.
+
+    Raises:
+        TypeError: it has returned no finite number. Its own exceptions pass through.
+    """
+    delay_s = backoff(error, number)
+    if delay_s is None:
+        return None
+    if not _is_finite(delay_s):
+        raise TypeError(f"backoff= returns a finite number of seconds or None, not {delay_s!r:.80}")
+    return math.ceil(min(max(delay_s, 0), DELAY_S_MAX) * 1000)
+
+
+def retry_after_ms(error: Exception, now_ms: int, is_unrelated: Callable[[BaseException], bool]) -> int:
+    """Return the longest delay that the error and its causes ask for; 0 if they ask for none.
+
+    Args:
+        now_ms: the Unix time, for a header that is a date.
+        is_unrelated: whether an error in the chain is no cause of this try's failure.
+    """
+    asked_s = max((_asked_s(each, now_ms) for each in _with_causes(error, is_unrelated)), default=0.0)
+    return math.ceil(min(max(asked_s, 0.0), RETRY_AFTER_S_MAX) * 1000)
+
+
+def _with_causes(error: BaseException, is_unrelated: Callable[[BaseException], bool]) -> Iterator[BaseException]:
+    """Yield the errors that a traceback of this one shows."""
+    seen = set()
+    waiting: list[BaseException | None] = [error]
+    while waiting:
+        each = waiting.pop()
+        if each is None or id(each) in seen or is_unrelated(each):
+            continue
+        seen.add(id(each))
+        yield each
+        waiting.append(each.__cause__ if each.__suppress_context__ else each.__context__)
+        if isinstance(each, BaseExceptionGroup):
+            waiting.extend(each.exceptions)
+
+
+def _asked_s(error: Any, now_ms: int) -> float:
+    """Return the seconds that one error asks for; at most 0 if it asks for none."""
+    # Most errors lack these attributes. Those of an unknown class may also be of any type, or raise anything.
+    with suppress(Exception):
+        if _is_finite(error.retry_after):
+            return float(min(error.retry_after, RETRY_AFTER_S_MAX))
+    with suppress(Exception):
+        return _header_s(error.response.headers, now_ms)
+    with suppress(Exception):
+        return _header_s(error.headers, now_ms)
+    return 0.0
+
+
+def _header_s(headers: Any, now_ms: int) -> float:
+    """Return the seconds of ``Retry-After``. Raises KeyError if there is none, and ValueError if it cannot be read."""
+    from email.utils import parsedate_to_datetime
+
+    by_name = {name.lower(): value for name, value in headers.items()}  # an SDK may keep them in a plain dict
+    text = str(by_name["retry-after"])
+    seconds = SECONDS.match(text)
+    if seconds is not None:
+        return float(seconds[1])
+    date = parsedate_to_datetime(text)
+    if date.tzinfo is None:  # the format of asctime names no zone
+        date = date.replace(tzinfo=UTC)
+    return date.timestamp() - now_ms / 1000
+
+
+def _is_finite(value: Any) -> bool:
+    is_number = isinstance(value, Real) and not isinstance(value, bool)
+    return is_number and bool(-math.inf < value < math.inf)  # ``math.isfinite`` overflows for a large int
