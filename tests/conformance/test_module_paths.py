@@ -86,6 +86,7 @@ FUNCTIONS = {
     "zmqcluster.keyring",
     "zmqcluster.letters:pause_inbox",
     "zmqcluster.start",
+    "zmqcluster.workers:announce_forget",
     "zmqcluster.workers:call_job",
     "zmqcluster.workers:logs_of",
     "zmqcluster.workers:presence",

@@ -20,7 +20,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.postgres_server import new_database
 from tests.support.readme import ROOT
-from zmqcluster.testing import check_faults, check_jobs
+from zmqcluster.testing import SimulatedStore, Simulation, check_faults, check_jobs
 
 PAGE = (ROOT / "docs/guides/recipes.md").read_text(encoding="utf-8")
 SEEDS = 4
@@ -178,3 +178,56 @@ def test_sql_runs_once_on_sqlite(recipes: Any, tmp_path: Path, monkeypatch: pyte
 
     monkeypatch.setattr(psycopg, "connect", connect)
     check_sql(recipes, str(tmp_path / "shop.db"), monkeypatch)
+
+
+def test_updates_are_sent_in_order_although_tries_fail(recipes: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def flaky_post(path: str, body: object) -> None:
+        if body == "0" and "failed" not in posted:
+            posted["failed"] = None
+            raise ConnectionError
+        await post(path, body)
+
+    async def scenario() -> None:
+        for body in "012":
+            await recipes.updates[body].send.start("acme", body)
+
+    def invariant() -> None:
+        bodies = [body for body in posted.values() if body is not None]
+        assert bodies == sorted(bodies)
+
+    monkeypatch.setattr(recipes, "post", flaky_post)
+    check(scenario, [recipes.in_order, recipes.updates], invariant)
+
+
+@pytest.mark.parametrize("killed_after_ms", [None, 30, 60, 20_000])
+def test_limit_pauses_after_each_429_and_resumes(
+    recipes: Any, monkeypatch: pytest.MonkeyPatch, killed_after_ms: int | None
+) -> None:
+    """The provider refuses for 100 s and asks for 60 s, so there are two pauses. All nodes die in the first."""
+    refused: list[object] = []
+
+    async def limited_post(path: str, body: object) -> None:
+        if cluster.loop.time() < opens_s:
+            refused.append(body)
+            raise recipes.TooManyRequests
+        await post(path, body)
+
+    monkeypatch.setattr(recipes, "post", limited_post)
+    program = type("Program", (zc.Supervisor,), {"children": [recipes.provider, recipes.throttles, recipes.mails]})
+    with Simulation(nodes=2, store=SimulatedStore(latency_s=0.005)) as cluster:
+        for name in cluster.names:
+            cluster.start(name, program)
+        cluster.run_ms(5_000)
+        opens_s = cluster.loop.time() + 100
+        cluster.run_on("a", lambda: recipes.mails["first"].send.start("first"))
+        cluster.eventually(lambda: refused, 5_000, step_ms=5)
+        if killed_after_ms is not None:
+            cluster.run_ms(killed_after_ms)
+            for restart in (cluster.crash, cluster.restart):
+                for name in cluster.names:
+                    restart(name)
+        cluster.run_ms(20_000)
+        cluster.run_on("a", lambda: recipes.mails["second"].send.start("second"))
+        cluster.eventually(lambda: len(posted) == 2, 150_000, step_ms=1_000)
+        assert len(refused) <= 4
+        assert cluster.run_on("a", recipes.provider.status).overrides == {}

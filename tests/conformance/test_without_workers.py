@@ -25,6 +25,7 @@ ARGUMENTS = {{
     "indexes:rewrite": ("orders", ["17"], []),
     "jobs:page": ("orders", (), None),
     "letters:pause_inbox": ("orders", "17"),
+    "workers:announce_forget": ("orders", "17"),
     "workers:call_job": ("orders", "17", "job", "method", ()),
     "workers:logs_of": ("orders",),
     "workers:presence": ([("orders", "17"), ("orders", "18")],),

@@ -34,10 +34,17 @@ class Shared:
                 await zc.step("work", shared.work, duration_s, limit=step_limit)
 
         class Fragile(Healthy, durable=FRAGILE):
+            version = 2
+
+            async def code_change(self, *_):
+                await shared.hang()
+
             async def init(self):
                 if shared.fault == "hangs":
-                    await asyncio.Event().wait()
-                if shared.fault:
+                    await shared.hang()
+                elif shared.fault == "slow":
+                    await asyncio.sleep(70)
+                elif shared.fault in ("raises", "removed"):
                     shared.failed_starts[zc.own_key()] += 1
                     raise ValueError
 
@@ -60,6 +67,34 @@ class Shared:
         finally:
             self.running -= 1
         self.done.append(zc.own_key())
+
+    async def hang(self):
+        while self.fault:
+            await asyncio.sleep(1)
+
+    def break_worker(self, key, fault):
+        """Restart the nodes with a fault in one worker. Return the function that repairs it, without a restart."""
+        key, rows = Key(FRAGILE, key), self.cluster.store.rows
+        for host in HOSTS:
+            self.cluster.stop(host)
+        good = rows[key][1]
+        damage = {
+            "hangs": {},
+            "converts": {"version": 1},
+            "too new": {"version": 3},
+            "truncated": {"state": good.state[:-9]},
+            "overwritten": {"state": b"not a state"},
+        }[fault]
+        rows[key] = "damage", good._replace(**damage)
+        self.deploy(fault)
+
+        def repair():
+            self.fault = ""
+            stored = rows[key][1]
+            state = good.state if "state" in damage else stored.state
+            rows[key] = "repair", stored._replace(revision=stored.revision + 1, version=2, state=state)
+
+        return repair
 
     def deploy(self, fault=""):
         self.fault, children = fault, [self.limit, self.healthy, *[self.fragile] * (fault != "removed")]
@@ -164,15 +199,51 @@ def test_workers_whose_restarts_have_long_failed_are_passed_quickly(shared):
     shared.expect(["good"], 5)
 
 
-def test_worker_whose_init_hangs_is_named_and_keeps_its_slot_until_the_fix(shared, caplog):
-    shared.queue("stuck")
-    shared.fault = "hangs"
+START_FAULTS = ["hangs", "converts", "too new", "truncated", "overwritten"]
+
+
+@pytest.mark.parametrize("fault", START_FAULTS)
+def test_backlog_of_a_worker_that_cannot_start_is_passed_once(shared, fault, caplog):
+    """Each of its four requests could occupy the slot for 30 s. After the repair, all of them run."""
+    shared.queue(*["stuck"] * 4)
+    repair = shared.break_worker("stuck", fault)
     shared.ask(shared.healthy["good"].run.start)
     shared.ask(shared.limit.reset)
-    shared.run(65)
-    assert "'stuck' holds a permit" in caplog.text and not shared.done
-    shared.deploy()
-    shared.expect(["stuck", "good"], 30)
+    shared.expect(["good"], 70)
+    assert "'stuck' holds a permit" in caplog.text
+    repair()
+    shared.expect(["good", *["stuck"] * 4], 90)
+
+
+@pytest.mark.parametrize(
+    ("fault", "is_waiting"), [("hangs", False), ("truncated", False), ("converts", True), ("overwritten", True)]
+)
+def test_holder_that_starts_after_all_waits_for_the_next_holder(shared, fault, is_waiting):
+    if is_waiting:
+        shared.ask(shared.fragile["late"].approve.start)
+    else:
+        shared.ask(shared.fragile["late"].run.start, 20)
+    shared.run(3)
+    repair = shared.break_worker("late", fault)
+    if is_waiting:
+        shared.ask(shared.fragile["late"].approve.signal.enqueue, "go", 1)
+    shared.ask(shared.healthy["good"].run.start, 80)
+    shared.cluster.eventually(lambda: shared.running, 90_000, step_ms=500)
+    repair()
+    shared.expect(["good", "late"], 130)
+    assert shared.done == ["good", "late"]
+
+
+@pytest.mark.parametrize("shared", [(True, 4)], indirect=True)
+def test_worker_that_always_starts_slowly_gets_its_permit_in_the_end(shared):
+    """It sleeps while it waits behind the healthy jobs, so each grant has to start it."""
+    shared.queue("slow")
+    shared.fault = "slow"
+    shared.ask(shared.limit.reset)
+    for number in range(12):
+        shared.ask(shared.healthy[str(number)].run.start, 60)
+        shared.run(55)
+    assert "slow" in shared.done and shared.peak == 1
 
 
 def test_short_absence_of_a_kind_keeps_its_order(shared):

@@ -240,12 +240,11 @@ def test_jobs_ask_a_deleted_limit_again(queue):
     assert queue.least_gap_s() >= 1
 
 
-@pytest.mark.parametrize("saves_in_init", [False, True])
-@pytest.mark.parametrize("delay_ms", [0, 28, 40, 64])
+@pytest.mark.parametrize("delay_ms", [0, 8, 16, 22, 28, 40, 64])
 @pytest.mark.parametrize("shards_count", [None, 4])
-def test_grant_does_not_create_a_forgotten_worker(queue, shards_count, delay_ms, saves_in_init):
-    """A worker that is awake by then restarts, as after any ``forget``, and has only what its ``init`` saves."""
-    queue.shards, queue.saves_in_init = shards_count, saves_in_init
+def test_grant_does_not_create_a_forgotten_worker(queue, shards_count, delay_ms):
+    """The deletion comes before, during or after the start for the grant. Any further ``init`` would save a state."""
+    queue.shards, queue.saves_in_init = shards_count, True
     queue.deploy(zc.Limit("q", running=0))
     queue.fill()
     queue.run(10)
@@ -253,8 +252,7 @@ def test_grant_does_not_create_a_forgotten_worker(queue, shards_count, delay_ms,
     queue.cluster.run_ms(delay_ms)
     queue.ask(lambda: asyncio.gather(*[zc.forget(KIND, key) for key in KEYS]))
     queue.run(12)
-    states = [state for _, state in queue.collect(zc.states, KIND)]
-    assert states == [{"starts": 1}] * len(states) if saves_in_init and delay_ms else not states
+    assert not queue.collect(zc.states, KIND)
     assert not queue.collect(queue.tasks.jobs) and not queue.ask(queue.limit.status).holders
 
 

@@ -85,13 +85,17 @@ def test_backlog_serves_by_priority_turn_and_arrival(random, sizes):
         tables, cursors, waiting, full, turns = [PlainTable() for _ in range(3)], {}, [], set(), {}
         backlog = Backlog(*tables, cursors)
         actions = random.choices(["add", "take", "withdraw", "fill", "reopen", "restart"], [6, 4, 1, 1, 2, 1], k=150)
+
+        def unless_full(head):
+            return None if head.group in full else head
+
         for number, action in enumerate(actions):
             group = random.choice("abcde")
             if action == "add":
                 waiting.append(request(number, group, random.choice([0, 0, 0, 1, PRIORITY_MAX, -PRIORITY_MAX])))
                 backlog.add(waiting[-1])
             elif action == "take":
-                first = await backlog.peek(full.__contains__)
+                first = await backlog.peek(unless_full)
                 assert first == next_of(waiting, full, turns)
                 if first is not None:
                     await backlog.take(first)
@@ -114,7 +118,7 @@ def test_backlog_serves_by_priority_turn_and_arrival(random, sizes):
             assert await backlog.oldest_ms() == (int(waiting[0].ticket[:12], 16) if waiting else None)
         for each in waiting:
             await backlog.remove(each)
-        assert await backlog.peek(full.__contains__) is None and not any(tables)
+        assert await backlog.peek(unless_full) is None and not any(tables)
 
     with patch.multiple(backlog_module, **sizes):
         asyncio.run(run())
@@ -126,7 +130,7 @@ def test_many_groups_share_their_reads():
         for number in range(64 * 20):
             backlog.add(request(number, str(number % 64)))
         for _ in range(64):
-            await backlog.take(await backlog.peek(lambda _: False))
+            await backlog.take(await backlog.peek(lambda head: head))
         return waiting.trips_count
 
     assert asyncio.run(run()) == 1

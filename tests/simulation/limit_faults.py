@@ -1,9 +1,9 @@
 """Campaign of limits: jobs are started, cancelled and forgotten under faults, deploys and restores.
 
 At each commit, a limit has no more holders than it allows, each job that has a permit is one of them, and each holder
-has a job, or a release on its way. No period has more grants or tries than the rate. After the faults, the jobs end
-without a pause, and leave no row. The limit's audit could hide a leak or a lost wake-up, so it runs only in the seeds
-that forget workers.
+has a job, or a release on its way. No period has more grants or tries than the rate. In an ordered limit, nobody
+passes a job that keeps its turn. After the faults, the jobs end without a pause, and leave no row. The limit's audit
+could hide a leak or a lost wake-up, so it runs only in the seeds that forget workers.
 
     python -m tests.simulation.limit_faults SEED | FIRST END
 """
@@ -21,7 +21,7 @@ from unittest.mock import patch
 
 import zmqcluster as zc
 from tests.simulation.campaigns import run_command
-from tests.simulation.limited_jobs import KIND, SETTINGS, SHAPES, Provider, jobs, steps, tasks
+from tests.simulation.limited_jobs import KIND, LIMITS, SETTINGS, SHAPES, Provider, steps_of, tasks
 from tests.simulation.workload import Workload
 from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Permit, records_in
 from zmqcluster.durable.jobs.steps import STEPS
@@ -60,12 +60,14 @@ def restored_revision(store: Any) -> int:
 
 
 class Limits(Workload):
-    children = (steps, tasks, jobs)
+    children = (*LIMITS[::2], tasks, *LIMITS[1::2])
 
     def __init__(self, run: FaultRun, stack: ExitStack) -> None:
         super().__init__(run, stack)
         self._run, self._now_s = run, self.simulation.loop.time
         self._event = ("", "forget", "deploy", "restore")[self.simulation.seed % 4]
+        self._groups = "XXXY" if self.simulation.seed % 3 == 2 else "xxyz"
+        self._turns: dict[tuple[str, str], tuple[str, str]] = {}  # by limit and group: the job and the step
         self._grants: set[tuple[str, int]] = set()
         self._used: set[tuple[str, int]] = set()
         self._windows: defaultdict[str, list[tuple[float, float]]] = defaultdict(list)
@@ -99,7 +101,8 @@ class Limits(Workload):
     async def invariant(self) -> None:
         await self.wait_for_none(lambda: [f"left: {row}" for name in SETTINGS for row in self._rows_of(name)], 30)
         assert not self.store.mail_table.letters()
-        for status in (await steps.status(), await jobs.status()):
+        for limit in LIMITS:
+            status = await limit.status()
             assert (status.holders, status.backlog) == (0, 0)
         async for key, job in tasks.jobs(status="failed"):
             assert job.error_type == "LookupError", (key, job)
@@ -111,7 +114,7 @@ class Limits(Workload):
 
     async def _call(self) -> None:
         choice = self.chance.choice
-        key, arguments = choice(KEYS), (choice(list(SHAPES)), choice("xxyz"), choice([0, 0.3, 1.5]))
+        key, arguments = choice(KEYS), (choice(list(SHAPES)), choice(self._groups), choice([0, 0.3, 1.5]))
         start = choice([tasks[key].plain, tasks[key].whole]).start
         if await self.attempt(f"start {key} {arguments}", start, *arguments):
             self.counts["start"] += 1
@@ -137,14 +140,14 @@ class Limits(Workload):
                 self.simulation.at(self.chance.choice(self.awake), forget)
             await asyncio.sleep(1.0)
 
-    async def _serve(self, name: str, duration_s: float, cost: int) -> None:
+    async def _serve(self, name: str, group: str, duration_s: float, cost: int) -> None:
         step, own = STEP.get(), STEPS.get()
         assert step is not None and own is not None
         note(f"try {name!r} of {own.attempt.id}")
         job = self._jobs.get(own.attempt.key, {}).get(own.attempt.id)
         if job is not None and job.attempt == own.attempt.number and self._is_current(own.attempt.key):
             self._check_try(job, name, is_limited=cost > 0)
-        self._count_in_window("tries", "steps", cost)
+        self._count_in_window("tries", steps_of(group).name, cost)
         await asyncio.sleep(duration_s)
         if name.startswith("flaky") and step.retry < 2:
             raise ConnectionError
@@ -185,6 +188,7 @@ class Limits(Workload):
         self._read_jobs(store.rows)
         self._windows.clear()
         self._used.clear()
+        self._turns.clear()
         self.count("restore")
 
     # --- checks
@@ -215,10 +219,28 @@ class Limits(Workload):
                 self._grants.add(grant)
                 self.counts["renewal"] += permit.number > 0
                 self._count_in_window("grants", limit, permit.cost)
+        if SETTINGS[limit].get("ordered"):
+            yield from self._passed_turns(limit, holders)
         for holder in holders:
             is_gone = holder.ticket not in permits and holder.key not in self._forgotten
             if is_gone and not any(holder.ticket.encode() in each.body for each in self.store.mail_table.letters()):
                 yield f"a permit has leaked: {holder}"
+
+    def _passed_turns(self, limit: str, holders: list[Request]) -> Iterator[str]:
+        """The last holder of a group must have let go of its turn before another one gets a permit."""
+        records = {job_id: job for each in self._jobs.values() for job_id, job in each.items()}
+        for (name, group), (job_id, step) in list(self._turns.items()):
+            job = records.get(job_id)
+            if name == limit and (job is None or step not in (*job.permits, *job.reservations)):
+                del self._turns[name, group]
+        for holder in holders:
+            job = records.get(holder.job_id)
+            permit = None if job is None else job.permit(holder.step)
+            if permit is not None and permit.ticket == holder.ticket:
+                own = holder.job_id, holder.step
+                if self._turns.setdefault((limit, holder.group), own) != own:
+                    yield f"{holder} has passed the turn of {self._turns[limit, holder.group]}"
+        self.counts["kept turn"] += any(job.reservations for job in records.values())
 
     def _count_in_window(self, what: str, limit: str, cost: float) -> None:
         """A limit that moves to a node whose clock is ahead takes that much of its period to be over."""

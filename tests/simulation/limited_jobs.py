@@ -13,20 +13,32 @@ KIND = "limited tasks"
 SETTINGS: dict[str, dict[str, Any]] = {
     "steps": {"running": 3, "running_per_group": 2, "rate": (6, 1.0)},
     "jobs": {"running": 2, "running_per_group": 1, "rate": (4, 1.0)},
+    "ordered-steps": {"running": 2, "running_per_group": 1, "rate": (6, 1.0), "ordered": True},
+    "ordered-jobs": {"running": 1, "running_per_group": 1, "rate": (4, 1.0), "ordered": True},
 }
-steps, jobs = (zc.Limit(name, **settings) for name, settings in SETTINGS.items())
+LIMITS = [zc.Limit(name, **settings) for name, settings in SETTINGS.items()]
+steps, jobs, ordered_steps, ordered_jobs = LIMITS
 
 
 class Provider:
     """A run replaces ``serve``."""
 
-    serve: Callable[[str, float, int], Awaitable[None]]
+    serve: Callable[[str, str, float, int], Awaitable[None]]
+
+
+def steps_of(group: str) -> zc.Limit:
+    """The groups in capitals use the ordered limits."""
+    return ordered_steps if group.isupper() else steps
+
+
+def jobs_of(group: str) -> zc.Limit:
+    return ordered_jobs if group.isupper() else jobs
 
 
 async def ask(name: str, group: str, duration_s: float, *, cost: int = 1) -> None:
     """A step with the cost 0 has no limit of its own."""
-    limit = steps(group=group, cost=cost, priority=cost) if cost else None
-    await zc.step(name, Provider.serve, name, duration_s, cost, retries=2, limit=limit)
+    limit = steps_of(group)(group=group, cost=cost, priority=cost) if cost else None
+    await zc.step(name, Provider.serve, name, group, duration_s, cost, retries=2, limit=limit)
 
 
 async def in_sequence(group: str, duration_s: float) -> None:
@@ -61,7 +73,12 @@ async def _fail() -> None:
     raise LookupError
 
 
-SHAPES = {each.__name__: each for each in (in_sequence, gathered, timed_out, retried, failing)}
+async def retried_alone(group: str, duration_s: float) -> None:
+    """A whole job gives its own permit back for these retries."""
+    await ask("flaky", group, duration_s / 4, cost=0)
+
+
+SHAPES = {each.__name__: each for each in (in_sequence, gathered, timed_out, retried, retried_alone, failing)}
 
 
 class Task(zc.GenServer, durable=KIND):
@@ -71,7 +88,7 @@ class Task(zc.GenServer, durable=KIND):
     async def plain(task: Task, shape: str, group: str, duration_s: float) -> None:
         await SHAPES[shape](group, duration_s)
 
-    @zc.job(limit=lambda _, group, *__: jobs(group=group))
+    @zc.job(limit=lambda _, group, *__: jobs_of(group)(group=group))
     async def whole(task: Task, shape: str, group: str, duration_s: float) -> None:
         await SHAPES[shape](group, duration_s)
 

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.usefixtures("quiet")
 
 def test_limits_hold_at_each_commit_and_all_jobs_end() -> None:
     counts = Limits.run_seeds(range(SEEDS_COUNT))
-    for event in ("tries", "grants", "renewal", "cancel", "forget", "deploy", "restore"):
+    for event in ("tries", "grants", "renewal", "cancel", "forget", "deploy", "restore", "kept turn"):
         assert counts[event] >= 5, event
 
 
@@ -83,8 +83,24 @@ def rate_forgets_spent_grants(patch: pytest.MonkeyPatch) -> str:
     return "exceed the rate"
 
 
+def retry_loses_its_turn(patch: pytest.MonkeyPatch) -> str:
+    patch.setattr(LimitServer, "_reserve", lambda *_: None)
+    return "has passed the turn"
+
+
+def retry_waits_behind_its_own_turn(patch: pytest.MonkeyPatch) -> str:
+    patch.setattr(LimitServer, "_on_queued", lambda *_: None)
+    return "stalled"
+
+
 BUGS = (
-    cancellation_leaks_a_permit, free_slot_wakes_nobody, grant_counts_twice, no_group_is_full, rate_forgets_spent_grants
+    cancellation_leaks_a_permit,
+    free_slot_wakes_nobody,
+    grant_counts_twice,
+    no_group_is_full,
+    rate_forgets_spent_grants,
+    retry_loses_its_turn,
+    retry_waits_behind_its_own_turn,
 )
 
 

@@ -32,7 +32,7 @@ from zmqcluster.commands.repair_letters import POLL_S, WAIT_S, RepairLetters
 from zmqcluster.durable.limits.settings import SHOWN_HOLDERS_MAX, Settings, checked_settings, key_of_limit
 from zmqcluster.durable.mail.letter import describe
 from zmqcluster.errors import ConfigError
-from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders
+from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders, read_reservations
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.monitoring.text_table import columns, count, duration
 from zmqcluster.stores.row_store import RowStore, row_store_of
@@ -96,7 +96,9 @@ async def _with_store(override: Override | None, any_store: Store, options: Opti
         print_remark(f"zmqcluster: {store!r} has no limit {options.name!r}. It has: {', '.join(limits) or 'none'}")
         return FAILED
     if override is None:
-        _print_with_holders(limits[options.name], await read_holders(store, options.name, SHOWN_HOLDERS_MAX), options)
+        holders = await read_holders(store, options.name, SHOWN_HOLDERS_MAX)
+        reserved = await read_reservations(store, options.name, SHOWN_HOLDERS_MAX)
+        _print_with_holders(limits[options.name], holders, reserved, options)
         return DONE
     problem = await _change(store, key_of_limit(options.name), override, options.timeout)
     _print([await read_limit(store, options.name, now_ms())], options)
@@ -140,22 +142,29 @@ def _row(limit: SavedLimit) -> tuple[str, ...]:
     return limit.name, limit.status, count(limit.holders), count(limit.backlog), wait, limit.shown_settings()
 
 
-def _print_with_holders(limit: SavedLimit, holders: list[SavedHolder], options: Options) -> None:
-    fields = [{**each._asdict(), "job": each.job and asdict(each.job)} for each in holders]
-    _print([limit], options, oldest_holders=fields)
-    if holders and not options.json:
-        print_text("", *(line for each in holders for line in _holder_lines(each)))
+def _print_with_holders(
+    limit: SavedLimit, holders: list[SavedHolder], reserved: list[SavedHolder], options: Options
+) -> None:
+    _print([limit], options, oldest_holders=[*map(_fields, holders)], reservations=[*map(_fields, reserved)])
+    lines = [line for each in holders for line in _holder_lines(each, "permit", "granted")]
+    lines += [line for each in reserved for line in _holder_lines(each, "reservation", "made")]
+    if lines and not options.json:
+        print_text("", *lines)
     if limit.holders > len(holders) == SHOWN_HOLDERS_MAX:
         print_remark(f"the first {len(holders)} holders are shown")
 
 
-def _holder_lines(holder: SavedHolder) -> Iterator[str]:
-    ended = f"{holder.key!r}  {holder.job_id}  has ended"
+def _fields(holder: SavedHolder) -> dict[str, Any]:
+    return {**holder._asdict(), "job": holder.job and asdict(holder.job)}
+
+
+def _holder_lines(holder: SavedHolder, noun: str, verb: str) -> Iterator[str]:
+    ended = f"{holder.key!r}  {holder.job_id}  has ended, or its state is corrupt"
     head, *details = [ended] if holder.job is None else job_lines(holder.key, holder.job)
     yield f"{holder.kind} {head}"
     purpose = f"step {holder.step!r}" if holder.step else "the whole job"
     group = f", group {holder.group!r}" if holder.group else ""
-    yield f"    permit for {purpose}{group}, granted {duration((now_ms() - holder.since_ms) / 1000)} ago"
+    yield f"    {noun} for {purpose}{group}, {verb} {duration((now_ms() - holder.since_ms) / 1000)} ago"
     yield from details
 
 

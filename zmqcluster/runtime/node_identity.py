@@ -15,6 +15,7 @@ from zmqcluster.protocol.session.handshake import (
     BROADCASTS,
     CLIENT,
     DIALS,
+    FORGETS,
     HIDDEN,
     MESH,
     PICK,
@@ -53,7 +54,7 @@ def new_incarnation() -> int:
 
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
-    common = (BROADCASTS, ARGUMENTS, PICK, ALIVE)
+    common = (BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS)
     if hidden:
         return (HIDDEN, *REQUIRED, *common)
     return (MESH, *REQUIRED, WATCH, *common) if connect_all else (*REQUIRED, *common)

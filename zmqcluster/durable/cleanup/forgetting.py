@@ -2,6 +2,8 @@
 
     write a tombstone ──> each node checks the instance that it runs ──> remove the rows
 
+If the server has jobs under a limit, the deletion is first announced, so that no grant starts it again: see StartGate.
+
 A *tombstone* is a change without a state. An *instance* is a running copy of the server. It is *stale* if somebody else
 has committed since it loaded its state; the tombstone makes each instance stale, so it stops. A deletion that an
 instance itself asks for is *fenced*: like any of its changes, it is refused if the instance is stale.
@@ -19,9 +21,10 @@ from functools import partial
 from typing import NamedTuple
 from uuid import uuid4
 
-from zmqcluster.core import current_scheduler, dictionary
+from zmqcluster.core import STATE_WRITER, current_scheduler, dictionary
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.row_sweep import names_a_life, remove_ended_lives
+from zmqcluster.durable.jobs.record import records_in, records_of
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.durable.mail.inbox import Inbox, pause_inbox
 from zmqcluster.durable.mail.inbox_removal import InboxRemoval
@@ -30,12 +33,15 @@ from zmqcluster.durable.state.peer_requests import ask_all
 from zmqcluster.durable.state.saved_state import OWN_KEY, SavedState
 from zmqcluster.durable.state.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
 from zmqcluster.durable.state.workers_interface import SENT_CASTS
-from zmqcluster.errors import CallTimeout, ClusterError, NotInProcess, ProcessExit, UsageError
+from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, NotInProcess, ProcessExit, UsageError
 from zmqcluster.exits import Kill, Superseded
 from zmqcluster.ids import Pid
+from zmqcluster.otp import erpc
+from zmqcluster.protocol.session.handshake import FORGETS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import exit, spawn
+from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import RowChange, RowWrites, Stage, row_store_of
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
@@ -89,6 +95,8 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
     if own is None and casts is not None:
         await casts.wait_for_casts(kind, name)  # else an earlier cast would be retried on the fresh state
 
+    if caller.is_outside and await _may_be_woken(writer, key):
+        await _announce_on_all_nodes(key)
     removal = await _begin_removal(writer, key) if mail else None
     deleted = await _delete(writer, key, caller, removal)
     had_state = deleted.state is not None
@@ -127,6 +135,36 @@ def _identify_caller(key: Key) -> Caller:
         return Caller(None, is_beside=False)
     is_server = state is not None and state.store_key == key
     return Caller(state if is_server else None, is_beside)
+
+
+async def _may_be_woken(writer: StateWriter, key: Key) -> bool:
+    """Return whether a server has jobs for which a limit may start it."""
+    instance = writer.instance_of(key) or writer.refused.get(key)
+    if instance is not None:  # its handler may be the one that asks, and must not get the error of an outage
+        jobs = records_of(instance.extra_fields)
+    else:
+        (saved,) = await writer.store.load([key])
+        try:
+            jobs = records_in(saved.state)
+        except DecodeError:
+            return False  # it cannot start
+    return any(job.has_permits for job in jobs.values())
+
+
+async def _announce_on_all_nodes(key: Key) -> None:
+    """Keep all members from waking a worker. The deletion goes on without one that does not answer."""
+    here = node()
+    terms = {member: here.terms(member) for member in sorted(here.nodes_without_clients())}
+    members = [member for member, agreed in terms.items() if agreed is not None and FORGETS in agreed.capabilities]
+    await asyncio.gather(announce_forget(*key), erpc.multicall(members, announce_forget, *key, timeout_s=END_S_MAX))
+
+
+@remote(name="zmqcluster.workers:announce_forget")
+async def announce_forget(kind: str, name: str) -> None:
+    """Keep this node from waking a worker that is about to be forgotten."""
+    writer = current_scheduler().node_local.get(STATE_WRITER)
+    if writer is not None:
+        await writer.gate.announce_forget(Key(kind, name))
 
 
 def _is_handling_letter(state: SavedState) -> bool:

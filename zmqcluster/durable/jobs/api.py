@@ -210,7 +210,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             return
 
         permits = None
-        if self.limit is not None or (record is not None and record.permit(WHOLE_JOB) is not None):
+        if self.limit is not None or (record is not None and WHOLE_JOB in (*record.permits, *record.reservations)):
             permits = await self._take_permit(attempt, encoded, record)
         steps = Steps(attempt, history, record, permits)
         del origin, encoded, rows, permits  # the job may run for long

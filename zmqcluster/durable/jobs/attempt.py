@@ -31,7 +31,7 @@ from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import process_info, send, spawn
 
 __all__ = [
-    "ASK", "CALL", "CAST", "RELEASE", "SAVE", "SAVE_ALL",
+    "ASK", "CALL", "CAST", "LEND", "RELEASE", "SAVE", "SAVE_ALL",
     "Attempt", "AttemptEnded", "Failure", "Grant", "HasTerms", "JobFunction", "OpenSteps", "Pause", "Permits", "Step",
     "Terms", "held", "terms_of",
 ]
@@ -43,7 +43,8 @@ SAVE = "@job save"
 SAVE_ALL = "@job save all"
 ASK = "@job ask"  # for a permit
 RELEASE = "@job release"  # of permits
-IDEMPOTENT = (SAVE, SAVE_ALL, ASK, RELEASE)
+LEND = "@job lend"  # the permit of the whole job, until a retry
+IDEMPOTENT = (SAVE, SAVE_ALL, ASK, RELEASE, LEND)
 
 OVER = Shutdown("the attempt of the job is over")
 RETRY_S = 0.05  # between two tries of a call that the server has not taken
@@ -232,7 +233,7 @@ class Permits(Protocol):
     def release(self, step: Step) -> None:
         """Free the permit of a step that was cancelled. Any other end of a try frees the permit with its commit."""
 
-    async def on_pause(self, step: Step, retry_ms: int) -> None:
+    async def on_pause(self, step: Step, terms: Terms | None, retry_ms: int) -> None:
         """Wait until the Unix time of the step's next try. Meanwhile, the job may lend its own permit to others."""
 
 
@@ -266,6 +267,7 @@ class Grant:
 
     limit: str
     pace: Any  # only limits read it
+    kept_ticket: str = ""  # set if the job has kept this permit, so that the limit has not just granted it
     is_committed: bool = False
 
 

@@ -29,6 +29,7 @@ from zmqcluster.durable.jobs.attempt import (
     ASK,
     CALL,
     CAST,
+    LEND,
     RELEASE,
     SAVE,
     SAVE_ALL,
@@ -113,6 +114,9 @@ class JobPermits(Protocol):
 
     def release(self, step: str) -> None:
         """Give back the permit of a step or of the WHOLE_JOB, or withdraw its request, if there is one."""
+
+    def lend(self, step: str) -> None:
+        """As ``release``, for work that will be tried again. In an ordered limit the job keeps its group's turn."""
 
     def on_pause(self, pause: Pause) -> bool:
         """Release what the job does not need until its next attempt. Return whether it would wait in vain."""
@@ -304,7 +308,9 @@ class ServerJobs(Feature):
         if job.has_permits:
             for name, row in rows.items():
                 record = StepRecord.of(row)
-                if record.phase != "open":
+                if record.status == "tries":
+                    self.permits(job).lend(step_name(decode_name(name), record))
+                elif record.phase != "open":
                     self.permits(job).release(step_name(decode_name(name), record))
 
     def on_signal(self, job_id: str, step: str, record: StepRecord) -> None:
@@ -451,7 +457,7 @@ class ServerJobs(Feature):
         outcome = Outcome(job.name, "failed", ending[:2]) if isinstance(ending, Failure) else ending
         job.finish(state.extra_fields)
         if not job.is_plain:
-            for step in job.permits:
+            for step in (*job.permits, *job.reservations):
                 self._permits_with(job, attempt).release(step)
             self._wake_waiters(job)
             self._warn_of_unreceived(job, outcome.status, attempt)
@@ -609,6 +615,13 @@ def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
     jobs.on_change()
 
 
+def _lend(server: Any, job_id: str, number: int) -> None:
+    """Give back the permit of a whole job until its retry."""
+    jobs: ServerJobs = server._saved.feature(ServerJobs)
+    jobs.permits(jobs.running(job_id, number)).lend(WHOLE_JOB)
+    jobs.on_change()
+
+
 def named(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
     """Give a function the name under which it is called as a typed method."""
     function.__name__ = name
@@ -626,4 +639,5 @@ HOST_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     CallMethod(named(WAKE, _wake)),
     CallMethod(named(ASK, _ask)),
     CallMethod(named(RELEASE, _release)),
+    CallMethod(named(LEND, _lend)),
 )

@@ -51,7 +51,7 @@ from typing import Any, Literal, NamedTuple
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.signals import SIGNALS, Signals
 from zmqcluster.durable.state.agenda import backoff_ms, spread_backoff_ms
-from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, entry_of
+from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, entry_of, split_entries
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError
 from zmqcluster.native.codec import encode_noted
 
@@ -59,8 +59,8 @@ __all__ = [
     "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",
     "SLEEP", "VALUE_BYTES_MAX", "WAIT", "WAITERS_MAX", "WHOLE_JOB",
     "FailedJob", "Job", "JobRecord", "Outcome", "Permit", "RetryPlan", "Status", "StepRecord", "Tries",
-    "all_just_run", "check_id", "decode_name", "encode_bounded", "encode_name", "first_due_ms", "is_job_id",
-    "record_of", "records_in", "records_of", "row_key", "row_name", "row_range", "step_name",
+    "all_just_run", "check_id", "checked_records_in", "decode_name", "encode_bounded", "encode_name", "first_due_ms",
+    "is_job_id", "record_of", "records_in", "records_of", "row_key", "row_name", "row_range", "step_name",
 ]
 
 COUNT = "zc.jobs.count"
@@ -86,6 +86,8 @@ _DEFAULTS = (None, None, None, None, None, 0, "", None, -1, 0, None)
 
 # The keys of the dict at _DETAILS. ``Signals`` keeps two more there.
 _PERMITS = "permits"  # {step or WHOLE_JOB: Permit}
+_RESERVATIONS = "reservations"  # {step or WHOLE_JOB: the Permit that it has given back, while keeping its group's turn}
+_REVOCATIONS = "revocations"  # how often it has lost a permit because its server did not start
 _RETRYING = "retrying"  # [the step that has failed last, *its Tries]
 _HELD_AT = "held_at"  # the highest number of its steps when it was held, until it makes progress
 _ACCEPTED = "accepted"  # up to this number, saved steps need not fit the code
@@ -247,8 +249,11 @@ class JobRecord:
 
     @property
     def has_permits(self) -> bool:
-        """Whether it holds a permit of a limit, or has asked for one."""
-        return len(self._fields) > _DETAILS and _PERMITS in (self._fields[_DETAILS] or ())
+        """Whether it holds a permit of a limit, has asked for one, or has a reservation."""
+        if len(self._fields) <= _DETAILS:
+            return False
+        details = self._fields[_DETAILS] or ()
+        return _PERMITS in details or _RESERVATIONS in details
 
     @property
     def permits(self) -> dict[str, Permit]:
@@ -258,6 +263,16 @@ class JobRecord:
     def permit(self, step: str) -> Permit | None:
         fields = self._details.get(_PERMITS, {}).get(step)
         return None if fields is None else Permit.of(fields)
+
+    @property
+    def reservations(self) -> dict[str, Permit]:
+        """The permits of ordered limits that it has given back until its next try, by the same names."""
+        return {step: Permit.of(fields) for step, fields in self._details.get(_RESERVATIONS, {}).items()}
+
+    @property
+    def revocations(self) -> int:
+        """How often it has lost a permit because its server did not start."""
+        return int(self._details.get(_REVOCATIONS, 0))
 
     @property
     def awaited_limits(self) -> tuple[str, ...]:
@@ -530,25 +545,37 @@ class Job(JobRecord):
 
     def pop_permit(self, step: str) -> Permit | None:
         """Remove a permit or a request, and return it."""
+        return self._pop_from(_PERMITS, step)
+
+    def put_reservation(self, step: str, permit: Permit) -> None:
+        self._own_details().setdefault(_RESERVATIONS, {})[step] = list(permit)
+
+    def pop_reservation(self, step: str) -> Permit | None:
+        return self._pop_from(_RESERVATIONS, step)
+
+    def _pop_from(self, table: str, step: str) -> Permit | None:
         details = self._own_details()
-        if step not in details.get(_PERMITS, ()):
+        if step not in details.get(table, ()):
             return None
-        permit = Permit.of(details[_PERMITS].pop(step))
-        if not details[_PERMITS]:
-            del details[_PERMITS]
+        permit = Permit.of(details[table].pop(step))
+        if not details[table]:
+            del details[table]
         return permit
 
     def ask_again_at(self, wake_ms: int) -> None:
         """Set when a job that was started with ``needs_permit`` resumes if no grant has come."""
         self._fields[_WAKE_MS] = wake_ms
 
-    def revoke_permits(self, now_ms: int) -> bool:
-        """Remove all permits and requests. Return whether that wakes the job, which must ask again."""
-        must_ask = self.status in ("sleeping", "suspended") and bool(self.awaited_limits)
+    def revoke_permit(self, step: str, now_ms: int) -> bool:
+        """Remove a permit or a request. Return whether that wakes the job, which must ask again."""
+        permit = self.pop_permit(step)
+        must_ask = self.status in ("sleeping", "suspended") and permit is not None and permit.is_requested
         if must_ask:
             self.wake(now_ms)
-        self._details.pop(_PERMITS, None)
         return must_ask
+
+    def count_revocation(self) -> None:
+        self._own_details()[_REVOCATIONS] = self.revocations + 1
 
 
 def record_of(entries: Mapping[str, Any], job_id: str) -> JobRecord | None:
@@ -565,6 +592,14 @@ def records_of(entries: Mapping[str, Any]) -> dict[str, JobRecord]:
 def records_in(state: bytes | None) -> dict[str, JobRecord]:
     """Return the unfinished jobs of a stored state, by id. Raises DecodeError."""
     return records_of({JOBS: entry_of(state, JOBS)})
+
+
+def checked_records_in(state: bytes | None) -> dict[str, JobRecord]:
+    """As ``records_in``, but a state that is too damaged to show whether it has jobs raises DecodeError too."""
+    records = records_in(state)
+    if state is not None and not records:
+        split_entries(state)
+    return records
 
 
 def first_due_ms(entries: Mapping[str, Any], is_awake: bool) -> int:

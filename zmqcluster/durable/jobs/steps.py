@@ -172,7 +172,7 @@ class Steps:
         step.begin_function(call.function)
         while True:
             if tries is not None:
-                await self._wait_for_retry(step, tries.retry_ms, is_resumed=tries is saved_tries)
+                await self._wait_for_retry(step, call, tries.retry_ms, is_resumed=tries is saved_tries)
             if permits is not None:
                 await permits.acquire(step, call.terms)
             if not self._may_begin_at_once(step):
@@ -203,12 +203,12 @@ class Steps:
                         scope.leave()
             await self.history.save_tries(step.name, step.fingerprint, tries)
 
-    async def _wait_for_retry(self, step: Step, retry_ms: int, *, is_resumed: bool) -> None:
+    async def _wait_for_retry(self, step: Step, call: StepFunction, retry_ms: int, *, is_resumed: bool) -> None:
         has_resumed_for_it = is_resumed and retry_ms <= self.attempt.writer.clock.unix_ms()
         if self._permits is None or has_resumed_for_it:
             await self.waits.wait(step, "retry", retry_ms)
         else:
-            await self._permits.on_pause(step, retry_ms)
+            await self._permits.on_pause(step, call.terms, retry_ms)
 
     def _may_begin_at_once(self, step: Step) -> bool:
         """Return whether ``_wait_to_begin`` would have nothing to do, as for most steps."""

@@ -10,14 +10,15 @@ the request's turn, the limit moves it from its backlog to its holders. After th
 worker, until it knows that the try has begun. The commit that ends the try, or the job, has the letter that releases
 the permit. The limit itself frees the slots of workers that are forgotten or cannot start.
 
-    limit.py      the public class
-    settings.py   a limit's key in the store, its settings, and its status
-    protocol.py   the phases of a permit, the messages, and the rate window; no I/O
-    permits.py    the side of the job and its worker: asking, taking a grant, releasing
-    server.py     the limit's own worker, and its holders
-    backlog.py    the requests that wait
-    delivery.py   the calls that bring a grant to its job, and the revocation of one that cannot arrive
-    recovery.py   the audit of holders, the warning of deadlocks, and limits that a deploy has removed
+    limit.py         the public class
+    settings.py      a limit's key in the store, its settings, and its status
+    protocol.py      the phases of a permit, the messages, and the rate window; no I/O
+    permits.py       the side of the job and its worker: asking, taking a grant, releasing
+    server.py        the limit's own worker, and its holders
+    backlog.py       the requests that wait
+    reservations.py  the former holders that keep their group's turn, or whose state cannot be read
+    delivery.py      the calls that bring a grant to its job, and the revocation of one that cannot arrive
+    recovery.py      the audit of holders, the warning of deadlocks, and limits that a deploy has removed
 
 No other feature of durable workers imports this folder. They reach it through ``NodeLimits``, which the node's state
 writer holds as ``limits``.

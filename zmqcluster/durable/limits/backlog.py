@@ -77,8 +77,11 @@ class Backlog:
             del cursors[next(iter(cursors))]
         await self.remove(request)
 
-    async def peek(self, is_full: Callable[[str], bool]) -> Request | None:
-        """Return the request whose turn it is, of a group that is not full."""
+    async def peek(self, choose: Callable[[Request], Request | None]) -> Request | None:
+        """Return the request whose turn it is.
+
+        ``choose`` gets the head of a group. It returns the request of that group which may run, or None if it is full.
+        """
         while (first := await self._ready.first()) is not None:
             rank = first[0][:RANK_LENGTH]
             after_cursor = await self._ready.first(rank, _key_after(rank + self._cursors.get(rank, "")))
@@ -88,8 +91,8 @@ class Backlog:
                 following = self._ready.cached_keys(key, PREFETCHED_GROUPS)
                 await self._waiting.prefetch([each[RANK_LENGTH:] for each in following])
             head = await self._head_of(group)
-            if head is not None and is_full(head.group):
-                head = None
+            if head is not None:
+                head = choose(head)
             was_wrong = self._correct(rank, group, head)
             if not was_wrong:
                 return head

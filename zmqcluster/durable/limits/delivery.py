@@ -13,7 +13,10 @@ with such a revision takes the grant only after the store has confirmed this ins
 A worker that cannot start cannot release its permits, so the courier *revokes* them: it rewrites the worker's stored
 state with a compare-and-swap. An instance that has loaded the state before is then stale, and a later one has no such
 tickets, so a grant that is still in flight begins nothing. The jobs that were waiting become due, and ask again when
-the scan for due workers succeeds in starting their worker.
+the scan for due workers succeeds in starting their worker. A start that *hangs* counts as failed after STALLED_MS.
+
+A corrupt state cannot be rewritten. The limit frees the slot all the same, and keeps a reservation. After a repair the
+job uses no permit that it had: it asks again for a lost try, and checks the limit's holders for a permit that it kept.
 """
 
 from __future__ import annotations
@@ -28,24 +31,31 @@ from uuid import uuid4
 
 from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
+from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.jobs.pool import NODE_JOBS
-from zmqcluster.durable.jobs.record import JOBS, Job, JobRecord, Permit, records_in
-from zmqcluster.durable.limits.protocol import GRANT, STALLED_MS, Answer, JobSide, Pace, Phase, Request
+from zmqcluster.durable.jobs.record import JOBS, Job, JobRecord, Permit, checked_records_in, records_in
+from zmqcluster.durable.limits.protocol import GRANT, RESERVE, STALLED_MS, Answer, JobSide, Pace, Phase, Request
+from zmqcluster.durable.limits.settings import is_ordered, key_of_limit
+from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
 from zmqcluster.durable.state.peer_requests import answers_of_all
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import TIMEOUTS
 from zmqcluster.durable.state.state_writer import AWAKE, current_writer
 from zmqcluster.durable.workers.call import NotHosted, call_job, stored_jobs
-from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RestartsExceeded, StartFailed
+from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RemoteError, RestartsExceeded, StartFailed
 from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.sql_rows import REVISION_BITS
 from zmqcluster.stores.store import Key, Saved
 
-__all__ = ["ANSWER_S", "Courier", "Presence", "Report", "permit_of", "presence_of", "revoke_permits", "worker_of"]
+__all__ = [
+    "ANSWER_S", "Courier", "Presence", "Report",
+    "letter_to_limit", "permit_of", "presence_of", "request_for", "revoke_permits", "worker_of",
+]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -53,6 +63,7 @@ PAUSE_S_MIN = 0.01  # between two calls of a courier. The pause doubles each tim
 PAUSE_S_MAX = 5.0
 SPENT_CHECK_S = 1.0  # from a delivery to the question whether its try has begun; less for a rate with a short period
 ANSWER_S = 10.0  # the timeout of a question to all members
+PATIENCE_DOUBLINGS_MAX = 4  # of the time that a start may take
 UNDELIVERED = "the job %s of %s %r holds a permit of the limit %r, and cannot be told: %r"
 FAILING: NodeKey[dict[str, float]] = NodeKey("limits.failing")  # by kind: since when no call has found its worker
 
@@ -68,6 +79,24 @@ class Report(UndroppableMessage):
 def worker_of(request: Request) -> Key:
     """Return the key of the worker whose job has made the request."""
     return Key(request.kind, request.key)
+
+
+def request_for(worker: Key, job_id: str, step: str, permit: Permit) -> Request:
+    """Return the request that stands for a job's permit in the limit."""
+    kind, key = worker
+    return Request(permit.ticket, permit.number, kind, key, job_id, step, permit.group, permit.priority, permit.cost)
+
+
+def letter_to_limit(
+    limit: str, method: str, request: Request, life: int, clock: list[int], now_ms: int, *, keeps_turn: bool = False
+) -> Letter:
+    """Return a job's letter to a limit. ``life`` and ``clock`` are those of the job's worker.
+
+    Its sender is the job, not the worker, so the letter meets neither ``InboxFull`` nor ``handle_undelivered``.
+    """
+    fields = (*request, RESERVE) if keeps_turn else tuple(request)
+    body = new_body(method, (fields,), {})
+    return new_letter(Key(JOBS, request.job_id), life, clock, key_of_limit(limit), body, now_ms)
 
 
 def permit_of(request: Request, jobs: dict[str, JobRecord]) -> Permit | None:
@@ -94,6 +123,7 @@ class Courier:
         self._is_first_call = is_new  # no earlier call can have delivered the grant
         self._revision_max = limit.writer.clock.unix_ms() << REVISION_BITS  # only a restored state is above it
         self._pause_s = PAUSE_S_MIN
+        self._hangs_since_s: float | None = None  # all calls since then have timed out
         self._failing = current_scheduler().node_local.setdefault(FAILING, {})
 
     async def deliver(self, is_unspent: Callable[[Request], bool]) -> None:
@@ -109,30 +139,61 @@ class Courier:
 
     async def probe(self) -> None:
         """Free the slot of a spent grant if its worker cannot start."""
-        phase = await self._call(self._request._replace(number=-1))  # no job takes a grant with this number
+        request = self._request._replace(number=-1)  # no job takes a grant with this number
+        phase = await self._call(request)
+        while phase is None and self._hangs_since_s is not None and self._hung_ms() < STALLED_MS:
+            await asyncio.sleep(PAUSE_S_MAX)  # the call was refused at once, because too many starts are slow
+            phase = await self._call(request)
         if phase in (Phase.RELEASED, Phase.WITHDRAWN):
             send(self._limit.pid, Report(self._request, Phase.RELEASED))
+        elif phase is Phase.UNREADABLE:
+            send(self._limit.pid, Report(self._request, phase))
 
     async def _call(self, request: Request) -> Phase | None:
         """Call the worker once, and revoke its permits if it cannot start. Return the phase to report, if any."""
         arguments = tuple(request), tuple(self._pace), self._revision_max
+        writer = self._limit.writer
+        since_s = writer.now_s() if self._hangs_since_s is None else self._hangs_since_s
+        self._hangs_since_s = None
         try:
             answer = await call_job(self._worker, request.job_id, GRANT, *arguments)
             return await self._on_answer(answer)
         except (ClusterError, OSError) as error:
             if is_stopping():
                 return None
-            cannot_start = self._cannot_start(error)
-            if cannot_start or isinstance(error, CallTimeout) or self._pause_s >= PAUSE_S_MAX:
+            cause = (error.error or error) if isinstance(error, RemoteError) else error
+            cannot_start = self._cannot_start(cause)
+            if cannot_start or isinstance(cause, CallTimeout) or self._pause_s >= PAUSE_S_MAX:
                 self._warn(error)
-        if not cannot_start:
-            return None
+            if isinstance(cause, CallTimeout) and not writer.problem():  # in an outage no worker starts
+                self._hangs_since_s = since_s
         try:
-            return await self._revoke()
+            if cannot_start or await self._start_hangs(is_probe=request.number < 0):
+                return await self._revoke()
         except (ClusterError, OSError) as error:
             self._warn(error)
-            # Nothing can be revoked in a state that cannot be read. The audit keeps warning of such a holder.
-            return Phase.SPENT if isinstance(error, DecodeError) else None
+        return None
+
+    def _hung_ms(self) -> int:
+        """Return for how long all calls have timed out."""
+        if self._hangs_since_s is None:
+            return 0
+        return round((self._limit.writer.now_s() - self._hangs_since_s) * 1000)
+
+    async def _start_hangs(self, *, is_probe: bool) -> bool:
+        """Return whether the calls have long timed out, and no member has an instance that is only busy.
+
+        A job asks again only after its worker has started, so that start was merely slow. Each revocation therefore
+        doubles the time for the next grant, which the job would otherwise lose again and again.
+        """
+        if self._hung_ms() < STALLED_MS:
+            return False
+        job = (await stored_jobs(self._worker)).get(self._request.job_id)
+        doublings = 0 if job is None or is_probe else min(job.revocations, PATIENCE_DOUBLINGS_MAX)
+        return self._hung_ms() >= STALLED_MS << doublings and not await self._is_active()
+
+    async def _is_active(self) -> bool:
+        return await presence_of([self._worker]) == [Presence.ACTIVE]
 
     async def _on_answer(self, answer: str | int | None) -> Phase | None:
         """Return the phase to report, if any. The answer is an ``Answer``, a revision, or None for no such job."""
@@ -159,7 +220,7 @@ class Courier:
         if isinstance(error, StartFailed) and isinstance(error.reason, Crashed | TimedOut):
             return True
         if not isinstance(error, NotHosted | StartFailed):
-            return isinstance(error, RestartsExceeded)
+            return isinstance(error, RestartsExceeded | DecodeError)
         # The only host of the kind may be restarting. All jobs of the kind share one grace period for that.
         now_s = self._limit.writer.now_s()
         failing_since_s = self._failing.setdefault(self._request.kind, now_s)
@@ -169,11 +230,16 @@ class Courier:
         """Revoke the permits of the worker. Return the phase of this courier's permit, or None if that has failed."""
         for _ in range(2):  # the courier of another permit of this worker may come first
             saved = await self._limit.writer.read(self._worker)
-            permit = permit_of(self._request, records_in(saved.state))
-            if permit is None:
-                return self._phase_without_permit()
-            if await revoke_permits(self._worker, saved):
-                return Phase.WITHDRAWN if self._is_untaken(permit) else Phase.RELEASED
+            try:
+                permit = permit_of(self._request, checked_records_in(saved.state))
+                if permit is None:
+                    return self._phase_without_permit()
+                if await revoke_permits(self._worker, saved, self._request.ticket):
+                    return Phase.WITHDRAWN if self._is_untaken(permit) else Phase.RELEASED
+            except DecodeError:
+                # An instance may have loaded the state before the damage, or after a repair since our read.
+                if not await self._is_active() and await self._limit.writer.read(self._worker) == saved:
+                    return Phase.UNREADABLE
         return None
 
     def _phase_without_permit(self) -> Phase:
@@ -192,8 +258,11 @@ class Courier:
 # --- revocation
 
 
-async def revoke_permits(worker: Key, saved: Saved) -> bool:
-    """Remove all permits from the stored state of a worker.
+async def revoke_permits(worker: Key, saved: Saved, ticket: str = "") -> bool:
+    """Remove the permits from the stored state of a worker, and release them with the same commit.
+
+    Of ordered limits, only the permit with ``ticket`` is removed, and its job keeps the turn. The other requests keep
+    their places.
 
     Returns:
         False if a try may still run, or if the state has changed since ``saved``.
@@ -205,16 +274,30 @@ async def revoke_permits(worker: Key, saved: Saved) -> bool:
     if may_run and await presence_of([worker]) == [Presence.ACTIVE]:
         return False
     writer = current_writer()
-    edit = partial(_remove_permits, now_ms=writer.clock.unix_ms())
+    edit = partial(_remove_permits, worker=worker, ticket=ticket, now_ms=writer.clock.unix_ms())
     return await edit_stored(writer, worker, saved, edit, editor=f"revoke {uuid4()}")
 
 
-def _remove_permits(state: StoredState, now_ms: int) -> None:
+def _remove_permits(state: StoredState, worker: Key, ticket: str, now_ms: int) -> None:
     """Remove the permits of all jobs, and make the jobs that wait for one due."""
-    entries = state.decode(JOBS, TIMEOUTS)
+    entries = state.decode(JOBS, TIMEOUTS, LIFE, CLOCK)
     for job in Job.all(entries):
-        if job.revoke_permits(now_ms):
-            entries.setdefault(TIMEOUTS, {})[JOBS] = now_ms, None
+        for step, permit in job.permits.items():
+            keeps_turn = is_ordered(permit.limit)
+            if keeps_turn and permit.ticket != ticket:
+                continue
+            if job.revoke_permit(step, now_ms):
+                entries.setdefault(TIMEOUTS, {})[JOBS] = now_ms, None
+            if keeps_turn:
+                job.put_reservation(step, permit)
+            if permit.ticket == ticket:
+                job.count_revocation()
+            # Without the letter, each further request of this worker would occupy a slot until its start has failed.
+            request = request_for(worker, job.id, step, permit)
+            clock = entries.setdefault(CLOCK, [0, 0])
+            state.write_rows().send(
+                letter_to_limit(permit.limit, "release", request, entries[LIFE], clock, now_ms, keeps_turn=keeps_turn)
+            )
 
 
 class Presence(IntEnum):

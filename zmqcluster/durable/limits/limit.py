@@ -16,8 +16,16 @@ from uuid import UUID
 from zmqcluster.core import Stop, current_scheduler
 from zmqcluster.durable.jobs.attempt import HasTerms, Terms
 from zmqcluster.durable.limits.backlog import PRIORITY_MAX
-from zmqcluster.durable.limits.server import DECLARED, LimitServer
-from zmqcluster.durable.limits.settings import LimitStatus, Settings, checked_settings, is_amount, key_of_limit
+from zmqcluster.durable.limits.server import LimitServer
+from zmqcluster.durable.limits.settings import (
+    DECLARED,
+    ORDERED,
+    LimitStatus,
+    Settings,
+    checked_settings,
+    is_amount,
+    key_of_limit,
+)
 from zmqcluster.durable.workers.api import Workers
 from zmqcluster.durable.workers.supervisor import WorkersSupervisor
 from zmqcluster.durable.workers.waker import waker_of
@@ -42,6 +50,8 @@ class Limit(HasTerms):
         running: how many may run at once. 0 pauses them.
         running_per_group: how many of one group may.
         rate: ``(count, period_s)``: no period has tries whose costs sum to more. They begin at an even pace.
+        ordered: a job that waits for a retry keeps its group's turn, but no slot of ``running``. It needs
+            ``running_per_group=1``.
     """
 
     def __init__(
@@ -51,11 +61,18 @@ class Limit(HasTerms):
         running: int | None = None,
         running_per_group: int | None = None,
         rate: tuple[float, float] | None = None,
+        ordered: bool = False,
     ) -> None:
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise ConfigError(f"a limit has a name of 1 to 100 letters, digits and _ . : / -, not {name!r:.120}")
         self.name = str.__str__(name)
         self._declared = checked_settings({"running": running, "running_per_group": running_per_group, "rate": rate})
+        if type(ordered) is not bool:
+            raise ConfigError(f"ordered is True or False, not {ordered!r:.80}")
+        if ordered and running_per_group != 1:
+            raise ConfigError("ordered=True needs running_per_group=1: jobs that run side by side have no order")
+        if ordered:
+            self._declared[ORDERED] = True
         self._key = key_of_limit(self.name).name
         self._workers = Workers(_server_class(self.name), start=[self._key])
 

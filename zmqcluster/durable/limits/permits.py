@@ -14,6 +14,10 @@ Rules:
 - A grant lives in the memory of one attempt. An attempt that finds none asks again, and the permit keeps its slot.
 - The commit of a try's end frees the step's permit. Only a cancelled step needs a call for that.
 - A job gives its own permit back while all its steps wait for a retry, and takes it again before the next try.
+- A permit that is given back for unfinished work is *lent*. In an ordered limit the job then has a *reservation*, which
+  keeps its group's turn. Its next request takes the reservation over, and a release ends either.
+- A step has a reservation only while its job has its own slot, if it needs one. Otherwise another job could take that
+  slot and wait for the step's turn, and both would wait forever.
 - Only the first few steps with the same terms ask. The others wait in a *line* within the attempt.
 - A permit that an earlier attempt has asked for is *inherited*. If the job does not reach that step, a deploy has
   removed it, and its permit is a *stray*, which is given back.
@@ -30,15 +34,16 @@ from typing import Any, cast
 
 from zmqcluster.core import CallMethod, current_scheduler, hash64
 from zmqcluster.durable.jobs.api import current_steps
-from zmqcluster.durable.jobs.attempt import ASK, RELEASE, Attempt, Grant, Pause, Step, Terms, held
+from zmqcluster.durable.jobs.attempt import ASK, LEND, RELEASE, Attempt, Grant, Pause, Step, Terms, held
 from zmqcluster.durable.jobs.host import ServerJobs, named
-from zmqcluster.durable.jobs.record import JOBS, WHOLE_JOB, Job, JobRecord, Permit
+from zmqcluster.durable.jobs.record import WHOLE_JOB, Job, JobRecord, Permit
 from zmqcluster.durable.jobs.replay import awaits_only_steps
 from zmqcluster.durable.jobs.steps import Steps
 from zmqcluster.durable.limits import recovery
+from zmqcluster.durable.limits.delivery import letter_to_limit, request_for
 from zmqcluster.durable.limits.protocol import GRANT, Answer, JobSide, Pace, Request, new_ticket, time_of_ticket
-from zmqcluster.durable.limits.settings import is_limit, key_of_limit
-from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
+from zmqcluster.durable.limits.settings import is_limit, is_ordered, key_of_limit
+from zmqcluster.durable.mail.letter import CLOCK
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import NEVER_MS
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
@@ -161,6 +166,9 @@ class ServerPermits:
         now_ms = self._state.writer.clock.unix_ms()
         permit = job.permit(step)
         if permit is None or permit.limit != terms.limit:
+            reserved = job.reservations.get(step)
+            if reserved is not None and reserved.limit == terms.limit:
+                job.pop_reservation(step)  # the request takes it over
             self.release(step)  # a deploy may have given the step another limit
             ticket = node_limits().new_ticket(now_ms, job.id, job.attempt)
             permit = Permit(JobSide.REQUESTED, ticket, 0, 0, *terms)
@@ -179,18 +187,31 @@ class ServerPermits:
         """Give the attempt a grant, which it may use after this commit."""
         assert self._attempt is not None
         self._job.put_permit(step, permit._replace(status=JobSide.TAKEN))
-        grant = Grant(permit.limit, pace)
+        grant = Grant(permit.limit, pace, permit.ticket if permit.status == JobSide.KEPT else "")
         self._attempt.grants[step] = grant
         self._state.pending_rows().writes().callbacks.append(partial(self._attempt.on_granted, step, grant))
 
     def release(self, step: str) -> None:
-        """Give a permit back, or withdraw its request. Nothing happens if the step has neither."""
-        permit = self._job.pop_permit(step)
+        """Give a permit back, withdraw its request, or end its reservation. Nothing happens if the step has none."""
+        for permit in (self._pop_permit(step), self._job.pop_reservation(step)):
+            if permit is not None:
+                self._send("release", step, permit)
+
+    def lend(self, step: str) -> None:
+        """Give a permit back until the step's next try. In an ordered limit, keep the turn of its group."""
+        permit = self._pop_permit(step)
         if permit is None:
             return
-        if self._attempt is not None:
+        keeps_turn = is_ordered(permit.limit)
+        if keeps_turn:
+            self._job.put_reservation(step, permit)
+        self._send("release", step, permit, keeps_turn=keeps_turn)
+
+    def _pop_permit(self, step: str) -> Permit | None:
+        permit = self._job.pop_permit(step)
+        if permit is not None and self._attempt is not None:
             self._attempt.take_grant(step)
-        self._send("release", step, permit)
+        return permit
 
     def on_pause(self, pause: Pause) -> bool:
         """Release the permits that a job does not need until its next attempt.
@@ -207,9 +228,18 @@ class ServerPermits:
         if whole is not None and whole.status != JobSide.REQUESTED and not is_held and WHOLE_JOB not in needed:
             job.put_permit(WHOLE_JOB, whole._replace(status=JobSide.KEPT))
             needed.add(WHOLE_JOB)
+        awaits_own_permit = whole is not None and whole.is_requested
+        has_reached_its_steps = not is_held and not awaits_own_permit
+        give_back = self.release if has_reached_its_steps else self.lend
         for step in job.permits:
             if step not in needed:
-                self.release(step)
+                give_back(step)
+        # A request with a number is that of a lost try, which still has its slot.
+        lacks_own_slot = whole is not None and (is_held or (whole.is_requested and not whole.number))
+        if lacks_own_slot:
+            for step in job.reservations:
+                if step != WHOLE_JOB:
+                    self.release(step)
         permits = job.permits
         return any(step not in permits or permits[step].status == JobSide.TAKEN for step in needed)
 
@@ -219,22 +249,15 @@ class ServerPermits:
         if whole is not None and whole.status == JobSide.KEPT:
             self.grant(WHOLE_JOB, whole, Pace())
 
-    def _send(self, method: str, step: str, permit: Permit) -> None:
-        """Add a letter to the limit to this commit.
-
-        Its sender is the job, not the server, so the letter meets neither ``InboxFull`` nor ``handle_undelivered``.
-        """
+    def _send(self, method: str, step: str, permit: Permit, *, keeps_turn: bool = False) -> None:
+        """Add a letter to the limit to this commit."""
         state = self._state
-        job_id = self._job.id
-        kind, key = state.store_key
-        request = Request(
-            permit.ticket, permit.number, kind, key, job_id, step, permit.group, permit.priority, permit.cost
-        )
+        request = request_for(state.store_key, self._job.id, step, permit)
         rows = state.pending_rows()
         clock = state.extra_fields.setdefault(CLOCK, [0, 0])
-        body = new_body(method, (tuple(request),), {})
         now_ms = state.writer.clock.unix_ms()
-        rows.writes().send(new_letter(Key(JOBS, job_id), rows.life, clock, key_of_limit(permit.limit), body, now_ms))
+        letter = letter_to_limit(permit.limit, method, request, rows.life, clock, now_ms, keeps_turn=keeps_turn)
+        rows.writes().send(letter)
 
 
 def _recheck_ms(permit: Permit) -> int:
@@ -318,8 +341,9 @@ class AttemptPermits:
         self._releasing = asyncio.Lock()  # a request must not overtake a release that is being repeated
         self._retrying: dict[str, None] = {}  # the steps that wait for a retry
         self._lines: dict[tuple[Any, ...], dict[str, None]] = {}  # the names of steps, by a part of their terms
-        saved = () if record is None else record.permits
+        saved = () if record is None else (*record.permits, *record.reservations)
         self._inherited = {*saved} - {WHOLE_JOB}  # and not yet asked for by this attempt
+        self._reserved: set[str] = set()  # the steps with an ordered limit that have failed, until their next try
 
     @cached_property
     def _steps(self) -> Steps:
@@ -341,6 +365,7 @@ class AttemptPermits:
             await self._acquire_in_line(step, WHOLE_JOB, self._job_terms)
         if terms is not None:
             await self._acquire_in_line(step, step.name, terms)
+            self._reserved.discard(step.name)
 
     async def _acquire_for_job(self, terms: Terms) -> None:
         """Spend the attempt's grant for its whole job. Without one, suspend the job."""
@@ -348,6 +373,9 @@ class AttemptPermits:
         problem = node_limits().why_unusable(terms.limit, attempt.kind)
         if problem:
             attempt.pause(held(problem))
+        grant = attempt.grants.get(WHOLE_JOB)
+        if grant is not None and grant.kept_ticket and not await recovery.is_holder(grant.limit, grant.kept_ticket):
+            attempt.take_grant(WHOLE_JOB)
         if not self._is_granted(WHOLE_JOB, terms):
             recheck_ms = await attempt.call(ASK, (WHOLE_JOB, tuple(terms)))
             if not self._is_granted(WHOLE_JOB, terms):
@@ -362,13 +390,14 @@ class AttemptPermits:
             (terms.limit, terms.group, terms.priority): 1 if permit == WHOLE_JOB else ASKED_MAX,
             (terms.limit,): ASKED_IN_ALL_MAX,
         }
-        is_inherited = permit in self._inherited  # then the limit has its request already
+        # The limit has its request already, or keeps its turn, for which the steps in the line may be waiting.
+        skips_line = permit in self._inherited or permit in self._reserved
         self._inherited.discard(permit)
         try:
             for key, width in widths.items():
                 line = self._lines.setdefault(key, {})
                 line[step.name] = None
-                while not is_inherited and step.name not in islice(line, width):
+                while not skips_line and step.name not in islice(line, width):
                     await self._steps.waits.wait(step, "permit", NEVER_MS)
             if permit != WHOLE_JOB or self._lacks_job_permit:  # else a step before this one has taken it again
                 step.ask_for(permit)
@@ -426,6 +455,7 @@ class AttemptPermits:
 
     def release(self, step: Step) -> None:
         """Free a cancelled step's permit now, in a separate process that a second cancellation cannot interrupt."""
+        self._reserved.discard(step.name)
         if not self._steps.order.is_exiting():
             spawn(self._release_cancelled, step.name)
 
@@ -445,10 +475,13 @@ class AttemptPermits:
 
     # --- on_pause
 
-    async def on_pause(self, step: Step, retry_ms: int) -> None:
+    async def on_pause(self, step: Step, terms: Terms | None, retry_ms: int) -> None:
         """Wait until the Unix time of a step's next try, and give the job's permit back if no step needs it."""
         steps = self._steps
-        if self._job_terms is None:
+        if terms is not None and is_ordered(terms.limit):
+            self._reserved.add(step.name)
+            self._inherited.discard(step.name)  # the job has reached it, so its reservation is no stray
+        if self._job_terms is None or step.name in self._reserved:
             await steps.waits.wait(step, "retry", retry_ms)
             return
         self._retrying[step.name] = None
@@ -461,7 +494,7 @@ class AttemptPermits:
                 if self._only_retries() and await asyncio.create_task(self._is_idle()) and self._only_retries():
                     self._lacks_job_permit = True
                     async with self._releasing:
-                        await self._attempt.call(RELEASE, ([WHOLE_JOB],))
+                        await self._attempt.call(LEND, ())
                 await steps.waits.wait(step, "retry", retry_ms)
                 if retry_ms <= self._attempt.writer.clock.unix_ms():
                     return

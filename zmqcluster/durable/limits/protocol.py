@@ -23,6 +23,7 @@ grant. The words in quotes are stored or sent, and must stay. The code uses the 
     RENEWING   the try was lost, and needs another grant        "asked"     "renewing"    "spent", to the old grant
     WITHDRAWN  released before its grant was taken                                        "unknown"
     RELEASED   released with the end of its try or its job                                "unknown"
+    UNREADABLE the state of its worker is corrupt
 
 The limit learns of a phase late: from a letter of the job, from an answer, or from the job's stored state.
 ``TRANSITIONS`` says what the limit does then.
@@ -36,7 +37,7 @@ from math import ceil
 from typing import Any, Final, NamedTuple
 
 __all__ = [
-    "GRANT", "STALLED_MS", "TRANSITIONS",
+    "GRANT", "RESERVE", "STALLED_MS", "TRANSITIONS",
     "Answer", "JobSide", "LimitSide", "Pace", "Phase", "RateWindow", "Request", "Transition",
     "new_ticket", "request_of", "time_of_ticket",
 ]
@@ -61,6 +62,7 @@ class Phase(Enum):
     RENEWING = auto()
     WITHDRAWN = auto()
     RELEASED = auto()
+    UNREADABLE = auto()
 
 
 class JobSide:
@@ -114,12 +116,15 @@ TRANSITIONS: Final = {
     Phase.RENEWING: Transition(LimitSide.RENEWING, may_have_run=True),
     Phase.WITHDRAWN: Transition(None, may_have_run=False),
     Phase.RELEASED: Transition(None, may_have_run=True),
+    Phase.UNREADABLE: Transition(None, may_have_run=True),
 }
 
 
 # --- the messages. Letters and calls carry a Request and a Pace as plain tuples
 
 GRANT = "@job grant"  # the call with which a limit delivers a grant to the job's worker
+# Follows the fields of the Request in a "release" whose job keeps its group's turn. Release 0.3 ignores it.
+RESERVE = "reserve"
 
 
 class Request(NamedTuple):

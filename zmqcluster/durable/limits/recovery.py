@@ -5,6 +5,7 @@ the limit only waits for the letter that releases the permit.
 
 - The *audit* compares those holders with the stored jobs at each alarm of the limit. ``forget``, an import of states
   and a revocation remove a permit without a letter, and a worker that cannot start sends none either.
+  It does the same for the *reservations*, which are former holders that the limit expects back.
 - The audit also warns of a likely *deadlock*: a limit or a group is full, and all its holders wait for other jobs or
   limits.
 - A *removed* limit has work in the store, and no node runs it, because a deploy has removed or renamed it. The jobs
@@ -20,13 +21,25 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.durable.indexes.job_search import JobFilter, find_jobs
 from zmqcluster.durable.jobs.record import JobRecord
-from zmqcluster.durable.limits.delivery import ANSWER_S, Courier, Presence, Report, permit_of, presence_of, worker_of
+from zmqcluster.durable.limits.delivery import (
+    ANSWER_S,
+    Courier,
+    Presence,
+    Report,
+    permit_of,
+    presence_of,
+    request_for,
+    worker_of,
+)
 from zmqcluster.durable.limits.protocol import STALLED_MS, JobSide, Pace, Phase, Request, time_of_ticket
 from zmqcluster.durable.limits.settings import KIND_PREFIX, LimitStatus, key_of_limit
+from zmqcluster.durable.rows.collection import RowReader
+from zmqcluster.durable.rows.stored_format import encode_table_key, saved_heads
 from zmqcluster.durable.state.peer_requests import answers_of_all
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import ALARMS, NEVER_MS, entry_of
@@ -41,7 +54,7 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange
 from zmqcluster.stores.store import Key, Store
 
-__all__ = ["audit", "check_not_active", "check_unused", "wake_stranded_jobs"]
+__all__ = ["ReservationReport", "audit", "check_not_active", "check_unused", "is_holder", "wake_stranded_jobs"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -49,20 +62,62 @@ log = logging.getLogger("zmqcluster.cluster")
 # --- the audit
 
 WORKERS_AT_ONCE = 1_000  # in one question to the members
+UNREADABLE = "%s %r has jobs under the limit %r, and its state cannot be read: %s"
 
 
-async def audit(limit: SavedState, requests: Iterable[Request]) -> None:
-    """Report to the limit those of these holders whose jobs have vanished, ask again, or cannot resume."""
+@dataclass(frozen=True)
+class ReservationReport(UndroppableMessage):
+    """Tells the limit that the job with a reservation for ``request`` has ``asked`` again, or else needs none."""
+
+    request: Request
+    asked: Request | None
+
+
+async def audit(limit: SavedState, holders: list[Request], reserved: list[Request], is_ordered: bool) -> None:
+    """Compare these holders and reservations with the stored jobs, and report to the limit what has changed."""
+    for worker, requests in _by_worker(reserved).items():
+        jobs = await _jobs_if_readable(limit, worker)
+        if jobs is not None:
+            for request in requests:
+                _audit_reservation(limit, request, jobs.get(request.job_id), is_ordered)
+    await _audit_holders(limit, holders)
+
+
+def _by_worker(requests: list[Request]) -> dict[Key, list[Request]]:
     by_worker: dict[Key, list[Request]] = {}
     for request in requests:
         by_worker.setdefault(worker_of(request), []).append(request)
+    return by_worker
+
+
+async def _jobs_if_readable(limit: SavedState, worker: Key) -> dict[str, JobRecord] | None:
+    try:
+        return await stored_jobs(worker)
+    except (DecodeError, OSError) as error:
+        if limit.writer.may_log((limit.key, UNREADABLE)):
+            log.warning(UNREADABLE, *worker, limit.key, error)
+        return None
+
+
+def _audit_reservation(limit: SavedState, request: Request, job: JobRecord | None, is_ordered: bool) -> None:
+    permit = None if job is None else job.permit(request.step) or job.reservations.get(request.step)
+    if job is None or permit is None or permit.limit != limit.key:
+        send(limit.pid, ReservationReport(request, None))
+    elif permit.is_requested and job.permit(request.step) is not None:
+        asked = request_for(worker_of(request), request.job_id, request.step, permit)
+        send(limit.pid, ReservationReport(request, asked))
+    elif not is_ordered:  # the job will ask again by itself
+        send(limit.pid, ReservationReport(request, None))
+
+
+async def _audit_holders(limit: SavedState, requests: list[Request]) -> None:
+    """Report those of these holders whose jobs have vanished, ask again, or cannot resume."""
     holding: list[tuple[Request, int]] = []  # with the time at which the job is due
     blocked: list[Request] = []
-    for worker, own_requests in by_worker.items():
-        try:
-            jobs = await stored_jobs(worker)
-        except (DecodeError, OSError) as error:
-            log.warning("%s %r holds a permit, and its state cannot be read: %s", *worker, error)
+    for worker, own_requests in _by_worker(requests).items():
+        jobs = await _jobs_if_readable(limit, worker)
+        if jobs is None:
+            holding.extend((request, 0) for request in own_requests)  # it may be due, so it is probed
             continue
         for request in own_requests:
             permit = permit_of(request, jobs)
@@ -106,6 +161,25 @@ async def _is_due(worker: Key, wake_ms: int) -> bool:
         return True
     mail = await writer.queries.ask(writer.row_store.read_mail, InboxRange(worker, now_ms, 1))
     return bool(mail.items)
+
+
+async def is_holder(name: str, ticket: str) -> bool:
+    """Return whether the stored limit still has a slot for a ticket. It waits out an outage.
+
+    A limit frees the slot of a job whose state is corrupt, and cannot note that in the state, which may be repaired.
+    """
+    writer = current_writer()
+    key = key_of_limit(name)
+    try:
+        life, heads = saved_heads((await writer.read(key)).state)
+    except DecodeError:
+        return True  # that limit grants the slot to nobody else
+    if "holders" not in heads:
+        return False
+    reader = RowReader(writer.row_store, key, life, writer.queries.ask)
+    row_key = encode_table_key(ticket)
+    page = await reader.page(heads["holders"].collection, row_key, row_key + b"\0", 1)
+    return bool(page.items)
 
 
 # --- deadlocks

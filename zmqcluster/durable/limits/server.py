@@ -8,6 +8,7 @@ Rules:
 - After each page of letters, and after each other message, the server grants all that may run.
 - A grant leaves only after its holder is committed, so a stale instance grants nothing.
 - A holder whose try was lost keeps its slot. It is *renewing*, and gets the next grant before the backlog does.
+- In an ordered limit, a holder that loses its slot leaves a *reservation*, unless its job has said that it is done.
 """
 
 from __future__ import annotations
@@ -21,11 +22,23 @@ from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
 from zmqcluster.durable.limits.backlog import Backlog
 from zmqcluster.durable.limits.delivery import Courier, Report
-from zmqcluster.durable.limits.protocol import TRANSITIONS, LimitSide, Pace, Phase, RateWindow, Request, request_of
-from zmqcluster.durable.limits.recovery import audit
+from zmqcluster.durable.limits.protocol import (
+    RESERVE,
+    TRANSITIONS,
+    LimitSide,
+    Pace,
+    Phase,
+    RateWindow,
+    Request,
+    request_of,
+)
+from zmqcluster.durable.limits.recovery import ReservationReport, audit
+from zmqcluster.durable.limits.reservations import Reservation, Reservations
 from zmqcluster.durable.limits.settings import (
+    DECLARED,
     HOLDERS_MAX,
     KIND_PREFIX,
+    ORDERED,
     SHOWN_HOLDERS_MAX,
     LimitHolder,
     LimitStatus,
@@ -36,14 +49,12 @@ from zmqcluster.durable.rows.table import Table
 from zmqcluster.durable.state.saved_state import own_state
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.gen_server import GenServer, call, cast
 from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.runtime.process import cancel_timer, send_after, spawn, spawn_link
 
-__all__ = ["DECLARED", "LimitServer"]
+__all__ = ["LimitServer"]
 
-DECLARED: NodeKey[dict[str, dict[str, Any]]] = NodeKey("limits.declared")  # the settings in this node's code, by name
 AUDIT = "zc.audit"  # the alarm of the audit. It also starts a limit that has work
 AUDIT_S = 10.0
 GRANTS_AT_ONCE = 256  # in one commit
@@ -132,7 +143,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
     spent: list[list[float]] = field(default_factory=list)  # of the RateWindow
     paced: list[float] = field(default_factory=lambda: [0.0])  # of the RateWindow
     holders: Table[str, Any]
-    # The tables of the Backlog.
+    # The tables of the Backlog. The first also has the Reservations.
     waiting: Table[str, Any]
     ready: Table[str, Any]
     arrivals: Table[str, Any]
@@ -144,10 +155,12 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         self._name = self._state.store_key.kind.removeprefix(KIND_PREFIX)
         self._backlog = Backlog(self.waiting, self.ready, self.arrivals, self.cursors)
         self._holders = Holders(self.holders)
+        self._reservations = Reservations(self.waiting)
         self._timer: Ref | None = send_after(0, self._state.pid, GrantsDue())
         self._auditor: Pid | None = None
         self._has_alarm = get_alarm(AUDIT) is not None
         await self._holders.load()
+        await self._reservations.load()
         self._apply_settings(self.declared, self.overrides)
         self._is_new = True  # until ``_take_over``
         self._awaits_page = False
@@ -162,6 +175,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         if holder is None:
             self._backlog.add(request)
             self.backlog_count += 1
+            self._on_queued(request)
         elif request.number > holder.request.number:
             self._advance(holder, Phase.RENEWING, request)
         await self._grant_after_page()
@@ -176,13 +190,18 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
 
     @cast
     async def release(self, fields: Any) -> None:
-        """Free the slot of a holder, or take a request out of the backlog."""
+        """Free the slot of a holder, or take a request out of the backlog. With RESERVE, the job keeps its turn."""
         request = request_of(fields)
+        keeps_turn = self._is_ordered and RESERVE in fields[len(request) :]
         holder = self._holders.by_ticket.get(request.ticket)
         if holder is None:
             await self._withdraw(request)
         else:
             self._advance(holder, Phase.RELEASED, holder.request)
+        if not keeps_turn:
+            self._end_reservation(request)
+        elif holder is not None:
+            self._reserve(holder.request)
         await self._grant_after_page()
 
     # --- calls and other messages
@@ -217,6 +236,8 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
     async def handle_info(self, message: Any) -> None:
         if isinstance(message, Report):
             self._on_report(message)
+        elif isinstance(message, ReservationReport):
+            await self._on_reservation_report(message)
         elif isinstance(message, Alarm):
             self._begin_audit()
         await self._grant_all()
@@ -248,7 +269,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         self.oldest_ms = await self._backlog.oldest_ms()
         if self.oldest_ms is None:
             self.backlog_count = 0
-        self._set_alarm(has_work=bool(self.holders_count) or self.oldest_ms is not None)
+        self._set_alarm(has_work=bool(self.holders_count or self._reservations) or self.oldest_ms is not None)
 
     def _set_timer(self, delay_s: float | None) -> None:
         if self._timer is not None:
@@ -280,6 +301,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
             if renewing is None:
                 await self._backlog.take(request)
                 self.backlog_count -= 1
+                self._end_reservation(request)
             since_ms = now_ms if renewing is None else renewing.since_ms
             self._holders.put(Holder(request, since_ms, LimitSide.OFFERED))
             self.grants_count += 1
@@ -295,11 +317,23 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         slots_count = HOLDERS_MAX if running is None else running
         if len(holders.by_ticket) >= slots_count:
             return None
-        return await self._backlog.peek(self._is_full)
+        if len(holders.by_ticket) + len(self._reservations) >= HOLDERS_MAX and self._is_ordered:
+            return self._reservations.any_queued()  # any other grant could add one more reservation
+        return await self._backlog.peek(self._choose)
+
+    def _choose(self, head: Request) -> Request | None:
+        """Return the request of a group that may run: one with a reservation, or else the first, if there is room."""
+        returning = self._reservations.queued_in(head.group)
+        if returning is not None:
+            slots_count = self._settings["running_per_group"]
+            has_room = slots_count is None or self._holders.groups[head.group] < slots_count
+            return returning if has_room else None
+        return None if self._is_full(head.group) else head
 
     def _is_full(self, group: str) -> bool:
         slots_count = self._settings["running_per_group"]
-        return slots_count is not None and self._holders.groups[group] >= slots_count
+        reserved_count = self._reservations.groups[group] if self._is_ordered else 0
+        return slots_count is not None and self._holders.groups[group] + reserved_count >= slots_count
 
     def _deliver_after_commit(self, request: Request, *, is_new: bool) -> None:
         window = self._window
@@ -324,6 +358,11 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         if report.phase is Phase.RENEWING:
             request = request._replace(number=request.number + 1)
         self._advance(holder, report.phase, request)
+        # A report may overtake the letter with which the job keeps its turn. That letter or the audit decides.
+        has_lost_slot = TRANSITIONS[report.phase].status is None
+        is_unreadable = report.phase is Phase.UNREADABLE and len(self._reservations) < HOLDERS_MAX
+        if has_lost_slot and (self._is_ordered or is_unreadable):
+            self._reserve(request)
 
     def _advance(self, holder: Holder, phase: Phase, request: Request) -> None:
         """Apply the transition for a permit that has reached ``phase``. The holder has ``request`` from now on."""
@@ -347,12 +386,49 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         if await self._backlog.contains(request):
             await self._backlog.remove(request)
             self.backlog_count -= 1
+        reservation = self._reservations.find(request)
+        if reservation is not None and reservation.queued is not None and reservation.queued.ticket == request.ticket:
+            self._reservations.put(reservation._replace(queued=None))
 
     def _begin_audit(self) -> None:
-        """Audit the holders that no courier watches any more, unless the previous audit still runs."""
+        """Audit the reservations, and the holders that no courier watches, unless the previous audit still runs."""
         if self._auditor is None or not current_scheduler().is_alive(self._auditor):
             spent = [each.request for each in self._holders.by_ticket.values() if each.status == LimitSide.SPENT]
-            self._auditor = spawn_link(audit, self._state, spent)
+            reserved = [each.request for each in self._reservations if each.queued is None]
+            self._auditor = spawn_link(audit, self._state, spent, reserved, self._is_ordered)
+
+    # --- reservations
+
+    def _reserve(self, request: Request) -> None:
+        self._reservations.put(Reservation(request, self._now_ms()))
+
+    def _end_reservation(self, request: Request) -> None:
+        reservation = self._reservations.discard(request)
+        if reservation is not None:
+            self._backlog.reopen(reservation.request.group)
+
+    def _on_queued(self, request: Request) -> None:
+        """Let a request in the backlog pass its group, if its step has a reservation there."""
+        reservation = self._reservations.find(request)
+        if reservation is None:
+            return
+        if self._is_ordered and reservation.request.group == request.group:
+            self._reservations.put(reservation._replace(queued=request))
+            self._backlog.reopen(request.group)
+        else:
+            self._end_reservation(request)
+
+    async def _on_reservation_report(self, report: ReservationReport) -> None:
+        reservation = self._reservations.find(report.request)
+        if reservation is None or reservation.request != report.request or reservation.queued is not None:
+            return  # a letter has come since the audit began
+        asked = report.asked
+        if asked is None or asked.ticket in self._holders.by_ticket:
+            self._end_reservation(report.request)
+        elif await self._backlog.contains(asked):
+            self._on_queued(asked)
+        elif asked.ticket == report.request.ticket:  # its state was repaired. Any other request is still in the mail
+            await LimitServer.ask.function(self, asked)
 
     # --- settings
 
@@ -363,6 +439,10 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         """
         self._is_new = False
         declared = current_scheduler().node_local[DECLARED][self._name]
+        # Release 0.3 declares no order, and leaves reservations as they are. They may be outdated after it has run.
+        if (ORDERED in declared) != self._is_ordered:
+            for reservation in list(self._reservations):
+                self._end_reservation(reservation.request)
         self._apply_settings(dict(declared), self.overrides)
         for holder in self._holders.by_ticket.values():
             if holder.status == LimitSide.OFFERED:
@@ -373,7 +453,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         settings = declared | overrides
         group_slots_before = before.get("running_per_group")
         if group_slots_before is not None and group_slots_before != settings.get("running_per_group"):
-            for group in self._holders.groups:  # any of them may have been full
+            for group in (*self._holders.groups, *self._reservations.groups):  # any of them may have been full
                 self._backlog.reopen(group)
         rate = settings.get("rate")
         if rate != before.get("rate"):
@@ -381,6 +461,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         self.declared = declared
         self.overrides = overrides
         self._settings = settings
+        self._is_ordered = ORDERED in declared
         self._window = None if rate is None else RateWindow(rate, self.spent, self.paced)
 
     def _now_ms(self) -> int:

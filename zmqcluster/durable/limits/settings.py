@@ -12,13 +12,16 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, TypedDict
 
-from zmqcluster.core import message
+from zmqcluster.core import current_scheduler, message
 from zmqcluster.errors import ConfigError
+from zmqcluster.node_local import NodeKey
 from zmqcluster.stores.store import Key
 
 __all__ = [
+    "DECLARED",
     "HOLDERS_MAX",
     "KIND_PREFIX",
+    "ORDERED",
     "SHOWN_HOLDERS_MAX",
     "LimitHolder",
     "LimitStatus",
@@ -26,6 +29,7 @@ __all__ = [
     "checked_settings",
     "is_amount",
     "is_limit",
+    "is_ordered",
     "key_of_limit",
 ]
 
@@ -52,9 +56,17 @@ def is_limit(key: Key) -> bool:
 
 # --- settings
 
+DECLARED: NodeKey[dict[str, dict[str, Any]]] = NodeKey("limits.declared")  # the settings in this node's code, by name
+ORDERED = "ordered"  # among the declared settings only if it is true. It has no override, because jobs read it too
+
+
+def is_ordered(name: str) -> bool:
+    """Return whether the code of this node declares the limit with ``ordered=True``."""
+    return ORDERED in current_scheduler().node_local.get(DECLARED, {}).get(name, ())
+
 
 class Settings(TypedDict, total=False):
-    """The keywords of ``Limit`` and of ``Limit.set``."""
+    """The keywords of ``Limit`` that ``Limit.set`` can replace."""
 
     running: int | None
     running_per_group: int | None
@@ -121,7 +133,7 @@ class LimitStatus:
     Attributes:
         holders: how many permits are given out. ``oldest_holders`` describes the first 100.
         backlog: how many requests wait. The first of them has waited for ``oldest_wait_s``.
-        settings: ``running``, ``running_per_group`` and ``rate``, as they are in force.
+        settings: ``running``, ``running_per_group`` and ``rate``, as they are in force; and ``ordered`` if it is set.
         declared: the same, as the code has them. ``overrides`` are those that ``set`` has replaced.
     """
 

@@ -53,7 +53,7 @@ from zmqcluster.durable.jobs.record import ENDED, FAILED, JOBS
 from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.durable.rows.stored_format import ROWS
-from zmqcluster.durable.state.agenda import AgendaDue, Feature
+from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
 from zmqcluster.durable.state.lost_casts import report_lost_casts
 from zmqcluster.durable.state.saved_state import Forgotten, SavedState
@@ -302,7 +302,9 @@ class ServerState(SavedState):
         elif not answer:
             if self._agenda is not None:
                 self._agenda.on_superseded()
-            self._end(NotSaved(*self.store_key), Superseded(*self.store_key))
+            # A restart would run ``init``, which may create the state again, although only a grant had woken it.
+            is_forgotten = self.writer.gate.take_announcement(self.store_key)
+            self._end(NotSaved(*self.store_key), FORGOTTEN if is_forgotten else Superseded(*self.store_key))
 
     def _end(self, problem: Exception, reason: ExitReason) -> None:
         """Fail the held calls, and end the server before its next message."""
@@ -523,7 +525,7 @@ async def wait_until_saved(server: Any, reason: Any) -> None:
         why = f"it had postponed them, and has exited with {reason!r}"
         report_lost_casts(state.store_key.kind, state.key, postponed_count, why)
     is_duplicate = reason == DUPLICATE or isinstance(reason, NameConflict)
-    if is_expected(reason):  # a crash leaves the last settled state
+    if is_expected(reason) and reason != FORGOTTEN:  # a crash leaves the last settled state
         state.check_init(server)  # ``begin`` was not called if ``init`` has returned Ignore or Stop
         # If another instance may be running, a change by a feature would make that instance stale.
         may_have_rival = is_duplicate or reason == NO_QUORUM

@@ -45,7 +45,7 @@ from zmqcluster.durable.state.feature import Feature, Work
 from zmqcluster.durable.state.rivals import Rivalry
 from zmqcluster.durable.state.state_format import MARKS
 from zmqcluster.errors import Refusal, find_process_exit
-from zmqcluster.exits import Crashed, Killed, Superseded, is_expected
+from zmqcluster.exits import Crashed, Killed, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Ref
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.runtime.process import cancel_timer, send_after
@@ -66,6 +66,7 @@ __all__ = [
     "spread_backoff_ms",
 ]
 
+FORGOTTEN = Shutdown("forgotten")  # the exit reason in place of Superseded that causes no restart
 BACKOFF_MS_MAX = 300_000
 SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
 YIELD_CHECK_MS = 2_000  # how soon an instance that yields notices the end of the partition
@@ -213,7 +214,7 @@ class Agenda:
 
     def on_end(self, server: Any, reason: Any) -> Any:
         """The server ends. If an attempt is the cause, commit its retry. Return the exit reason."""
-        if self.attempting is None or self._state.has_crashed or isinstance(reason, Superseded):
+        if self.attempting is None or self._state.has_crashed or isinstance(reason, Superseded) or reason == FORGOTTEN:
             return reason
         return self.attempting.on_failure(server, reason)
 

@@ -180,12 +180,12 @@ class StateWriter(Committer):
         """
         self.forgotten_s = self.now_s()
         state = self.instance_of(key)
-        if state is None:
-            return
-        state.on_deleting()  # its running handler may have asked for the deletion, so that call is not retried
-        if not await state.is_current():
-            scheduler = current_scheduler()
-            await wait_until(lambda: not scheduler.is_alive(state.pid), END_S_MAX)
+        if state is not None:
+            state.on_deleting()  # its running handler may have asked for the deletion, so that call is not retried
+            if not await state.is_current():
+                scheduler = current_scheduler()
+                await wait_until(lambda: not scheduler.is_alive(state.pid), END_S_MAX)
+        self.gate.end_forget(key)
 
     def doubt(self) -> None:
         """Assume for a while that any server of this node may have a second instance elsewhere."""

@@ -60,7 +60,7 @@ from zmqcluster.core import (
 from zmqcluster.durable.jobs.api import JobMethod
 from zmqcluster.durable.jobs.handles import BoundJob
 from zmqcluster.durable.jobs.host import WAKE
-from zmqcluster.durable.jobs.record import JobRecord, records_in
+from zmqcluster.durable.jobs.record import JobRecord, checked_records_in
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.once.once import STEP_RETRY, TOO_LATE, TRY
@@ -635,7 +635,7 @@ async def _wake(kind: str, key: str, job_id: str) -> None:
 async def stored_jobs(worker: Key) -> dict[str, JobRecord]:
     """Return the unfinished jobs that the store has. It waits out an outage."""
     writer = current_writer()
-    return records_in((await writer.queries.ask(writer.store.load, worker)).state)
+    return checked_records_in((await writer.queries.ask(writer.store.load, worker)).state)
 
 
 async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> Any:
@@ -669,7 +669,22 @@ async def call_if_hosted(kind: str, key: str, job_id: str, method: str, argument
     if pid is not None:
         with suppress(*NOT_DONE, *MAYBE_DONE):
             return [await current_scheduler().call(pid, arguments, TIMEOUT_S, method)]
-    if job_id not in await stored_jobs(Key(kind, key)):
-        return [None]
     call = WorkerCall(starter, getattr(starter.server, method).bind(WorkerVia(kind, key)))
-    return [await call.within(TIMEOUT_S)(*arguments)]
+    return [await _call_unless_gone(Key(kind, key), job_id, request_of(call.within(TIMEOUT_S), arguments, {}))]
+
+
+async def _call_unless_gone(worker: Key, job_id: str, request: WorkerRequest) -> Any:
+    """Make the tries of a call, each of which may start the worker. Return None once the store has no such job."""
+    gate = current_writer().gate
+    retries = None
+    while True:
+        await gate.wait_for_forget(worker)
+        with gate.job_call(worker):
+            if job_id not in await stored_jobs(worker):
+                return None
+            retries = retries or CallRetries(request)
+            try:
+                return await (await retries.send())
+            except ClusterError as error:
+                if not await retries.may_retry(error):
+                    raise

@@ -33,7 +33,18 @@ from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
 from zmqcluster.core import SLOW_STARTS_CAUSE, current_scheduler, hash64
 from zmqcluster.durable.state.peer_requests import ask_any
 from zmqcluster.durable.workers.via import DIRECTORIES, Layout, LayoutChanged, WorkerVia
-from zmqcluster.errors import CallTimeout, NoMember, NotExported, Overloaded, RemoteBusy, RemoteError, RemoteExit
+from zmqcluster.errors import (
+    CallTimeout,
+    NoMember,
+    NotExported,
+    NotSaved,
+    Overloaded,
+    RemoteBusy,
+    RemoteError,
+    RemoteExit,
+    StartFailed,
+)
+from zmqcluster.exits import Crashed, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.otp import erpc
 from zmqcluster.protocol.replication.entries import PID
@@ -46,7 +57,7 @@ __all__ = ["START_FOR_CALL", "START_FOR_CLIENT", "START_S_MAX", "WorkerStarter",
 
 START_S_MAX = 5.0  # timeout of one try to start a worker, unless ``timeout_s`` is an option
 SHUTDOWN_S, MAX_RESTARTS, MAX_SECONDS = 5.0, 3, 5.0  # the defaults of ``ClusterSupervisor.ensure``
-CHANGED_PAUSE_S = 0.005  # before a start is retried in another layout
+RETRY_PAUSE_S = 0.005  # before a start is retried, in another layout or with a newer state
 
 
 class WorkerStarter:
@@ -92,7 +103,11 @@ class WorkerStarter:
             try:
                 return await self.layout.start(key, left_s, lazily=lazily)
             except LayoutChanged:
-                await asyncio.sleep(CHANGED_PAUSE_S)
+                pass
+            except StartFailed as error:
+                if not _was_stale(error.reason):
+                    raise
+            await asyncio.sleep(RETRY_PAUSE_S)
             left_s = began_s + timeout_s - time()
             if left_s <= 0:
                 raise CallTimeout(WorkerVia(self.kind, key), timeout_s)
@@ -112,6 +127,14 @@ class WorkerStarter:
     def limit_of_wait(self, timeout_s: float | None) -> float | None:
         """Return how long a call with this timeout may wait for its worker to start."""
         return None if timeout_s is None else max(timeout_s, self.options.get("timeout_s", 0.0))
+
+
+def _was_stale(reason: object) -> bool:
+    """Return whether a start has failed because the state was forgotten or changed meanwhile, so another may succeed.
+
+    ``init`` notices that when it reads rows. If it changes the state, the store refuses the commit that ends the start.
+    """
+    return isinstance(reason, Superseded) or (isinstance(reason, Crashed) and reason.kind == NotSaved.__name__)
 
 
 class NamedLayout:

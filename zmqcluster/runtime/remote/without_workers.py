@@ -28,6 +28,7 @@ WITHOUT_WORKERS: Mapping[str, Callable[..., Any]] = {
     "zmqcluster.indexes:rewrite": lambda *_: None,
     "zmqcluster.jobs:page": lambda *_: None,
     "zmqcluster.letters:pause_inbox": lambda *_: None,
+    "zmqcluster.workers:announce_forget": lambda *_: None,
     "zmqcluster.workers:call_job": lambda *_: [],
     "zmqcluster.workers:logs_of": lambda *_: None,
     "zmqcluster.workers:presence": _presence,
