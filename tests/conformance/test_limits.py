@@ -196,6 +196,7 @@ def figures() -> dict[str, list[float]]:
         "suspended jobs that wait": [of("durable.jobs.record.WAITERS_MAX")],
         "wake-ups of such jobs": [of("durable.workers.call.IN_FLIGHT_MAX")],
         "holders of a": [of("durable.limits.settings.HOLDERS_MAX"), of("durable.limits.settings.SHOWN_HOLDERS_MAX")],
+        "jobs that keep their group": [of("durable.limits.settings.HOLDERS_MAX")],
         "the backlog of a limit": [of("durable.limits.backlog.ENTRIES_MAX")],
         "requests of one job": [
             of(f"durable.limits.permits.{name}") for name in ("ASKED_MAX", "ASKED_IN_ALL_MAX")

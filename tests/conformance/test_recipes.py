@@ -189,14 +189,14 @@ def test_updates_are_sent_in_order_although_tries_fail(recipes: Any, monkeypatch
 
     async def scenario() -> None:
         for body in "012":
-            await recipes.updates[body].send.start("acme", body)
+            await recipes.updates["acme"].send.start("acme", body)
 
     def invariant() -> None:
         bodies = [body for body in posted.values() if body is not None]
         assert bodies == sorted(bodies)
 
     monkeypatch.setattr(recipes, "post", flaky_post)
-    check(scenario, [recipes.in_order, recipes.updates], invariant)
+    check_faults(scenario, recipes.in_order, recipes.updates, invariant=invariant, seeds=SEEDS, setup=posted.clear)
 
 
 @pytest.mark.parametrize("killed_after_ms", [None, 30, 60, 20_000])

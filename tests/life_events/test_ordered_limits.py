@@ -167,6 +167,17 @@ def test_worker_that_cannot_start_keeps_its_turn_but_no_slot(updates):
     updates.expect("b1", "a1", "a2")
 
 
+@pytest.mark.parametrize("updates", ["job"], indirect=True)
+def test_jobs_of_one_worker_stay_in_order_when_the_clock_goes_back(updates):
+    updates.ask(updates.limit.set, running=0)
+    for name, ahead_s in (("a1", 10), ("a2", 0)):
+        for host in HOSTS:
+            updates.cluster.set_clock(host, ahead_s)
+        updates.ask(updates.workers["a"].run.start, name)
+    updates.ask(updates.limit.reset)
+    updates.expect("a1", "a2")
+
+
 def test_deploy_without_the_order_ends_the_turn(updates):
     updates.block()
     updates.deploy(ordered=False)

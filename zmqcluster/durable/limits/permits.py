@@ -170,7 +170,7 @@ class ServerPermits:
             if reserved is not None and reserved.limit == terms.limit:
                 job.pop_reservation(step)  # the request takes it over
             self.release(step)  # a deploy may have given the step another limit
-            ticket = node_limits().new_ticket(now_ms, job.id, job.attempt)
+            ticket = node_limits().new_ticket(self._arrival_ms(terms, now_ms), job.id, job.attempt)
             permit = Permit(JobSide.REQUESTED, ticket, 0, 0, *terms)
         elif self._attempt is not None and step in self._attempt.grants:
             return now_ms + RECHECK_MS_MIN
@@ -182,6 +182,11 @@ class ServerPermits:
         permit = permit._replace(sent_ms=now_ms)
         job.put_permit(step, permit)
         return _recheck_ms(permit)
+
+    def _arrival_ms(self, terms: Terms, now_ms: int) -> int:
+        """Return the time of a new request. For an order, it must follow those that a node with a fast clock made."""
+        last_letter_ms: int = self._state.extra_fields.get(CLOCK, (0,))[0]
+        return last_letter_ms + 1 if last_letter_ms > now_ms and is_ordered(terms.limit) else now_ms
 
     def grant(self, step: str, permit: Permit, pace: Pace) -> None:
         """Give the attempt a grant, which it may use after this commit."""

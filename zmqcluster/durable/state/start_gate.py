@@ -12,7 +12,7 @@ in between. So ``forget`` first *announces* itself on each node, which waits for
 
 from __future__ import annotations
 
-from collections import Counter
+import asyncio
 from collections.abc import Generator
 from contextlib import contextmanager
 
@@ -41,7 +41,7 @@ class StartGate:
         self._holds: dict[str, set[Key]] = {}
         self._waiting: list[tuple[Key, Receiver[Saved]]] = []
         self._announced: dict[Key, float] = {}  # the keys that are being forgotten, and since when
-        self._job_calls: Counter[Key] = Counter()
+        self._job_calls: dict[Key, list[asyncio.Timeout]] = {}
 
     def load(self, key: Key, loaded: Receiver[Saved]) -> None:
         """Load the state of a starting server as soon as its key is not held. ``loaded`` receives the state."""
@@ -76,9 +76,15 @@ class StartGate:
     # --- ``forget`` beside job calls
 
     async def announce_forget(self, key: Key) -> None:
-        """Delay new job calls to a server. Wait for those under way, or at least until it has loaded its state."""
+        """Delay new job calls to a server. Wait for those under way, and interrupt them if its ``init`` is slow.
+
+        By then the server has loaded its state, so its start fails, and only an uninterrupted call would repeat it.
+        """
         self._announced[key] = self._writer.now_s()
         await wait_until(lambda: key not in self._job_calls, HOLD_S_MAX)
+        for interruption in self._job_calls.get(key, ()):
+            if not interruption.expired():
+                interruption.reschedule(0)
 
     def end_forget(self, key: Key) -> None:
         """Let job calls continue. A server that is still starting has yet to learn that it was forgotten."""
@@ -96,12 +102,12 @@ class StartGate:
             await wait_until(lambda: key not in self._announced, left_s)
 
     @contextmanager
-    def job_call(self, key: Key) -> Generator[None]:
-        """Surround a job call, from its read of the store on."""
-        self._job_calls[key] += 1
+    def job_call(self, key: Key, interruption: asyncio.Timeout) -> Generator[None]:
+        """Surround a job call, from its read of the store on. A ``forget`` may make ``interruption`` expire."""
+        self._job_calls.setdefault(key, []).append(interruption)
         try:
             yield
         finally:
-            self._job_calls[key] -= 1
+            self._job_calls[key].remove(interruption)
             if not self._job_calls[key]:
                 del self._job_calls[key]

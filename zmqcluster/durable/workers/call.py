@@ -679,12 +679,17 @@ async def _call_unless_gone(worker: Key, job_id: str, request: WorkerRequest) ->
     retries = None
     while True:
         await gate.wait_for_forget(worker)
-        with gate.job_call(worker):
-            if job_id not in await stored_jobs(worker):
-                return None
-            retries = retries or CallRetries(request)
-            try:
-                return await (await retries.send())
-            except ClusterError as error:
-                if not await retries.may_retry(error):
-                    raise
+        interruption = asyncio.timeout(None)
+        try:
+            async with interruption:
+                with gate.job_call(worker, interruption):
+                    if job_id not in await stored_jobs(worker):
+                        return None
+                    retries = retries or CallRetries(request)
+                    return await (await retries.send())
+        except ClusterError as error:
+            if retries is None or not await retries.may_retry(error):
+                raise
+        except TimeoutError:
+            if not interruption.expired():
+                raise
