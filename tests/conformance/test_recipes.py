@@ -82,6 +82,51 @@ def test_cron_runs_once_under_faults(recipes: Any) -> None:
     check(lambda: asyncio.sleep(60), recipes.crons, invariant, ignore_alarms=["run"])
 
 
+def test_conversation_answers_each_message_once_and_in_order(recipes: Any) -> None:
+    texts = ["a", "b", "c"]
+
+    async def scenario() -> None:
+        for text, pause_s in zip(texts, (0, 3, 0), strict=True):  # the second comes during an answer
+            await recipes.conversations["ada"].say.once(text)(text)
+            await asyncio.sleep(pause_s)
+
+    def invariant() -> None:
+        assert list(posted.values()) == texts
+
+    check(scenario, recipes.conversations, invariant)
+
+
+def test_poll_has_one_job_for_each_round_under_faults(recipes: Any) -> None:
+    recipes.POLL_PAUSE_S = 3
+
+    async def scenario() -> None:
+        await recipes.feeds["news"].watch()
+        await recipes.feeds["news"].watch()
+        while len(posted) < 3:
+            await asyncio.sleep(1)
+        await recipes.feeds["news"].poll.cancel()
+
+    def invariant() -> None:
+        rounds = list(posted.values())
+        assert len(rounds) >= 3 and rounds == list(range(len(rounds)))
+
+    check(scenario, recipes.feeds, invariant)
+
+
+@pytest.mark.zmqcluster(within_s=2_000)
+async def test_poll_outlasts_a_failed_round_until_it_is_cancelled(recipes: Any, node: Any) -> None:
+    async def fail_first(path: str, number: int) -> None:
+        await post(path, number or "poison")
+
+    recipes.post = fail_first
+    await zc.Supervisor.start_link([recipes.feeds])
+    await recipes.feeds["news"].watch()
+    await asyncio.sleep(700)
+    await recipes.feeds["news"].poll.cancel()
+    await asyncio.sleep(400)
+    assert list(posted.values()) == [1, 2]
+
+
 async def test_debounce_waits_for_quiet_or_a_minute(recipes: Any, node: Any) -> None:
     await zc.Supervisor.start_link([recipes.documents])
     for _ in range(12):

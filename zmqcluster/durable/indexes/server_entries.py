@@ -17,7 +17,7 @@ A running job has no entry, because ``Store.due`` finds its worker: a job that j
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, NamedTuple
@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 from zmqcluster.core import CommitTracker
 from zmqcluster.durable.indexes.catalog import Definition
 from zmqcluster.durable.indexes.keys import json_of
-from zmqcluster.durable.jobs.record import FAILED, JOBS, all_just_run, encode_name, records_of
+from zmqcluster.durable.jobs.record import FAILED, JOBS, all_just_run, count_listed, encode_name
 from zmqcluster.durable.state.state_format import entry_of, split_entries
 from zmqcluster.errors import DecodeError
 from zmqcluster.stores.row_store import IndexedChange
@@ -46,6 +46,7 @@ JOBS_DEFINITION: Definition = {
 HASH_BYTES, SURPLUS_BYTES = 8, 4
 OUTDATED = ""  # in the ``entries`` of a running server: its JobEntries, until the next commit
 FEW_JOBS = 4  # to go through so many after a message is faster than to decode a state
+FEW_ENTRIES = 16  # of more, those of waits that have ended are not removed one by one
 NO_COLUMNS = b"{}"
 
 
@@ -147,12 +148,11 @@ def job_entries(internal: Mapping[str, Any]) -> dict[bytes, bytes]:
     for method, count in (internal.get(FAILED) or {}).items():
         triples.add(("failed", method, ""))
         surplus["failed"] = surplus.get("failed", 0) + count
-    for record in records_of(internal).values():
-        status: str = record.shown_status
+    for (status, method, *signals), count in count_listed(internal).items():
         if status != "running":
-            surplus[status] = surplus.get(status, 0) + 1
-            for signal in record.awaited_signals or ("",):
-                triples.add((status, record.name, signal))
+            surplus[status] = surplus.get(status, 0) + count
+            for signal in signals or ("",):
+                triples.add((status, method, signal))
     if not triples:
         return {}
     for status, _, _ in triples:
@@ -174,7 +174,7 @@ class JobEntries:
     """The entries of a running server in the index of jobs. Make it before the first change of a job.
 
     They are computed from a settled state, so a handler that is rolled back leaves none. A server with many jobs
-    computes them only once for each commit.
+    or waits computes them only once for each commit.
     """
 
     __slots__ = ("_is_outdated", "_sent")
@@ -191,11 +191,19 @@ class JobEntries:
             return
         state.indexed = {**(state.indexed or {}), JOBS: self}
 
+    def can_stay(self, status: str, method: str, signals: Collection[str]) -> bool:
+        """Return whether the entries are too many to be written for each wait, and have these signals already."""
+        sent = self._sent
+        if sent is None or len(sent) <= FEW_ENTRIES or self._is_outdated:
+            return False
+        return all(entry_key(status, method, signal) in sent for signal in signals)
+
     def on_settled(self, state: Any) -> None:
-        """Add the entries to the next commit if they have changed. With many jobs, leave that to ``add_to``."""
+        """Add the entries to the next commit if they have changed. With many, leave that to ``add_to``."""
         if state.writer.indexes.store is None:
             return
-        if self._is_outdated or len(state.extra_fields.get(JOBS, ())) > FEW_JOBS:
+        is_large = len(state.extra_fields.get(JOBS, ())) > FEW_JOBS or len(self._sent or ()) > FEW_ENTRIES
+        if self._is_outdated or is_large:
             self._is_outdated = True
             state.entries = {**(state.entries or {}), OUTDATED: self}
             return

@@ -340,6 +340,12 @@ def _calls_of(job: JobMethod[..., Any], name: str) -> list[CallMethod[..., Any]]
         "retry": retry_call,
         "discard": discard_call,
     }
+    def check_start(*arguments: Any, **keywords: Any) -> None:
+        job.encode_arguments(arguments, keywords)
+
+    checks: dict[str, Callable[..., None]] = {"start": check_start, "signal": commands.check_signal}
+    for command, call in calls.items():  # the sender of a letter runs these, because it gets no reply
+        vars(call)["check_values"] = checks.get(command, commands.check_job_id)
     return [CallMethod(named(f"{name}.{command}", call), raises=REFUSED) for command, call in calls.items()]
 
 
@@ -467,7 +473,8 @@ async def sleep(name: str, delay_s: float | None = None, /) -> None:
 async def wait(name: str, /, *, timeout_s: float | None = None) -> Any:
     """Wait in a job for the signal ``name``, and return its value. A signal that has come before is kept.
 
-    Like a sleep, a wait of more than a minute ends the attempt, and costs nothing meanwhile.
+    Like a sleep, a wait of more than a minute ends the attempt, and costs nothing meanwhile. A job with many steps
+    first stays in memory for a while after each signal.
 
     Raises:
         TimeoutError: no signal has come within ``timeout_s`` of the first time that the job got here. A later one is

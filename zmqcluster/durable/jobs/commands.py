@@ -43,7 +43,8 @@ from zmqcluster.otp.server.job_info import JobInfo
 
 __all__ = [
     "CANCEL", "LIST", "OWN_METHODS", "REFUSED", "REPAIR",
-    "accept", "add_durable_methods", "cancel", "discard", "is_repair", "retry", "signal",
+    "accept", "add_durable_methods", "cancel", "check_job_id", "check_signal", "discard", "is_repair", "retry",
+    "signal",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -54,6 +55,7 @@ LIST = "@job list"
 REPAIR = "@job repair"
 
 REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
+SIGNAL_VALUE = "the value of the signal {!r}"
 TOO_EARLY = "%s %r: the job %s (%s) keeps %d signals for which it has not waited yet, and does not take %r"
 
 
@@ -88,7 +90,7 @@ def signal(state: SavedState, method: str | None, name: str, value: object = Non
     name = checked_signal(name)
     host = state.feature(ServerJobs)
     now_ms = state.writer.clock.unix_ms()
-    record = StepRecord("signal", 0, WAIT, now_ms, encode_bounded("the value of the signal {!r}", name, value))
+    record = StepRecord("signal", 0, WAIT, now_ms, encode_bounded(SIGNAL_VALUE, name, value))
     takers = [job for job in _unfinished(state, method, job_id) if _takes(state, job, name, now_ms)]
     if not takers:  # nothing has changed, so a letter can be refused without a restart
         return False
@@ -96,15 +98,32 @@ def signal(state: SavedState, method: str | None, name: str, value: object = Non
     if tracing.tracer is not None:
         record = record._replace(trace=tracing.tracer.send(tracing.Destination("signal", state.store_key, name)))
     row = encode(tuple(record) if record.trace else record[:5])
+    was_listed = takers[0].shown_status
+    is_one_running = len(takers) == 1 and takers[0].status == "running"
     for job in takers:
-        is_awaited = name in job.awaited_signals
+        is_awaited = job.awaits(name)
         step = job.take_signal(name)
         host.put_row(job, encode_name(row_name("signal", step)), row)
         writes.callbacks.append(partial(host.on_signal, job.id, step, record))
         if is_awaited and job.status == "suspended":
             host.resume_soon(job)
-    host.on_change()
+    if is_one_running:
+        host.on_progress(takers[0], was_listed)
+    else:
+        host.on_change()
     return True
+
+
+def check_signal(name: str, value: object = None, *, job_id: str | None = None) -> None:
+    """Raise ConfigError or EncodeError if no job could take this signal."""
+    encode_bounded(SIGNAL_VALUE, checked_signal(name), value)
+    check_job_id(job_id)
+
+
+def check_job_id(job_id: str | None = None, **_: object) -> None:
+    """Raise ConfigError unless a command names all jobs, or one by its id."""
+    if job_id is not None:
+        check_id(job_id)
 
 
 def _takes(state: SavedState, job: Job, name: str, now_ms: int) -> bool:

@@ -14,13 +14,13 @@ Rules:
   after growing delays, until suspects.py gives the job up. A graceful shutdown commits "interrupted" instead, which
   does not count.
 - After a crash of the server its attempts continue as orphans. The next instance adopts those that are still current.
-- Each handler that changes a job ends with ``on_change``.
+- Each handler that changes a job ends with ``on_change`` or ``on_progress``.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Protocol
 
@@ -55,6 +55,7 @@ from zmqcluster.durable.jobs.record import (
     decode_name,
     encode_name,
     first_due_ms,
+    first_wake_ms,
     row_key,
     row_range,
     step_name,
@@ -77,6 +78,7 @@ __all__ = ["HOST_METHODS", "JOBS_MAX", "RESULT", "WAKE", "WATCH", "ServerJobs", 
 log = logging.getLogger("zmqcluster.durable")
 
 JOBS_MAX = 1_000  # unfinished ones of a server
+JOBS_WARNED = 250  # from about so many, a job costs a multiple of what it costs alone
 JOB_BYTES = 896  # memory of a record and an attempt; with the bytes that any row is charged, a start counts as 1 KiB
 
 # Typed methods of the host. No attribute can have such a name.
@@ -88,6 +90,10 @@ HELD = "%s %r: the job %s (%s) waits for a release that can run it: %s"
 LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
 KILLS = "it was lost with its worker or node %d times without finishing a step, and may be what kills them"
 GIVEN_UP = "%s %r: the job %s (%s) has failed, and is kept for a retry: " + KILLS
+MANY_JOBS = (
+    "%s %r has %d unfinished jobs, and can start no more than %d. Each of its commits writes them all, so each job "
+    "gets slower with their number. Spread them over more keys, such as one for each job"
+)
 NOT_RECEIVED = "%s %r: the job %s (%s) had taken the signal %r, but %s"
 ENDS_WITHOUT_SIGNAL = {
     "done": "has ended without receiving it. The signal is lost",
@@ -128,6 +134,8 @@ class JobPermits(Protocol):
 
 class ServerJobs(Feature):
     """The jobs of one running server that has or had a job."""
+
+    _has_warned = False  # of the number of its jobs
 
     def __init__(self, state: SavedState) -> None:
         self._state = state
@@ -183,17 +191,42 @@ class ServerJobs(Feature):
 
     def on_change(self, is_awake: bool = True) -> None:
         """Save the earliest due time, so that a sleeping worker is woken then, and update the index of jobs."""
+        self._save_due_time(is_awake)
+        self._index_entries.on_change(self._state)
+
+    def _save_due_time(self, is_awake: bool) -> None:
         state = self._state
         first_ms = first_due_ms(state.extra_fields, is_awake)
         state.put(TIMEOUTS, JOBS, None if first_ms == NEVER_MS else (first_ms, None))
-        self._index_entries.on_change(state)
+
+    def on_progress(self, job: Job, was_listed: str, opened: Collection[str] = ()) -> None:
+        """As ``on_change``, if only the steps and waits of a running job have changed.
+
+        To write the index takes a time that grows with the worker's jobs and waits, so it is left alone while it still
+        finds the job. The entries of waits that have ended stay until the next other change; they show no wrong job.
+
+        Args:
+            was_listed: the job's ``shown_status`` before.
+            opened: the signals for which it has begun to wait.
+        """
+        status = job.shown_status
+        if status == was_listed == "running":  # such a job has no entry
+            return
+        needed = opened if job.awaits_any_signal else ("",)  # "": the entry of a job that awaits no signal
+        if status != was_listed or not self._index_entries.can_stay(status, job.name, needed):
+            self.on_change()
 
     # --- beginning an attempt
 
     def check_room(self) -> None:
-        """Raise TooManyJobs if the server or its node cannot take another job."""
+        """Raise TooManyJobs if the server or its node cannot take another job. Warn once, well before that."""
         state = self._state
-        is_server_full = len(state.extra_fields.get(JOBS, ())) >= JOBS_MAX
+        jobs_count = len(state.extra_fields.get(JOBS, ()))
+        if jobs_count == JOBS_WARNED and not self._has_warned:
+            self._has_warned = True
+            if state.writer.may_log((state.store_key.kind, MANY_JOBS)):
+                log.warning(MANY_JOBS, *state.store_key, jobs_count, JOBS_MAX)
+        is_server_full = jobs_count >= JOBS_MAX
         if not is_server_full and not self._node_jobs.is_full:
             return
         report_overload(current_scheduler(), "job_refused", state.store_key.kind)
@@ -285,26 +318,35 @@ class ServerJobs(Feature):
     def save_step(self, job_id: str, number: int, name: bytes, row: bytes) -> None:
         """Save the result or the error of one step."""
         job = self.running(job_id, number)
+        was_listed = "running" if job.is_plain else job.shown_status
         if job.has_permits:
             self.permits(job).release(decode_name(name))
         if job.note_progress():
-            self.on_change()
+            self.on_progress(job, was_listed)
         self.put_row(job, name, row)
 
     def save_rows(self, job_id: str, number: int, rows: dict[bytes, bytes], retrying: list[Any] | None) -> None:
         """Save rows of any status. ``retrying`` is the name and the tries of the step that has failed last."""
         job = self.running(job_id, number)
-        self._put_steps(job, rows)
+        was_listed = job.shown_status
+        opened = self._put_steps(job, rows)
         if job.note_progress(retrying):
-            self.on_change()
+            self.on_progress(job, was_listed, opened)
 
-    def _put_steps(self, job: Job, rows: dict[bytes, bytes]) -> None:
-        """Write rows of steps, note the waits among them, and release the permits of those that have ended."""
+    def _put_steps(self, job: Job, rows: dict[bytes, bytes]) -> list[str]:
+        """Write rows of steps, note the waits among them, and release the permits of those that have ended.
+
+        Return the signals whose waits have begun.
+        """
+        opened = []
         for name, row in rows.items():
             self.put_row(job, name, row)
             record = StepRecord.of(row)
             if record.fingerprint == WAIT:
-                job.note_wait(step_name(decode_name(name), record), record)
+                step = step_name(decode_name(name), record)
+                job.note_wait(step, record)
+                if record.phase == "open":
+                    opened.append(signal_of(step)[0])
         if job.has_permits:
             for name, row in rows.items():
                 record = StepRecord.of(row)
@@ -312,6 +354,7 @@ class ServerJobs(Feature):
                     self.permits(job).lend(step_name(decode_name(name), record))
                 elif record.phase != "open":
                     self.permits(job).release(step_name(decode_name(name), record))
+        return opened
 
     def on_signal(self, job_id: str, step: str, record: StepRecord) -> None:
         """Give a committed signal to the job's attempt. An attempt that begins later finds it among its rows."""
@@ -356,7 +399,7 @@ class ServerJobs(Feature):
     def next_due_ms(self) -> int | None:
         if self._is_new:
             return 0
-        first_ms = min([job.wake_ms for job in self._jobs_without_attempt()], default=NEVER_MS)
+        first_ms = first_wake_ms(self._state.extra_fields, self._attempts)
         if first_ms >= NEVER_MS or self._is_closed:
             return None
         return first_ms
@@ -391,11 +434,15 @@ class ServerJobs(Feature):
         job = Job.find_running(self._state.extra_fields, attempt.id, attempt.number)
         if job is not None and self._attempts.get(attempt.id) is attempt:
             del self._attempts[attempt.id]
+            had_entry = not job.is_plain and job.shown_status != "running"
             if attempt.last_rows:
                 self._put_steps(job, {encode_name(name): row for name, row in attempt.last_rows.items()})
             ending = attempt.ending
             if isinstance(ending, (Outcome, Failure)):
                 self.end(job, ending, attempt)
+                if isinstance(ending, Outcome) and not had_entry:  # the index of jobs stays as it is
+                    self._save_due_time(True)
+                    return
             else:
                 self._leave_to_next_attempt(job, ending, attempt)
         self.on_change()

@@ -45,11 +45,12 @@ The entry in "zc.timeouts" is no timeout, and never fires. It is the time of the
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections import Counter
+from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import decode, encode
-from zmqcluster.durable.jobs.signals import SIGNALS, Signals
+from zmqcluster.durable.jobs.signals import SIGNALS, Signals, awaited_in
 from zmqcluster.durable.state.agenda import backoff_ms, spread_backoff_ms
 from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, entry_of, split_entries
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError
@@ -59,8 +60,9 @@ __all__ = [
     "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",
     "SLEEP", "VALUE_BYTES_MAX", "WAIT", "WAITERS_MAX", "WHOLE_JOB",
     "FailedJob", "Job", "JobRecord", "Outcome", "Permit", "RetryPlan", "Status", "StepRecord", "Tries",
-    "all_just_run", "check_id", "checked_records_in", "decode_name", "encode_bounded", "encode_name", "first_due_ms",
-    "is_job_id", "record_of", "records_in", "records_of", "row_key", "row_name", "row_range", "step_name",
+    "all_just_run", "check_id", "checked_records_in", "count_listed", "decode_name", "encode_bounded", "encode_name",
+    "first_due_ms", "first_wake_ms", "is_job_id", "record_of", "records_in", "records_of", "row_key", "row_name",
+    "row_range", "step_name",
 ]
 
 COUNT = "zc.jobs.count"
@@ -227,8 +229,15 @@ class JobRecord:
 
     @property
     def awaited_signals(self) -> list[str]:
+        return awaited_in(self._details)
+
+    @property
+    def awaits_any_signal(self) -> bool:
         details = self._details
-        return Signals(details).awaited() if SIGNALS in details else []
+        return SIGNALS in details and Signals(details).awaits_any()
+
+    def awaits(self, signal: str) -> bool:
+        return Signals(self._details).awaits(signal)
 
     @property
     def unreceived_waits(self) -> list[str]:
@@ -289,7 +298,7 @@ class JobRecord:
             # Release 0.2 leaves the detail behind when the step succeeds. The job then sleeps past the retry.
             is_left_over = status == "sleeping" and self.wake_ms > retrying[1].retry_ms
             return status if is_left_over else "retrying"
-        if status == "running" and (self.awaited_signals or self._only_awaits_permits()):
+        if status == "running" and (self.awaits_any_signal or self._only_awaits_permits()):
             return "suspended"
         return status
 
@@ -614,6 +623,30 @@ def first_due_ms(entries: Mapping[str, Any], is_awake: bool) -> int:
         if due_ms < first_ms:
             first_ms = due_ms
     return first_ms
+
+
+def first_wake_ms(entries: Mapping[str, Any], running: Container[str]) -> int:
+    """Return when the first job is due whose id is not among ``running``, or NEVER_MS."""
+    jobs = entries.get(JOBS, {})
+    return min([fields[_WAKE_MS] for job_id, fields in jobs.items() if job_id not in running], default=NEVER_MS)
+
+
+def count_listed(entries: Mapping[str, Any]) -> Counter[tuple[str, ...]]:
+    """Count the unfinished jobs by what finds them: their shown status, their method, and the signals they await.
+
+    This runs at most commits of a server with many jobs, so one that simply waits is read without a JobRecord.
+    """
+    found: list[tuple[str, ...]] = []
+    for fields in (entries.get(JOBS) or {}).values():
+        status = fields[_STATUS]
+        details = fields[_DETAILS] if len(fields) > _DETAILS else None
+        if not details:
+            found.append((status, fields[_NAME]))
+            continue
+        if status == "running" or _RETRYING in details:
+            status = JobRecord(fields).shown_status
+        found.append((status, fields[_NAME], *awaited_in(details)))
+    return Counter(found)
 
 
 def all_just_run(entries: Mapping[str, Any]) -> bool:

@@ -96,17 +96,24 @@ class History:
         for record, stored_name in records:
             name = step_name(stored_name, record)
             self.number = record.number
-            self.size_bytes += len(record.value)
             if record.status == "signal":
                 self._attempt.on_signal(name, record)
                 continue
+            self.size_bytes += len(record.value)
             self.steps.pop(name, None)  # a step may be cancelled while its result is saved: the later record counts
             if record.status == "tries":
                 self.tries[name] = record
             else:
                 self.steps[name] = record
+        for name, signal in self._attempt.signals.items():
+            if name in self.steps and self.steps[name].has_ended:  # else it counts when its wait takes it
+                self.count_signal(signal)
         self.tries_counts = {name: Tries.of(record).failed_count for name, record in self.tries.items()}
         self.tries = {name: record for name, record in self.tries.items() if name not in self.steps}
+
+    def count_signal(self, signal: StepRecord) -> None:
+        """Add the value of a signal, whose row the server has written, to the size of the job."""
+        self.size_bytes += len(signal.value)
 
     def turns(self) -> dict[str, Turn]:
         """Return the order in which the job got the ends of its saved steps. Call this before the job runs."""

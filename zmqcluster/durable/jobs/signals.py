@@ -16,7 +16,9 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError
 
-__all__ = ["EARLY_MAX", "NAME_LENGTH_MAX", "SIGNALS", "Signals", "checked_signal", "signal_of", "wait_name"]
+__all__ = [
+    "EARLY_MAX", "NAME_LENGTH_MAX", "SIGNALS", "Signals", "awaited_in", "checked_signal", "signal_of", "wait_name",
+]
 
 NAME_LENGTH_MAX = 200  # of a signal, and of a step
 EARLY_MAX = 64  # signals of one job whose waits have not begun
@@ -45,6 +47,13 @@ def signal_of(step: str) -> tuple[str, int]:
     return signal, int(number)
 
 
+def awaited_in(details: dict[str, Any]) -> list[str]:
+    """Return the names that have an open wait in the details of a job."""
+    if SIGNALS not in details:
+        return []
+    return [name for name, (_, deadline_ms) in details[SIGNALS].items() if deadline_ms > ENDED]
+
+
 class Signals:
     """Reads and changes the signals in the details of one job. Only the job's record uses this class."""
 
@@ -54,9 +63,13 @@ class Signals:
         self._details = details
         self._last: dict[str, list[int]] = details.get(SIGNALS, {})
 
-    def awaited(self) -> list[str]:
-        """Return the names that have an open wait."""
-        return [name for name, (_, deadline_ms) in self._last.items() if deadline_ms > ENDED]
+    def awaits(self, name: str) -> bool:
+        return name in self._last and self._last[name][1] > ENDED
+
+    def awaits_any(self) -> bool:
+        """Return whether a wait is open. Waits mostly end in their order or in its reverse, so look from both ends."""
+        lasts = self._last.values()
+        return any(first[1] > ENDED or last[1] > ENDED for first, last in zip(lasts, reversed(lasts), strict=True))
 
     def unreceived(self) -> list[str]:
         return list(self._details.get(_UNRECEIVED, ()))

@@ -62,6 +62,10 @@ ORIGIN = "_zc_step"  # attribute of an exception: the step that has raised it
 REACTION = "_zc_reaction"  # attribute of an exception: the first step that the job has begun while it handled it
 RETRIED = "%s %r: the step %r of the job %s (%s) has failed at try %d of %d, and is retried in %d s: %s: %r"
 BAD_BACKOFF = "%s %r: backoff= of the step %r of the job %s (%s) has failed, so the default delay applies"
+HALF_FULL = (
+    "%s %r: the job %s (%s) has %d steps with %d bytes, and fails at %d steps or %d bytes. Let a loop start a new job "
+    "as its last step, and keep large results elsewhere: see the recipe for an endless poll"
+)
 OTHER_ARGUMENTS = (
     "its step {0!r} has finished with other arguments than it has now. Roll back, or accept the saved result with "
     "`jobs --accept`. What may change between attempts, such as the time, belongs in a step of its own"
@@ -82,6 +86,7 @@ class Steps:
     # Most attempts never set these.
     _waits: Waits | None = None
     _on_closed: Callable[[], None] | None = None
+    _has_warned = False  # of the job's size, in this attempt or an earlier one
 
     def __init__(self, attempt: Attempt, history: History, record: JobRecord | None, permits: Permits | None) -> None:
         """``permits`` are given if the whole job runs under a permit."""
@@ -95,6 +100,8 @@ class Steps:
         self._has_job_permit = permits is not None
         self._waits_counts: dict[str, int] = {}  # by signal
         self.unawaited: dict[Any, str] = {}
+        if record is not None:
+            self._has_warned = len(history.steps) > STEPS_MAX // 2 or history.size_bytes >= STEPS_BYTES_MAX // 2
 
     @property
     def accepted_number(self) -> int:
@@ -301,6 +308,8 @@ class Steps:
         except DecodeError as error:
             await self.hold(f"the value of its signal {signal!r} cannot be read: {error}")
         self.attempt.on_signal_received(step.name)
+        if step.phase != "replaying":
+            self.history.count_signal(taken)
         if tracing.tracer is not None and step.phase != "replaying":
             tracing.tracer.receive(tracing.Destination("signal", self.attempt.key, signal), taken.trace)
         return value
@@ -387,14 +396,26 @@ class Steps:
         if name in self.open.names:
             raise UsageError(f'this job has used the name {name!r} already: in a loop write f"{name} {{index}}"')
         if name not in history.steps:
-            if len(self.open.names) + len(history.steps) >= STEPS_MAX:
-                raise UsageError(f"a job has at most {STEPS_MAX} steps, and {name!r} did not run: start a new job")
-            if history.size_bytes >= STEPS_BYTES_MAX:
-                raise UsageError(f"the steps of a job store at most {STEPS_BYTES_MAX} bytes, and {name!r} did not run")
+            steps_count = len(self.open.names) + len(history.steps)
+            if steps_count >= STEPS_MAX // 2 or history.size_bytes >= STEPS_BYTES_MAX // 2:
+                self._check_size(name, steps_count)
         handled = exception()
         if handled is not None:
             vars(handled).setdefault(REACTION, name)
         return self.order.add(name, fingerprint)
+
+    def _check_size(self, name: str, steps_count: int) -> None:
+        """Warn once of a job that has reached half of a bound. Raises UsageError if it has no room for a new step."""
+        attempt = self.attempt
+        size_bytes = self.history.size_bytes
+        if steps_count >= STEPS_MAX:
+            raise UsageError(f"a job has at most {STEPS_MAX} steps, and {name!r} did not run: start a new job")
+        if size_bytes >= STEPS_BYTES_MAX:
+            raise UsageError(f"the steps of a job store at most {STEPS_BYTES_MAX} bytes, and {name!r} did not run")
+        if not self._has_warned and attempt.writer.may_log((attempt.kind, attempt.function.name, HALF_FULL)):
+            about = (*attempt.key, attempt.function.name, attempt.id)
+            log.warning(HALF_FULL, *about, steps_count, size_bytes, STEPS_MAX, STEPS_BYTES_MAX)
+        self._has_warned = True
 
     def _close_step(self, step: Step) -> None:
         self.open.remove(step)

@@ -12,6 +12,9 @@ A *wait* is anything that a job can go on waiting for without an attempt:
 To *suspend* a job is to end its attempt, so that it needs no memory and its worker may sleep. The next attempt replays
 the job up to the same waits. ``Waits.suspension`` alone decides whether that is safe. It is asked when no wait is due
 within AWAKE_S_MAX, and when the job has waited for that long for other jobs.
+
+A job that expects a grant, or a further signal, first *lingers*: it stays in memory, without a slot, for a time that
+grows with the steps that it would replay. Its record says "running" meanwhile, and listings show it as suspended.
 """
 
 from __future__ import annotations
@@ -48,6 +51,10 @@ CLOCK_CHECK_S = 5.0  # a short sleep notices a jump of the wall clock as soon as
 # each grant.
 LINGER_S_MIN = 1.0
 LINGER_S_PER_STEP = 0.1
+# The same after a signal, which comes at the pace of people. A shorter job is replayed in no time, and leaves at once.
+SIGNAL_LINGER_STEPS_MIN = 10
+SIGNAL_LINGER_S_PER_STEP = 1.0
+SIGNAL_LINGER_S_MAX = 600.0
 RESULT_CHECK_S = AWAKE_S_MAX + 1  # not at the moment at which ``result`` asks again
 # When a suspended job asks again for a result. Within these bounds, that is after the age of the awaited job.
 RECHECK_MS_MIN = 300_000
@@ -82,6 +89,12 @@ def status_of(waits: Collection[Wait]) -> Status:
     return "sleeping" if all(wait.reason in ("sleep", "retry") for wait in waits) else "suspended"
 
 
+def _record_of(attempt: Attempt) -> JobRecord | None:
+    """Return the job's record, as its server has it now."""
+    state = attempt.state
+    return None if state is None else record_of(state.extra_fields, attempt.id)
+
+
 class Waits:
     """The waits of one attempt. It has no timer for those of steps: its owner calls ``advance``."""
 
@@ -95,6 +108,9 @@ class Waits:
         self._arrivals = count()
         self._results: ResultWaits | None = None
         self._permit_asked_s = 0.0
+        self._permits_count = 0  # of the waits that have asked for a permit
+        self._signals_count = 0  # of the waits for a signal
+        self._signalled_s: float | None = None  # when the last wait for a signal has ended, other than in a replay
         self._inspect: Inspect | None = None
 
     def close(self) -> None:
@@ -111,12 +127,23 @@ class Waits:
         self._open.stop_work(step)
         self._order.schedule()
         woken: asyncio.Future[None] = self._attempt.loop.create_future()
-        self._of_steps[step.name] = Wait(reason, due_ms, step.task, woken, step.permit)
+        wait = Wait(reason, due_ms, step.task, woken, step.permit)
+        self._of_steps[step.name] = wait
+        self._count(wait, 1)
         heappush(self._heap, (due_ms, next(self._arrivals), woken))
         try:
             await woken
         finally:
             del self._of_steps[step.name]
+            self._count(wait, -1)
+        if reason == "signal":
+            self._signalled_s = self._attempt.loop.time()
+
+    def _count(self, wait: Wait, change: int) -> None:
+        if wait.permit is not None:
+            self._permits_count += change
+        elif wait.reason == "signal":
+            self._signals_count += change
 
     @contextmanager
     def waiting_for(self, job: AwaitedJob, *, is_saved: bool) -> Generator[None]:
@@ -201,12 +228,28 @@ class Waits:
         return is_any_due
 
     def _linger_s(self) -> float:
-        """Return how much longer the job stays in memory for a permit that it has asked for."""
-        if all(wait.permit is None for wait in self._of_steps.values()):
+        """Return how much longer the job stays in memory, for a permit that it has asked for or for its next signal.
+
+        An attempt that has only replayed does not linger for a signal. So a job that merely waits is lost with one node
+        at most, and not again with each next one.
+        """
+        steps_count = len(self._open.names)
+        if self._permits_count:
+            since_s = self._permit_asked_s
+            linger_s = max(LINGER_S_MIN, LINGER_S_PER_STEP * steps_count)
+        elif self._signals_count and self._signalled_s is not None and steps_count >= SIGNAL_LINGER_STEPS_MIN:
+            if self._has_stray_permit():
+                return 0.0
+            since_s = self._signalled_s
+            linger_s = min(SIGNAL_LINGER_S_MAX, SIGNAL_LINGER_S_PER_STEP * steps_count)
+        else:
             return 0.0
-        since_s = max(self._permit_asked_s, self._attempt.answered_s)
-        linger_s = max(LINGER_S_MIN, LINGER_S_PER_STEP * len(self._open.names))
-        return since_s + linger_s - self._attempt.loop.time()
+        return max(since_s, self._attempt.answered_s) + linger_s - self._attempt.loop.time()
+
+    def _has_stray_permit(self) -> bool:
+        """Return whether the job has the permit of a step that a deploy has removed. A suspension gives that back."""
+        record = _record_of(self._attempt)
+        return record is not None and any(step != WHOLE_JOB and step not in self._open for step in record.permits)
 
     # --- suspension
 
@@ -285,14 +328,9 @@ class ResultWaits:
             spawn(self._register_and_suspend, list(self._awaited.values()))
         self._check_later()
 
-    def _record(self) -> JobRecord | None:
-        """Return the job's record, as its server has it now."""
-        state = self._attempt.state
-        return None if state is None else record_of(state.extra_fields, self._attempt.id)
-
     def _has_step_permit(self) -> bool:
         """Return whether a step has a permit. A suspension would give it to another job in the middle of the step."""
-        record = self._record()
+        record = _record_of(self._attempt)
         permits = {} if record is None else record.permits
         return any(step != WHOLE_JOB and permit.is_taken for step, permit in permits.items())
 
@@ -316,7 +354,7 @@ class ResultWaits:
     async def _are_saved(self, jobs: list[AwaitedJob]) -> bool:
         """Return whether the jobs' ids are in the saved steps. A job started outside of a step would start again."""
         state = self._attempt.state
-        record = self._record()
+        record = _record_of(self._attempt)
         if state is None or record is None:
             return False
         missing = [job.job_id.encode(errors="replace") for job in jobs]

@@ -25,6 +25,7 @@ cdef class Delivery:
     cdef hold(self, error)
     cdef fail(self, error, trace, attempts_max)
     cdef give_up(self, error, is_declared=*)
+    cdef delay(self, error)
 
     @cython.locals(rows=PendingRows)
     cdef WriteSet _writes(self)

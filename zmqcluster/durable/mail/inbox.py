@@ -18,6 +18,7 @@ note that an attempt has begun: a later instance that finds it knows that the at
 
     the handler returns ───────────────> consumed, in the commit of its change
     it raises, or is lost ─────────────> replaced by a copy with the time of its retry
+    it finds something full for now ───> the same, but the attempt does not count
     it refuses, or raises a last time ─> consumed, in the commit that sends Undelivered; or parked, if nobody gets that
     this release cannot call it ───────> it is held, with the later letters of its sender
 
@@ -62,6 +63,7 @@ from zmqcluster.durable.once.once import call_once
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import (
     BACKOFF_MS_MAX,
+    FullForNow,
     await_each,
     backoff_ms,
     finish_later,
@@ -86,6 +88,7 @@ log = logging.getLogger("zmqcluster.durable")
 
 MISFITS = (NoSuchMethod, DecodeError, TypeError)
 PROBLEM_LENGTH_MAX = 1_000
+DELAY_MS_MAX = 30_000  # of a letter that waits for room: nothing tells it when there is some
 INTERRUPTED = "the worker or its node ended during the attempt"
 FORGOTTEN = "the worker that sent it has been forgotten"
 # Keys and the texts of errors come from users, and are logged with %r: they cannot forge a line or control a terminal.
@@ -93,6 +96,7 @@ ABOUT = "%s %r: the message %s from %s %r "
 FAILED = ABOUT + "has failed at attempt %d of %d. Such errors are not logged again for a minute: %r\n%s"
 LOST = ABOUT + "was lost with its worker or node at attempt %d, and may be the cause. It waits for %d s"
 WAITS = ABOUT + "waits, with later ones of that sender, for a release that can handle it: %r"
+DELAYED = ABOUT + "waits for room, with later ones of that sender, even if those would make room: %r"
 PARKED = ABOUT + "is parked until it is retried or dropped from the command line: %r"
 
 
@@ -202,6 +206,16 @@ class Delivery:
             self.give_up(error)
             return
         self._replace(is_running=False, retry_ms=self._retry_ms(attempts), problem=problem)
+
+    def delay(self, error: Exception) -> None:
+        """Schedule another run of a letter whose handler has found something full. This run was no attempt."""
+        writer = self._state.writer
+        if writer.may_log((self.letter.to.kind, self.body.method, DELAYED)):
+            log.warning(DELAYED, *self._about(), _text_of(error))
+        attempts = self.body.attempts - self.is_counted
+        delays = self.body.delays + 1
+        retry_ms = writer.clock.unix_ms() + min(backoff_ms(delays + 1), DELAY_MS_MAX)
+        self._replace(attempts=attempts, is_running=False, retry_ms=retry_ms, delays=delays, problem=_text_of(error))
 
     def give_up(self, error: Exception, is_declared: bool = False) -> None:
         """Return the letter to its sender. Park an ``Undelivered``, and a letter whose sender is no worker."""
@@ -460,8 +474,10 @@ class Inbox(Feature):
         try:
             tracer = tracing.tracer
             result = handler() if tracer is None else delivery.run_traced(tracer, handler)
-        except Refusal as refusal:
-            result = refusal
+        except Exception as error:
+            result = agenda.refusal_of(error)
+            if result is None:
+                raise
         if isinstance(result, CoroutineType):
             return finish_later(agenda, server, result, partial(self._finish, server, delivery))
         return self._finish(server, delivery, result)
@@ -505,7 +521,11 @@ class Inbox(Feature):
                 delivery.refusal = result
                 self._state.is_in_once = True  # ``call_once`` has reset it
                 raise result  # the restart undoes the change, see ``on_failure``
-            delivery.give_up(result.error, result.is_declared)
+            if isinstance(result, FullForNow):
+                delivery.delay(result.error)
+                self._held[delivery.letter.sender] = delivery.body.retry_ms
+            else:
+                delivery.give_up(result.error, result.is_declared)
             result = None
         else:
             delivery.consume()
@@ -529,7 +549,9 @@ class Inbox(Feature):
         settled = state.agenda.roll_back(server)
         state.extra_fields.pop(DELIVERING, None)  # the cause is known
         crash = reason if isinstance(reason, Crashed) else Crashed("ProcessExit", repr(reason), "")
-        if delivery.refusal is not None:
+        if isinstance(delivery.refusal, FullForNow):
+            delivery.delay(delivery.refusal.error)
+        elif delivery.refusal is not None:
             delivery.give_up(delivery.refusal.error, delivery.refusal.is_declared)
         else:
             error = crash.exception

@@ -74,6 +74,7 @@ class Body:
         self.attempts = 0  # that are known to have begun
         self.is_running = False  # the last attempt has committed its beginning, and no result
         self.retry_ms = 0  # Unix time before which there is no further attempt
+        self.delays = 0  # how often it has waited for room. Those runs of its handler are no attempts
         self.problem = ""  # why it waits or is parked
         self.error = b""  # only of an Undelivered: the encoded result of ``failure_code``
         self.format = FORMAT
@@ -109,7 +110,9 @@ class Body:
 
 
 PLAIN = Body("", b"")
-OPTIONAL = ("once_key", "has_once_key", "attempts", "is_running", "retry_ms", "problem", "error", "format", "trace")
+OPTIONAL = (
+    "once_key", "has_once_key", "attempts", "is_running", "retry_ms", "delays", "problem", "error", "format", "trace"
+)
 TYPES = {name: type(getattr(PLAIN, name)) for name in ("method", "arguments", "life", *OPTIONAL)}
 
 
@@ -224,7 +227,7 @@ def retried(letter: Letter) -> Letter:
     except DecodeError:
         return letter._replace(due_ms=0)
     life = 0 if body.error else body.life
-    return with_body(letter, body.replace(life=life, attempts=0, is_running=False, retry_ms=0, problem=""))
+    return with_body(letter, body.replace(life=life, attempts=0, is_running=False, retry_ms=0, delays=0, problem=""))
 
 
 # --- sending

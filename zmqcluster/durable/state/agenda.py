@@ -7,6 +7,7 @@ state is *settled* when a handler has returned, and the state is encoded for the
 
     an attempt returns ─────────────────> the commit of its change removes the work
     it raises ──────────────────────────> the last settled state is committed with a retry, and the server restarts
+    a letter finds something full ──────> it is retried in the same way, and the attempt does not count
     it is lost with its node ───────────> the next instance finds its mark, and commits a retry
     its instance is stale ──────────────> it does not begin; if it has begun, it does not count
     this release lacks what it needs ───> the work is held, and retried; a new instance tries it at once
@@ -43,8 +44,18 @@ from zmqcluster.core import (
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.state.feature import Feature, Work
 from zmqcluster.durable.state.rivals import Rivalry
-from zmqcluster.durable.state.state_format import MARKS
-from zmqcluster.errors import Refusal, find_process_exit
+from zmqcluster.durable.state.state_format import JOBS, MARKS, entry_of
+from zmqcluster.errors import (
+    InboxFull,
+    LinkBusy,
+    MailboxFull,
+    Overloaded,
+    Refusal,
+    RemoteBusy,
+    TooManyCallbacks,
+    TooManyJobs,
+    find_process_exit,
+)
 from zmqcluster.exits import Crashed, Killed, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Ref
 from zmqcluster.native.timer_failed import TimerFailed
@@ -56,6 +67,7 @@ __all__ = [
     "Agenda",
     "AgendaDue",
     "Feature",
+    "FullForNow",
     "Work",
     "await_each",
     "backoff_ms",
@@ -70,6 +82,12 @@ FORGOTTEN = Shutdown("forgotten")  # the exit reason in place of Superseded that
 BACKOFF_MS_MAX = 300_000
 SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
 YIELD_CHECK_MS = 2_000  # how soon an instance that yields notices the end of the partition
+# The errors of queues that empty by themselves. What was refused with one of them has had no effect.
+FULL = (InboxFull, LinkBusy, MailboxFull, Overloaded, RemoteBusy, TooManyCallbacks, TooManyJobs)
+
+
+class FullForNow(Refusal):
+    """The refusal of a letter whose handler can succeed once there is room."""
 
 
 class AgendaDue(UndroppableMessage):
@@ -212,6 +230,23 @@ class Agenda:
                 self.on_end(server, end.reason)
             raise
 
+    def refusal_of(self, raised: Exception) -> Refusal | None:
+        """Return the refusal that an exception of a letter's handler stands for; None if it is a crash."""
+        refusal = raised if isinstance(raised, Refusal) else None
+        error = raised if refusal is None else refusal.error
+        if isinstance(error, FULL) and not self._is_own_obstacle(error):
+            return FullForNow(error)
+        return refusal
+
+    def _is_own_obstacle(self, error: Exception) -> bool:
+        """Return whether the running handler of a letter would wait for room in vain."""
+        state = self._state
+        if isinstance(error, InboxFull):  # its own inbox does not empty while its letters wait
+            return bool((error.kind, error.name) == state.store_key)
+        if isinstance(error, TooManyJobs):  # it alone has started all those jobs
+            return len(state.extra_fields.get(JOBS, ())) >= error.bound and not entry_of(state.encoded, JOBS)
+        return False
+
     def on_end(self, server: Any, reason: Any) -> Any:
         """The server ends. If an attempt is the cause, commit its retry. Return the exit reason."""
         if self.attempting is None or self._state.has_crashed or isinstance(reason, Superseded) or reason == FORGOTTEN:
@@ -334,8 +369,10 @@ async def finish_later(agenda: Agenda, server: Any, handler: Awaitable[Any], fin
     """Await the handler of a letter, and pass its result or its refusal to ``finish``."""
     try:
         result = await agenda.watch(server, handler)
-    except Refusal as refusal:
-        result = refusal
+    except Exception as error:
+        result = agenda.refusal_of(error)
+        if result is None:
+            raise
     return finish(result)
 
 

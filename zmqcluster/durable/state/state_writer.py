@@ -10,7 +10,7 @@ name that a class has as ``durable=``, and ``AwakeServers`` holds the awake serv
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from typing import Any, Protocol
 
 from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, current_scheduler, hide_from_collector
@@ -71,6 +71,10 @@ class JobIndexEntries(Protocol):
 
     def on_change(self, state: SavedState) -> None:
         """Have the entries computed again when the running handler has returned."""
+
+    def can_stay(self, status: str, method: str, signals: Collection[str]) -> bool:
+        """Return whether the entries are too many to be written for each wait, and have these signals already."""
+        ...
 
 
 class HostedIndexes(Lease, Protocol):

@@ -10,18 +10,17 @@ from __future__ import annotations
 import itertools
 import sys
 import threading
-from functools import partial
 from typing import Any
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
 from zmqcluster.durable.jobs.handles import check_awaited, is_result_dropped
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.mail.enqueuer import current_enqueuer
-from zmqcluster.durable.mail.letter import new_body
+from zmqcluster.durable.mail.letter import Body, new_body
 from zmqcluster.durable.mail.transactional.send import Send, transaction_of
 from zmqcluster.durable.mail.transactional.transaction import SyncTransaction
 from zmqcluster.durable.state.agenda import misfit
-from zmqcluster.durable.workers.on_commit import MISFIT, checked_delay, checked_key
+from zmqcluster.durable.workers.on_commit import MISFIT, check_values, checked_delay, checked_key
 from zmqcluster.durable.workers.waker import NodeWakers
 from zmqcluster.errors import ConfigError, Overloaded, UsageError
 from zmqcluster.runtime.introspection import is_awaited
@@ -96,6 +95,7 @@ class Enqueue:
         problem = misfit(self._method.function, len(arguments), *keywords)
         if problem:
             raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
+        check_values(self._method, arguments, keywords)
         wakers = NodeWakers()
         enqueuer = current_enqueuer(wakers)
         once_key = self._once_key
@@ -148,7 +148,11 @@ class EnqueueUsing:
         problem = misfit(method.function, len(arguments), *keywords)
         if problem:
             raise UsageError(MISFIT.format(method.function.__qualname__, problem))
-        body = partial(new_body, method.name, arguments, keywords, enqueue._once_key, to=enqueue._to)
+
+        def body() -> Body:
+            check_values(method, arguments, keywords)
+            return new_body(method.name, arguments, keywords, enqueue._once_key, to=enqueue._to)
+
         send = Send(checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s, NodeWakers())
         transaction = transaction_of(self._connection, name)
         if isinstance(transaction, SyncTransaction):

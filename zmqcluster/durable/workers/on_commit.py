@@ -23,7 +23,7 @@ from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.introspection import is_awaited
 from zmqcluster.stores.store import Key
 
-__all__ = ["MISFIT", "OnCommit", "checked_delay", "checked_key"]
+__all__ = ["MISFIT", "OnCommit", "check_values", "checked_delay", "checked_key"]
 
 KEY_BYTES_MAX = 2_000  # an entry of an index of PostgreSQL has at most 2,704
 OUTSIDE = (
@@ -85,8 +85,18 @@ class OnCommit:
         problem = misfit(self._method.function, len(arguments), *keywords)
         if problem:
             raise UsageError(MISFIT.format(self._method.function.__qualname__, problem))
+        check_values(self._method, arguments, keywords)
         (own if own.kind == to.kind else waker_of(to.kind)).inboxes.admit(to.name)
         post(state, to, name, arguments, keywords, self._delay_s)
+
+
+def check_values(method: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+    """Raise what the command of a job would raise for these arguments in any state, such as for their size."""
+    name = method.name
+    if "." in name:  # no other method has such a name, and this test is faster than a failing ``getattr``
+        check = getattr(method.function, "check_values", None)
+        if check is not None:
+            check(*arguments, **keywords)
 
 
 def checked_key(to: Key) -> Key:

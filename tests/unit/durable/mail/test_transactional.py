@@ -307,6 +307,19 @@ async def test_errors_of_the_database_are_kept_and_show_no_arguments(url, driver
     assert "hunter2" not in str(raised.value)
 
 
+class Printer(zc.GenServer, durable="transactional printers"):
+    @zc.job
+    async def render(printer, page):
+        pass
+
+
+@on_node
+async def test_arguments_that_no_job_could_take_are_refused(url):
+    start = zc.Workers(Printer)["a"].render.start.enqueue
+    with Session(engine_of(url)) as session, pytest.raises(zc.EncodeError, match="arguments of the job render"):
+        start.using(session)(bytes(2 << 20))
+
+
 @on_node
 async def test_a_full_inbox_is_refused(url, monkeypatch):
     monkeypatch.setattr(waker, "INBOX_MAX", 2)

@@ -1,0 +1,142 @@
+"""The work for a signal does not grow with a job's rounds or waits, and the log warns before a bound."""
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from zmqcluster.durable.indexes import server_entries
+from zmqcluster.durable.jobs import host, pool, steps
+
+passes = []
+
+
+async def echo(value):
+    return value
+
+
+class Radio(zc.GenServer, durable="looping radios"):
+    @zc.job
+    async def rounds(radio, count):
+        for number in range(count):
+            await zc.step(f"echo {number}", echo, await zc.wait("next"))
+            passes.append(number)
+        return zc.current_job().attempt
+
+    @zc.job
+    async def parts(radio, count):
+        await asyncio.gather(*(zc.wait(f"part {number}") for number in range(count)))
+        return zc.current_job().attempt
+
+
+radios = zc.Workers(Radio)
+
+
+@pytest.fixture
+async def tree(node):
+    passes.clear()
+    return await zc.Supervisor.start_link([radios])
+
+
+async def send(count, pause_s=1, value=None):
+    for _ in range(count):
+        await asyncio.sleep(pause_s)
+        assert await radios["a"].rounds.signal("next", value)
+    await asyncio.sleep(0.5)
+
+
+def attempts_in_memory():
+    return len(pool.node_jobs().servers())
+
+
+async def listed(**wanted):
+    return [job.status async for _, job in radios.jobs(**wanted)]
+
+
+@pytest.mark.zmqcluster(within_s=2_000)
+@pytest.mark.parametrize(("pause_s", "attempts_max"), [(1, 7), (30, 17)])
+async def test_a_loop_stops_replaying_while_signals_follow_closely(tree, pause_s, attempts_max):
+    job_id = await radios["a"].rounds.start(60)
+    await send(60, pause_s)
+    assert await radios["a"].rounds.result(job_id) <= attempts_max
+    assert len(passes) <= 3 * 60
+
+
+async def test_a_long_job_lingers_as_suspended_without_a_slot_and_then_leaves(tree):
+    await radios["a"].rounds.start(99)
+    await send(2)
+    assert attempts_in_memory() == 0  # it is still short
+    await send(8)
+    assert attempts_in_memory() == 1 and not pool.node_jobs().running_attempts
+    assert await listed(signal="next") == ["suspended"]
+    await asyncio.sleep(21)
+    assert attempts_in_memory() == 0
+    assert await listed(signal="next") == ["suspended"]
+
+
+async def test_a_lingering_job_delays_no_stop_and_does_not_linger_after_it(tree):
+    job_id = await radios["a"].rounds.start(21)
+    await send(20)
+    began_s = asyncio.get_running_loop().time()
+    await zc.stop(tree)
+    assert asyncio.get_running_loop().time() - began_s < 0.1
+    await zc.Supervisor.start_link([radios])
+    await asyncio.sleep(10)
+    assert attempts_in_memory() == 0 and await listed() == ["suspended"]
+    await send(1)
+    await radios["a"].rounds.result(job_id, timeout_s=1)
+
+
+@pytest.fixture
+def indexings(monkeypatch):
+    """Has an item for each time that the index entries of a worker's jobs are computed."""
+    calls = []
+    compute = server_entries.job_entries
+    monkeypatch.setattr(server_entries, "job_entries", lambda entries: calls.append(None) or compute(entries))
+    return calls
+
+
+async def test_concurrent_waits_are_neither_replayed_nor_indexed_for_each_signal(tree, indexings):
+    job_id = await radios["a"].parts.start(100)
+    for number in range(100):
+        await asyncio.sleep(1)
+        if number == 50:
+            assert await listed(signal="part 49") == []
+            assert await listed(signal="part 50") == await listed() == ["suspended"]
+        assert await radios["a"].parts.signal(f"part {number}")
+    assert await radios["a"].parts.result(job_id) == 2
+    assert len(indexings) < 30
+    assert await listed() == []
+
+
+async def test_a_signal_to_one_of_many_jobs_indexes_them_once(tree, indexings):
+    job_ids = [await radios["a"].rounds.start(1) for _ in range(20)]
+    await asyncio.sleep(1)
+    indexings.clear()
+    assert await radios["a"].rounds.signal("next", job_id=job_ids[7])
+    await radios["a"].rounds.result(job_ids[7])
+    assert len(indexings) == 1
+    assert await listed() == ["suspended"] * 19
+
+
+@pytest.mark.zmqcluster(within_s=2_000)
+@pytest.mark.parametrize(("bound", "value"), [("STEPS_MAX", 20), ("STEPS_BYTES_MAX", 10_000)])
+async def test_a_job_is_warned_of_once_at_half_of_a_bound(tree, monkeypatch, caplog, bound, value):
+    monkeypatch.setattr(steps, bound, value)
+    await radios["a"].rounds.start(99)
+    await send(2, 100, "x" * 600)
+    assert "fails at" not in caplog.text
+    await send(7, 100, "x" * 600)  # each in an attempt of its own
+    (line,) = [each for each in caplog.messages if "fails at" in each]
+    assert "the job rounds" in line and "start a new job" in line
+
+
+async def test_a_worker_with_many_jobs_is_warned_of_once(tree, monkeypatch, caplog):
+    monkeypatch.setattr(host, "JOBS_WARNED", 3)
+    for _ in range(2):
+        for _ in range(5):
+            await radios["a"].rounds.start(1)
+        await send(1)
+        await asyncio.sleep(61)
+    (line,) = [each for each in caplog.messages if "unfinished jobs" in each]
+    assert "'a' has 3" in line and "more keys" in line
