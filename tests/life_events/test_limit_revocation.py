@@ -222,7 +222,7 @@ def test_holder_that_starts_after_all_waits_for_the_next_holder(shared, fault, i
     if is_waiting:
         shared.ask(shared.fragile["late"].approve.start)
     else:
-        shared.ask(shared.fragile["late"].run.start, 20)
+        shared.ask(shared.fragile["late"].run.start, 70)  # longer than a graceful stop waits
     shared.run(3)
     repair = shared.break_worker("late", fault)
     if is_waiting:
@@ -230,7 +230,7 @@ def test_holder_that_starts_after_all_waits_for_the_next_holder(shared, fault, i
     shared.ask(shared.healthy["good"].run.start, 80)
     shared.cluster.eventually(lambda: shared.running, 90_000, step_ms=500)
     repair()
-    shared.expect(["good", "late"], 130)
+    shared.expect(["good", "late"], 180)
     assert shared.done == ["good", "late"]
 
 
