@@ -16,7 +16,6 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
-from importlib import import_module
 from typing import Any, TypeVar, Unpack, overload
 
 from zmqcluster.core import current_scheduler, set_label
@@ -43,10 +42,15 @@ __all__ = ["SERVICES", "run", "running", "running_node", "running_with"]
 T = TypeVar("T")
 
 
-def _serve_inspector() -> Coroutine[Any, Any, None]:
+def _import_inspector() -> Callable[[], Coroutine[Any, Any, None]]:
     from zmqcluster.monitoring import inspect  # a node without a name is spared this import
 
-    return inspect.serve()
+    return inspect.serve
+
+
+def _serve_inspector() -> Coroutine[Any, Any, None]:
+    serve = _import_inspector()
+    return serve()
 
 
 SERVICES = (_serve_inspector,)  # of every node with a name that ``run`` or ``running`` starts
@@ -163,7 +167,7 @@ async def running_node(
     _check_tree(tree)
     time = ShutdownTime(shutdown_s)
     if node.name != NO_NAME:
-        import_module("zmqcluster.monitoring.inspect")  # before the start, after which a blocked loop is reported
+        _import_inspector()  # before the start, after which a blocked loop is reported
     await node.start()
     try:
         scheduler = node.scheduler
