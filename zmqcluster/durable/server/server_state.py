@@ -21,14 +21,16 @@ Rules:
 
 from __future__ import annotations
 
+import logging
 import traceback
 from collections.abc import Callable
 from functools import wraps
-from types import SimpleNamespace
+from types import CoroutineType, SimpleNamespace
 from typing import Any
 
 from zmqcluster.core import (
     Call,
+    Cast,
     CommitTracker,
     Exit,
     Stop,
@@ -53,6 +55,7 @@ from zmqcluster.durable.jobs.record import ENDED, FAILED, JOBS
 from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.durable.rows.stored_format import ROWS
+from zmqcluster.durable.server.task_changes import note_task_changes
 from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
 from zmqcluster.durable.state.lost_casts import report_lost_casts
@@ -72,8 +75,10 @@ from zmqcluster.errors import NotSaved, Refusal, ServerExited, StateTooNew, Usag
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.otp.state_machine_events import TimeoutFired
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.current_test import CURRENT, current_test
+from zmqcluster.runtime.introspection import ids_used_by_tasks
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.stores.store import Key, Saved
@@ -91,12 +96,18 @@ __all__ = [
     "with_savepoint",
 ]
 
+log = logging.getLogger("zmqcluster.durable")
+
 # A server whose state has one of these entries starts with that feature.
 FEATURES: dict[str, Callable[[SavedState], Feature]] = {
     **dict.fromkeys((ALARMS, REPEATS, RETRIES[ALARMS], MARKS[ALARMS], TRACES), Alarms),
     **dict.fromkeys((JOBS, FAILED), ServerJobs),
     DEADLINE: Retention,
 }
+
+# What a handler cannot receive. The prefixes are those of the library's methods, such as a job's, and of system calls.
+RESERVED_MESSAGES = (AgendaDue, AttemptEnded, Forgotten, InboxTurn, MailHint, TimeoutFired)
+RESERVED_METHODS = ("@", "$")
 
 # Exit reasons with which a cluster supervisor stops an instance that has, or may have, a duplicate. It must not drain.
 DUPLICATE = Shutdown("duplicate")
@@ -105,6 +116,14 @@ NO_QUORUM = Shutdown("no quorum")
 REFUSAL_IS_SAVED = (
     "{0} has changed its state and then refused a call with {1}, so the change is saved. Check before you change, or "
     "set `roll_back_refusals = True` in the class; False keeps the change without this warning"
+)
+TASK_CHANGE_DROPPED = (
+    "%s %r: a refused call was rolled back, and with it what another task had changed while the call awaited: %s. "
+    "A task that is no part of the call must change the state by a call or cast. This is not logged again for a minute"
+)
+TASK_LEFT_BEHIND = (
+    "%s %r restarts to roll back a stored message that it has refused. What its task has changed since the last commit "
+    "is dropped too: let the task change the state by a call or cast. This is not logged again for a minute"
 )
 REPLY_WITHDRAWN = "this call has run, but its reply was given by another call, which was then refused and rolled back"
 
@@ -285,6 +304,17 @@ class ServerState(SavedState):
         fields.restore_unknown(server, self.extra_fields)
         awake_servers(self.store_key.kind).classes[fields] = None
 
+    def is_reserved(self, message: object) -> bool:
+        """Return whether ``receive`` must leave a message in the mailbox, because the server's own work needs it.
+
+        The core calls this for each message that a handler may take. Most are sent once, and their feature then waits.
+        """
+        if isinstance(message, Call | Cast):
+            return (message.method or "").startswith(RESERVED_METHODS)
+        if isinstance(message, Exit):
+            return message.pid == self.writer.pid
+        return isinstance(message, RESERVED_MESSAGES)
+
     # --- the store's answers
 
     def on_answer(self, answer: bool | Exception | None, *, is_unsure: bool = False) -> None:
@@ -391,18 +421,24 @@ class RefusalState(ServerState):
     The rollback is made in place, because a restart would reorder the waiting calls, and end streams and deferred
     replies. Fields and extra fields return to the last settled state, and the handler's rows and letters are dropped.
     A feature that changes something only in memory adds a function that undoes it to the ``undo_log``.
+
+    Attributes:
+        task_changes: what other tasks have changed while the running call awaited; None unless that call is async.
     """
 
-    __slots__ = ("undo_log",)
+    __slots__ = ("task_changes", "undo_log")
 
     def __init__(self, fields: DurableFields, key: Key, writer: StateWriter) -> None:
         super().__init__(fields, key, writer)
         self.undo_log = [] if fields.roll_back_refusals else None
+        self.task_changes: set[str] | None = None
 
     def take_state(self, server: Any) -> None:
         super().take_state(server)
         if self.undo_log:
             self.undo_log.clear()
+        if self.task_changes:
+            self.task_changes.clear()
 
     def settle(self, server: Any, call: Call | None, reply: Any) -> bool:
         if type(reply) is Refusal:
@@ -419,6 +455,10 @@ class RefusalState(ServerState):
             _warn_of_saved_refusal(server, refusal)
 
     def _roll_back(self, server: Any) -> None:
+        if self.task_changes:
+            names = ", ".join(sorted(self.task_changes))
+            if self.writer.may_log((self.store_key.kind, TASK_CHANGE_DROPPED, names)):
+                log.warning(TASK_CHANGE_DROPPED, *self.store_key, names)
         settled = SimpleNamespace()
         # The extra fields are a new dict, by which expiry notices that its plan is void.
         self.extra_fields = server._durable.load(settled, self.encoded)
@@ -467,15 +507,21 @@ def with_savepoint(function: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(function)
     def handler(server: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        server._saved.settle(server, None, None)
+        state: RefusalState = server._saved
+        state.settle(server, None, None)
+        state.task_changes = None
         try:
-            return function(server, *arguments, **keywords)
+            result = function(server, *arguments, **keywords)
         except TypeError as error:
             # Without a frame of ``function``, the arguments did not fit. That is the caller's fault, and no crash.
             has_begun = error.__traceback__ is None or error.__traceback__.tb_next is not None
             if has_begun:
                 raise
             raise Refusal(error.with_traceback(None)) from None
+        if isinstance(result, CoroutineType):
+            state.task_changes = set()
+            return note_task_changes(result, server, state.task_changes)
+        return result
 
     return handler
 
@@ -505,6 +551,8 @@ def handle_info(server: Any, message: Any) -> Any:
 def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
     """Note why a server ends, and return its exit reason. Called before ``terminate``, with the last message."""
     state: ServerState = server._saved
+    if isinstance(message, InboxTurn) and isinstance(reason, Crashed) and isinstance(reason.exception, Refusal):
+        _warn_of_refused_letter(server, state)
     if state._agenda is not None:
         reason = state._agenda.on_end(server, reason)
     if not is_expected(reason):
@@ -513,6 +561,14 @@ def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
     is_own_work = isinstance(reason, TimerFailed) or isinstance(message, AgendaDue | InboxTurn)
     state.ends_by_itself = not is_ordered and not is_own_work
     return reason
+
+
+def _warn_of_refused_letter(server: Any, state: ServerState) -> None:
+    """Log if a refused letter restarts a server that a task uses. Unlike a crash, that restart has no report."""
+    # The search visits all tasks of the node, so it is as rare as the warning.
+    may_search = state.writer.may_log((state.store_key.kind, TASK_LEFT_BEHIND))
+    if may_search and id(server) in ids_used_by_tasks():
+        log.warning(TASK_LEFT_BEHIND, *state.store_key)
 
 
 async def wait_until_saved(server: Any, reason: Any) -> None:

@@ -91,6 +91,9 @@ cdef class SelectiveReceive:
         while self.position < ring.used:
             message = ring_at(ring, self.position)
             if message != NULL and may_match(self.match, message):
+                if is_durable(self.process) and is_reserved(self.process, <object>message):
+                    self.position += 1
+                    continue
                 if self.match is None:
                     return ring_take(ring, self.position)
                 if type(self.match) is MessageAbout:    # runs no code of the program
@@ -134,6 +137,12 @@ cdef class SelectiveReceive:
             arm(process, self.timeout_s)
         process.waiting = 1
         return wait_for_mailbox(process, result)
+
+
+cdef bint is_reserved(Process process, object message) except -1:
+    """Whether a durable server needs ``message`` for its own work, so that no handler may receive it."""
+    state = getattr(process.server, "_saved", None)     # None until its load has begun
+    return state is not None and state.is_reserved(message)
 
 
 cdef PySendResult resume_selective(PyObject* receive, PyObject* sent, PyObject** result) except PYGEN_ERROR:

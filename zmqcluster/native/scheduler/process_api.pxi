@@ -146,6 +146,8 @@ def send(dest, message):
 def receive(match=None, *, timeout_s=None):
     """Await the next message, or the first that ``match`` accepts. Other messages stay, in their order.
 
+    In a durable server, the messages that drive its alarms, inbox and jobs stay too, whatever ``match`` is.
+
     Args:
         match: a type or a union of types (their instances), ``...`` (anything), a tuple of such patterns (a tuple of
             that length, part by part), a function (what it accepts), or any other value (its equal of the same type).
@@ -155,18 +157,23 @@ def receive(match=None, *, timeout_s=None):
         ConfigError: ``match`` is no valid pattern, such as ``list[int]``.
     """
     cdef Process process = require_running("receive()")
-    cdef SelectiveReceive receive
     if process.receive_unawaited:
         warnings.warn("receive() was never awaited: write await zc.receive(...)", RuntimeWarning)
     if match is None and timeout_s is None:
         process.receive_unawaited = 1
         if process.receive_awaitable is None:
+            if is_durable(process):                 # it never gets a Receive, so no other process pays for this check
+                return receive_selectively(process, None, None)
             process.receive_awaitable = Receive.__new__(Receive)
             process.receive_awaitable.process = <PyObject*>process
         process.receive_awaitable.thread = current_thread()
         return process.receive_awaitable
     check_pattern(match)
-    receive = SelectiveReceive.__new__(SelectiveReceive)
+    return receive_selectively(process, match, timeout_s)
+
+
+cdef inline SelectiveReceive receive_selectively(Process process, object match, object timeout_s):
+    cdef SelectiveReceive receive = SelectiveReceive.__new__(SelectiveReceive)
     receive.process = process
     receive.match = match
     receive.timeout_s = seconds_of(timeout_s)

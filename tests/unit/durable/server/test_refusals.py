@@ -351,3 +351,78 @@ async def test_no_reply_shows_the_change_of_a_refused_key(desk):
     with pytest.raises(zc.UsageError, match="refused and rolled back"):
         await waiting
     assert await desk.read() == (0, [])
+
+
+class Gauge(zc.GenServer, durable="refusals.gauges"):
+    roll_back_refusals = True
+    level: int = 0
+    peaks: list[int] = []
+    readings: zc.Log[int]
+
+    @zc.call
+    def measure_soon(self, what: str) -> None:
+        changes = {"peaks": lambda: self.peaks.append(1), "readings": lambda: self.readings.append(1)}
+        asyncio.get_running_loop().call_later(0.5, changes[what])
+
+    @zc.call
+    def keep_measuring(self) -> None:
+        self._task = asyncio.create_task(self.measure())
+
+    async def measure(self) -> None:
+        for _ in range(4):
+            await asyncio.sleep(0.6)
+            self.peaks.append(1)
+
+    @zc.call(raises=ValueError)
+    async def calibrate(self, refuses: bool) -> str:
+        self.level = asyncio.Event()  # cannot be saved, but is replaced in time
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(1):
+                await self.level.wait()
+        self.level = 1
+        if refuses:
+            raise ValueError("no")
+        return "calibrated"
+
+    @zc.call
+    def read(self) -> tuple[int, int]:
+        return self.level, len(self.peaks) + len(self.readings)
+
+
+gauges = zc.Workers(Gauge)
+
+
+@pytest.fixture
+async def gauge(node, shards):
+    await zc.Supervisor.start_link([gauges])
+    return gauges["x"]
+
+
+@pytest.mark.parametrize("key", [None, "key"])
+@pytest.mark.parametrize(("what", "name"), [("peaks", "peaks"), ("readings", "its rows or messages")])
+async def test_a_rollback_logs_what_it_takes_from_another_task(gauge, key, what, name, caplog):
+    await gauge.measure_soon(what)
+    with pytest.raises(ValueError, match="no"):
+        await (gauge.calibrate.once(key) if key else gauge.calibrate)(True)
+    assert await gauge.read() == (0, 0)
+    (message,) = caplog.messages
+    assert message.startswith("refusals.gauges 'x': a refused call") and f"awaited: {name}. " in message
+
+
+async def test_a_change_of_another_task_that_is_kept_is_not_logged(gauge, caplog):
+    await gauge.measure_soon("peaks")
+    assert await gauge.calibrate(False) == "calibrated"
+    with pytest.raises(ValueError, match="no"):
+        await gauge.calibrate(True)
+    assert await gauge.read() == (1, 1)
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize("has_task", [True, False])
+async def test_a_refused_letter_logs_what_it_takes_from_a_task(gauge, has_task, caplog):
+    if has_task:
+        await gauge.keep_measuring()
+    await gauge.calibrate.enqueue(True)
+    await asyncio.sleep(4)
+    assert await gauge.read() == (0, 0)
+    assert ("refusals.gauges 'x' restarts to roll back a stored message" in caplog.text) == has_task
