@@ -32,6 +32,8 @@ CASES = {
     "threads_max": (*NODE, "`threads_max` on your loop"),
     "Background": (*NODE, "a client or `Background`"),
     "run": (*NODE, "`zc.run`"),
+    "run beside threads that compute": (*NODE, "`zc.run`", "`zc.run`, while threads compute"),
+    "client beside threads that compute": (*CLIENT, "`threads_max` on your loop"),
     "pace_collector": (*NODE, "`zc.run`", "`pace_collector`"),
     "another test": (),
     "our test": (*CLIENT, "a test with `node` or `cluster`"),

@@ -145,7 +145,8 @@ def snapshot(loop: asyncio.AbstractEventLoop | None) -> dict[str, object]:
         "environment": {name: value for name, value in os.environ.items() if name != "PYTEST_CURRENT_TEST"},
         "working directory": os.getcwd(),
         "umask": umask(),
-        "scheduling": (os.nice(0), os.sched_getaffinity(0), sys.getswitchinterval()),
+        "scheduling": (os.nice(0), os.sched_getaffinity(0)),
+        "switch interval": sys.getswitchinterval(),
         "recursion limit": sys.getrecursionlimit(),
         "tracing": (sys.gettrace(), sys.getprofile(), threading.gettrace(), faulthandler.is_enabled()),
         "import system": (sys.path[:], sys.meta_path[:], sys.path_hooks[:]),
@@ -177,6 +178,11 @@ class Changes:
 
     def note(self) -> None:
         self._during |= self._differences()
+
+    def note_interval(self) -> None:
+        """Note only the switch interval: a whole snapshot is slow beside a thread that computes."""
+        if sys.getswitchinterval() != self._before["switch interval"]:
+            self._during.add("switch interval")
 
     def report(self) -> None:
         until_s = time.monotonic() + THREAD_END_S
@@ -234,7 +240,26 @@ async def use_node() -> None:
     await zc.stop(supervisor)
 
 
-def in_block(block: Callable[[Any], Any], is_node: bool) -> None:
+async def note_while_computing(changes: Changes) -> None:
+    """Compute in a thread until that is logged."""
+    is_logged = threading.Event()
+
+    def compute() -> None:
+        while not is_logged.is_set():
+            pass
+
+    def on_record(record: logging.LogRecord) -> bool:
+        if "computes in a thread" in record.getMessage():
+            changes.note_interval()
+            is_logged.set()
+        return False
+
+    logging.lastResort = logging.Handler()
+    logging.lastResort.addFilter(on_record)
+    await asyncio.wait_for(asyncio.to_thread(compute), 60)
+
+
+def in_block(block: Callable[[Any], Any], is_node: bool, computes: bool = False) -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         loop.set_default_executor(ThreadPoolExecutor())
@@ -242,6 +267,8 @@ def in_block(block: Callable[[Any], Any], is_node: bool) -> None:
         async with block(imported()):
             if is_node:
                 await use_node()
+            if computes:
+                await note_while_computing(changes)
             changes.note()
         await loop.shutdown_default_executor()
         changes.report()
@@ -257,10 +284,12 @@ def in_thread(make: Callable[[Any], Any], is_node: bool) -> None:
     changes.report()
 
 
-def in_run(**options: Any) -> None:
+def in_run(computes: bool = False, **options: Any) -> None:
     async def main() -> None:
         changes.note()
         await use_node()
+        if computes:
+            await note_while_computing(changes)
         changes.note()
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -319,6 +348,8 @@ CASES: dict[str, Callable[[], None]] = {
     "threads_max": lambda: in_block(lambda zc: zc.running(threads_max=3, **node_options()), is_node=True),
     "Background": lambda: in_thread(lambda zc: zc.Background(**node_options()), is_node=True),
     "run": in_run,
+    "run beside threads that compute": lambda: in_run(computes=True),
+    "client beside threads that compute": lambda: in_block(lambda zc: zc.client(threads_max=3), False, computes=True),
     "pace_collector": lambda: in_run(pace_collector=True),
     "another test": lambda: in_pytest("def test_plain(): pass"),
     "our test": lambda: in_pytest(OUR_TESTS),

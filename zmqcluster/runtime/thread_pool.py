@@ -28,6 +28,7 @@ from typing import Any, TypeVar
 
 from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.node_log import RateLimit, log_fields
+from zmqcluster.runtime.computing import ComputeWatch, RunningFunction
 from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.runtime.sentry import scope_of_caller
 
@@ -41,6 +42,7 @@ DEFAULT_POOL = "_zmqcluster_thread_pool"  # the attribute of a loop whose defaul
 THREADS_MAX = min(32, (os.cpu_count() or 1) + 4)  # as asyncio's
 PERMIT_THREADS_MAX = 1_000
 WAIT_S_MAX = 1.0  # a function that waits longer for a thread is logged; a burst of short ones is no problem
+WATCH_S = 0.25  # between two looks at a pool that is in use
 LOG_INTERVAL_MS = 10_000
 NAMES_SHOWN = 3
 FULL = (
@@ -92,7 +94,8 @@ class ThreadPool(ThreadPoolExecutor):
         self.for_django: ThreadPool | None = None
         self._lock = threading.RLock()  # a finalizer may cancel a function while this thread holds it
         self._waiting: OrderedDict[object, float] = OrderedDict()  # since when, the oldest first
-        self._running: dict[object, tuple[str, str]] = {}  # the names of the thread and the function
+        self._running: dict[object, RunningFunction] = {}
+        self._computing = ComputeWatch()
         self._is_watched = False
         self._for_permits: ThreadPool | None = None
         self._warnings = RateLimit(LOG_INTERVAL_MS)
@@ -108,7 +111,7 @@ class ThreadPool(ThreadPoolExecutor):
     @property
     def functions(self) -> list[str]:
         """What runs in the threads."""
-        own = [f"{thread} ({function})" for thread, function in self._running.copy().values()]
+        own = [f"{each.thread_name} ({each.name})" for each in self._running.copy().values()]
         return own + [function for pool in self._other_pools() for function in pool.functions]
 
     def _other_pools(self) -> list[ThreadPool]:
@@ -130,7 +133,7 @@ class ThreadPool(ThreadPoolExecutor):
 
     def problem(self) -> str:
         """Return what keeps the threads busy; nothing unless functions wait for one."""
-        names = Counter(function for _, function in self._running.copy().values())
+        names = Counter(each.name for each in self._running.copy().values())
         if not self._waiting or names.total() < self.threads_max:
             return "" if self.for_django is None else self.for_django.problem()
         shown = ", ".join(f"{name} ({count})" for name, count in names.most_common(NAMES_SHOWN))
@@ -159,8 +162,10 @@ class ThreadPool(ThreadPoolExecutor):
             self._end_wait(ticket)
             raise
         future.add_done_callback(lambda _: self._end_wait(ticket))  # it may be cancelled before it runs
-        if not self._is_watched and self.busy_count + self.waiting_count > self.threads_max:
-            self._watch()
+        if not self._is_watched and (loop := asyncio._get_running_loop()) is not None:
+            self._is_watched = True
+            self._computing.begin(time.monotonic())
+            loop.call_later(WATCH_S, self._watch, context=Context())
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
@@ -169,7 +174,7 @@ class ThreadPool(ThreadPoolExecutor):
             pool.shutdown(wait, cancel_futures=cancel_futures)
 
     def _call(self, ticket: object, work: partial[T]) -> T:
-        self._running[ticket] = threading.current_thread().name, _name_of(work)
+        self._running[ticket] = RunningFunction(_name_of(work), context_of(work))
         self._end_wait(ticket)
         try:
             result: T = self.call_through(work)
@@ -182,15 +187,20 @@ class ThreadPool(ThreadPoolExecutor):
             self._waiting.pop(ticket, None)
 
     def _watch(self) -> None:
-        """Warn if a function has waited for too long, and look again as long as any waits."""
-        now_s, loop = time.monotonic(), asyncio._get_running_loop()
+        """Look for functions that compute, or have waited for too long. Look again as long as any runs or waits."""
+        now_s = time.monotonic()
         with self._lock:
             since_s = next(iter(self._waiting.values()), None)
-        self._is_watched = since_s is not None and loop is not None
-        if since_s is None or loop is None:
+        running = self._running.copy()  # after the waiting ones, so that a function that begins is in one of them
+        if since_s is None and not running:
+            self._is_watched = False
+            self._computing.end()
             return
-        loop.call_later(WAIT_S_MAX, self._watch, context=Context())
-        problem = self.problem() if now_s - since_s >= WAIT_S_MAX else ""
+        asyncio.get_running_loop().call_later(WATCH_S, self._watch, context=Context())
+        self._computing.look(running.values(), now_s)
+        if since_s is None or now_s - since_s < WAIT_S_MAX:
+            return
+        problem = self.problem()
         if problem and self._warnings.allows("", int(now_s * 1000)):
             fields = log_fields("threads.full", threads_max=self.threads_max, waiting_count=self.waiting_count)
             log.warning("a function has waited %.0f s for a thread. %s", now_s - since_s, problem, extra=fields)

@@ -34,6 +34,7 @@ from zmqcluster.durable.once.kept_replies import STEP_KEY
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import spread_backoff_ms
 from zmqcluster.errors import UsageError
+from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.store import Key
 
 __all__ = ["STEP", "RetryOn", "RunningStep", "StepFunction", "run_in_thread"]
@@ -51,7 +52,7 @@ UNORDERED = (
 )
 
 
-class RunningStep:
+class RunningStep(NamedWork):
     """One try of a step. A task that it has started may outlive it, and then ``is_running`` is false."""
 
     __slots__ = ("_counts", "_job_id", "_repeat", "_senders", "_server", "is_running", "name", "retry")
@@ -65,6 +66,9 @@ class RunningStep:
         self.name = name
         self.retry = retry  # how many tries have failed before this one
         self.is_running = True
+
+    def __str__(self) -> str:
+        return f"the step {self.name!r} of the job {self._job_id} of {self._server.kind} {self._server.name!r}"
 
     def end(self) -> None:
         self.is_running = False

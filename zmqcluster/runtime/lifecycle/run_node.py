@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Any, Unpack
 
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.runtime.computing import adaptive_switch_interval
 from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.lifecycle.collector import frozen_objects, paced_collections
 from zmqcluster.runtime.lifecycle.first_process import ON_OWN_END, Main, start_first_process, stop_remaining
@@ -82,6 +83,7 @@ def run_in_new_loop(
         )
     with (
         restored_handlers(),
+        adaptive_switch_interval(),
         frozen_objects() if freeze else contextlib.nullcontext(),
         new_runner(loop_factory or fastest_loop()) as runner,
         paced_collections(runner.get_loop()) if pace_collector else contextlib.nullcontext(),
