@@ -21,5 +21,6 @@ a *hint* tells a worker to read its letters.
     switch/             changes the number of shards in a running cluster
 
     waker.py            starts sleeping workers for their alarms, letters and jobs, and passes on hints
+    stuck_handlers.py   warns of a handler that keeps such work waiting
     other_clusters.py   notices nodes that use the same store, but are not connected
 """

@@ -44,6 +44,7 @@ from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.other_clusters import OtherClusters
 from zmqcluster.durable.workers.send_queue import MAYBE_DONE, NOT_DONE, PAUSES_S
 from zmqcluster.durable.workers.starter import WorkerStarter
+from zmqcluster.durable.workers.stuck_handlers import StuckHandlers
 from zmqcluster.errors import InboxFull, NoQuorum, Overloaded, StartFailed, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
@@ -662,6 +663,7 @@ class DueScan:
         self._is_watching = False  # whether a StoreChanged will come
         self._draining: set[Pid] = set()  # due workers of this node's shards that still run on their former node
         self._awake: list[str] = []  # the workers in this node's shards that were awake and due at the last scan
+        self._stuck = StuckHandlers(self._waker.kind, self._writer)
         self._start_keys = () if waker.starter is None else waker.starter.start_keys
         self._deadlines: DeadlineBackfill | None = None
         fields = None if waker.starter is None else waker.starter.server._durable
@@ -761,6 +763,7 @@ class DueScan:
         me = self._scheduler.node
         is_own = waker.ownership()
         awake = [] if servers.is_checked_periodically else list(self._start_keys)
+        running: list[tuple[str, Pid]] = []
         async for key in self._writer.store.due(waker.kind, until_ms):
             pid = self._directory.layout.find(key)
             if pid is None and is_own(key):
@@ -768,11 +771,13 @@ class DueScan:
                 if not await waker.start(key):
                     break  # the work stays in the store, and the next scan finds it
             elif pid is not None and pid.node == me:
+                running.append((key, pid))
                 if not servers.is_checked_periodically:
                     awake.append(key)
             elif pid is not None and pid not in self._draining and self._directory.layout.node_of(key) in (None, me):
                 self._draining.add(pid)
                 monitor(pid)
+        self._stuck.on_scan(running)
         # A stale instance knows neither the work of a later one, nor that its job has ended. The check stops it.
         checked = dict.fromkeys([*self._awake, *awake])
         self._awake = awake

@@ -58,6 +58,7 @@ from zmqcluster.otp.server.durability import Durability
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.protocol.restart_policy import IGNORED
+from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.process import Via, unlink
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.runtime.remote.remote_errors import portable_reason
@@ -212,6 +213,7 @@ class ServerStart:
         self._end(Normal())
 
     def _end_with_error(self, error: BaseException, cause: str | None = None) -> NoReturn:
+        end_child_of_loop(error)
         if is_exiting():
             raise error
         reason = reason_of(error)
