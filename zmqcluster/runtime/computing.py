@@ -32,7 +32,7 @@ log = logging.getLogger("zmqcluster.node")
 
 HAS_CPU_CLOCKS = hasattr(time, "pthread_getcpuclockid")
 DEFAULT_INTERVAL_US = 5_000  # Python's
-LOW_INTERVAL_US = 100
+LOW_INTERVAL_US = 250  # calls gain nothing from less, because the waiting threads then use the CPU to wake up
 FUNCTION_CPU_S_MIN = 0.01  # a function that has used less has delayed nobody for long
 CPU_SHARE_MIN = 0.1  # of a core; low, because other programs may leave the node no more
 GIL_WAIT_S_MIN = 0.002
