@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -92,12 +93,13 @@ def test_the_last_nodes_save_long_steps_of_all_kinds_at_once(simulation, names, 
 
 
 def test_an_endless_step_gets_four_fifths_of_the_nodes_time(simulation, caplog):
-    caplog.set_level("INFO", "zmqcluster.durable")
     start(simulation, "a")
     begin(simulation, exports["k0"], 1e6)
     begin(simulation, reports["k0"], 1e6)
     assert 48 <= stop(simulation, "a") < 49
-    assert "gets 48 s to finish its running steps. Jobs that drain: 2" in caplog.text
+    first = next(message for message in caplog.messages if message.startswith("stopping"))
+    jobs = [rf"a step of the job run \(\w+\) of long_drain_{kind} 'k0'" for kind in ("exports", "reports")]
+    assert re.fullmatch(f"stopping: waiting for {', '.join(jobs)}, at most 46 s more", first)
 
 
 def test_an_explicit_shutdown_s_bounds_steps_even_if_it_is_the_default(simulation):
@@ -149,3 +151,30 @@ def test_idle_workers_move_to_a_node_that_joins_during_the_drain(simulation, sha
     start(simulation, "b", shards=shards)
     simulation.run_ms(2_000)
     assert keys_on(simulation, "a") == ["k0"]
+
+
+@LAYOUTS
+def test_a_node_takes_workers_again_if_its_successor_stops_during_the_drain(simulation, shards):
+    start(simulation, "ab", shards=shards)
+    slow, idle, *_ = keys_on(simulation, "a")
+    begin(simulation, exports[slow], 20, idle)
+    simulation.stop("a", wait=False)
+    simulation.run_ms(2_000)
+    assert keys_on(simulation, "a") == [slow]
+    assert stop(simulation, "ab") < 20
+
+
+@pytest.mark.parametrize("label", ["gpu", lambda _: ["gpu"]])
+def test_a_step_can_start_a_worker_that_only_its_stopping_node_has_the_labels_for(simulation, label):
+    async def program() -> None:
+        labels = ["gpu"] if zc.node().name[0] == "a" else []
+        placed = zc.ClusterSupervisor("placed", distribution=zc.OnLabels(label), labels=labels)
+        await zc.Supervisor.start_link([zc.Workers(Export, supervisor=placed), reports, slots])
+        await zc.forever()
+
+    simulation.start("a", program)
+    simulation.run_ms(3_000)
+    begin(simulation, reports["k0"], 8, "asleep")
+    simulation.start("b", program)
+    simulation.run_ms(3_000)
+    assert stop(simulation, "a") < 6

@@ -119,6 +119,9 @@ class Leave(LocalMessage):
 class Vacate(LocalMessage):
     """See ``vacate_soon``."""
 
+    def __init__(self, has_successor: bool) -> None:
+        self.has_successor = has_successor
+
 
 class ReconcileStep(UndroppableMessage):
     """Time for the next step, because the messages before this one are handled. See ``ContinueReconciling``."""
@@ -215,9 +218,9 @@ class SupervisorServer(Replica):
         """Hand all children over to other nodes, and accept no new ones. The replica still serves its callers."""
         send(self._me, Leave())
 
-    def vacate_soon(self) -> None:
-        """Accept no new children, and move each one to another node when it is idle. The busy ones keep running."""
-        send(self._me, Vacate())
+    def vacate_soon(self, *, has_successor: bool) -> None:
+        """Accept no new children, and move each one when it is idle; without a successor, accept children again."""
+        send(self._me, Vacate(has_successor))
 
     def child_id_of(self, pid: Pid) -> str | None:
         """Return the id of the child with this process; None if it has none here."""
@@ -359,8 +362,8 @@ class SupervisorServer(Replica):
                 self.perform(self._move(self._supervisor.reconciler.runs.by_number[run]))
             case Leave():
                 self.perform(self._supervisor.leave(self.now_ms()))
-            case Vacate():
-                self.perform(self._supervisor.vacate(self.now_ms()))
+            case Vacate(has_successor=has_successor):
+                self.perform(self._supervisor.vacate(self.now_ms(), has_successor=has_successor))
             case ReconcileStep():
                 self.perform(self._supervisor.continue_reconciling(self.now_ms()))
             case Down(_, replica, reason) if not isinstance(reason, NoConnection):  # else NodeDown follows

@@ -23,7 +23,7 @@ from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.suspects import Suspects
 from zmqcluster.durable.state.orphans import Orphans
 from zmqcluster.node_local import NodeKey
-from zmqcluster.runtime.lifecycle.shutdown import DRAINS
+from zmqcluster.runtime.lifecycle.shutdown import DRAINING, DRAINS
 from zmqcluster.stores.store import Key
 
 __all__ = ["NODE_JOBS", "QUEUED_MAX", "Drain", "NodeJobs", "node_jobs"]
@@ -35,7 +35,6 @@ QUEUED_MAX = 100_000  # with so many attempts waiting for a slot, no job is star
 SHUTDOWN_S = 5.0  # the default time of a drain for which the node offers none: that of a supervised child
 POLL_S = 0.01  # how often a drain looks whether it has ended
 NO_SLOT = "%d jobs run on this node, so further ones wait until one of them ends or only waits"
-DRAINING = "%s %r: the job %s (%s) gets %.0f s to finish its running steps. Jobs that drain: %d"
 INTERRUPTED = (
     "%s %r: a step of the job %s (%s) has not finished within shutdown_s, and runs again when the job resumes. "
     "Jobs that are affected: %d"
@@ -52,6 +51,7 @@ def node_jobs() -> NodeJobs:
         pool = NodeJobs()
         node_local[NODE_JOBS] = pool
         node_local.setdefault(DRAINS, {})["jobs"] = pool.drain.begin
+        node_local[DRAINING] = pool.drain.times_left_s
     return pool
 
 
@@ -215,17 +215,17 @@ class Drain:
                 if limit_s is not None:
                     self._deadlines_s[attempt] = min(earlier_s, deadline_s)
                 attempt.drain()
-        self._log_running(attempts)
         drained: asyncio.Future[None] = loop.create_future()
         self._poll(attempts, drained)
         return drained
 
-    def _log_running(self, attempts: list[Attempt]) -> None:
-        running = [each for each in attempts if each in self._running and not each.is_over]
-        if running:
-            first = running[0]
-            left_s = self._deadlines_s[first] - self._scheduler.loop.time()
-            log.info(DRAINING, *first.key, first.function.name, first.id, left_s, len(running))
+    def times_left_s(self) -> dict[str, float]:
+        """Return the time that each draining attempt has left, by its name for the log. The oldest is first."""
+        now_s = self._scheduler.loop.time()
+        return {
+            "a step of the job {} ({}) of {} {!r}".format(each.function.name, each.id, *each.key): deadline_s - now_s
+            for each, deadline_s in reversed(self._deadlines_s.items())
+        }
 
     def _time_s(self, kind: str, limit_s: float | None) -> float:
         """Return the time that the steps of a kind get."""

@@ -181,14 +181,13 @@ def _begin_to_vacate(_: float) -> asyncio.Future[None]:
 
 
 async def _vacate() -> None:
-    """Repeat the move while steps run: a successor may join later, and a worker may have been on its way here."""
+    """Repeat the move while steps run: a successor may join or stop, and a worker may have been on its way here."""
     await asyncio.sleep(VACATE_S)
     while node_jobs().drain.attempts_count:
         replicas = _replicas_of(_running().values())
         stopping = await _work_of_stopping({peer for replica in replicas for peer in replica.peers}, [])
         for replica in replicas:
-            if set(replica.successors) - stopping.keys():  # else the steps may need its workers here
-                replica.vacate_soon()
+            replica.vacate_soon(has_successor=bool(set(replica.successors) - stopping.keys()))
         await asyncio.sleep(VACATE_S)
 
 

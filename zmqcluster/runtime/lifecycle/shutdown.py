@@ -32,7 +32,7 @@ from zmqcluster.runtime.thread_pool import ThreadPool
 from zmqcluster.runtime.thread_stack import calls_of
 
 __all__ = [
-    "DRAINS", "REPORT_S", "SHUTDOWN_S", "ShutdownTime",
+    "DRAINING", "DRAINS", "REPORT_S", "SHUTDOWN_S", "ShutdownTime",
     "begin_to_stop", "drain", "end_processes", "end_tasks_and_threads", "send_broadcasts", "stop_program",
 ]
 
@@ -48,6 +48,8 @@ DRAIN_SHARE = 0.8  # of the limit; the rest is for the processes and their last 
 
 # By owner. Each gets a time limit, and returns a future of the end of its work, which precedes the exit signals.
 DRAINS: NodeKey[dict[str, Callable[[float], asyncio.Future[None]]]] = NodeKey("runtime.drains")
+# Returns the seconds that are left to each step that drains, by its name for the log.
+DRAINING: NodeKey[Callable[[], dict[str, float]]] = NodeKey("runtime.draining")
 
 
 class ShutdownTime:
@@ -138,7 +140,11 @@ def stop_program(scheduler: Scheduler, time: ShutdownTime, sender: Pid, first: P
 
 def _report_later(scheduler: Scheduler, time: ShutdownTime) -> None:
     def report() -> None:
-        _log_waiting(_named_or_counted(scheduler, _busy_processes(scheduler)), time.left_s)
+        draining = scheduler.node_local.get(DRAINING)
+        if steps := draining and draining():  # the other processes have no exit signal yet, so they delay nothing
+            _log_waiting(list(steps), max(steps.values()))
+        else:
+            _log_waiting(_named_or_counted(scheduler, _busy_processes(scheduler)), time.left_s)
         _report_later(scheduler, time)
 
     time.next_report = scheduler.loop.call_later(REPORT_S, report)

@@ -34,6 +34,7 @@ class ChildMoves:
 
     Attributes:
         is_busy: whether an exit signal would interrupt the process of a run, given its number. The driver sets it.
+        is_vacating: whether all children move, because this node is about to stop.
     """
 
     def __init__(self, hosted: HostedChildren, table: ReplicatedTable, selection: HostSelection) -> None:
@@ -46,12 +47,12 @@ class ChildMoves:
         self._waiting: deque[str] = deque()  # children that another node is to run, because it has joined
         self._ending: dict[str, None] = {}  # those of them whose processes are ending
         self._given: Counter[str] = Counter()  # by node, the children that moved there
-        self._is_vacating = False
+        self.is_vacating = False
 
     def redistribute(self, now_ms: int, *, only_shards: bool = False) -> list[Effect]:
         """Move the children that placement now has on other nodes, a few at a time."""
         moves_all = self._selection.is_steady and not only_shards
-        if not moves_all and not self._selection.fallbacks and not self._is_vacating:
+        if not moves_all and not self._selection.fallbacks and not self.is_vacating:
             self._waiting = deque(each for each in self._runs.by_id if each.startswith(SHARD_PREFIX))
         else:
             self._waiting = deque(self._runs.by_id)
@@ -59,15 +60,24 @@ class ChildMoves:
 
     def may_vacate(self) -> bool:
         """Return whether other nodes can run all children. If not, busy ones may need to start more of them here."""
-        if self._is_vacating or self._selection.spreads_shards:  # the hash ring accepts any node
+        if self._selection.spreads_shards:  # the hash ring accepts any node
+            return True
+        if not self._selection.has_substitute():  # also for the children that have not started yet
+            return False
+        if self.is_vacating:
             return True
         hosts = (self._selection.order(run.record.id, run.record.spec) for run in self._runs.by_id.values())
         return all(set(nodes) - {self._me} for nodes in hosts)
 
     def vacate(self, now_ms: int) -> list[Effect]:
         """Move all children, whatever the strategy is, because this node is about to stop."""
-        self._is_vacating = True
+        self.is_vacating = True
         return self.redistribute(now_ms)
+
+    def stay(self) -> None:
+        """Undo ``vacate``: begin no further move."""
+        self.is_vacating = False
+        self._waiting.clear()
 
     def _move_next(self, now_ms: int) -> list[Effect]:
         effects: list[Effect] = []
@@ -83,11 +93,11 @@ class ChildMoves:
             elif self.belongs_elsewhere(run):
                 effects += [Emit(StopWhenIdle(run.number))] if self.is_busy(run.number) else self.stop(run)
         if not self._waiting and not self._ending:
-            effects += self.report("this node stops" if self._is_vacating else "a node has joined")
+            effects += self.report("this node stops" if self.is_vacating else "a node has joined")
         return effects
 
     def belongs_elsewhere(self, run: ChildRun) -> bool:
-        if self._selection.fallbacks and not self._is_vacating and not run.record.id.startswith(SHARD_PREFIX):
+        if self._selection.fallbacks and not self.is_vacating and not run.record.id.startswith(SHARD_PREFIX):
             return self._is_away(run)
         return self._selection.placed(run.record.id, run.record.spec) not in (None, self._me)
 

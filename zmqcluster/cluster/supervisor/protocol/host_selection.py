@@ -116,6 +116,13 @@ class HostSelection:
         except Exception:  # of the user's function: ``host`` has logged it, and the hash ring chooses
             return False
 
+    def has_substitute(self) -> bool:
+        """Whether another member that takes children has all labels of this one."""
+        me = self._members.me.node
+        labels = set(self.profiles.get(me, DEFAULT_PROFILE).labels)
+        others = (node for node in self._members.accepting if node != me)
+        return any(labels.issubset(self.profiles.get(node, DEFAULT_PROFILE).labels) for node in others)
+
     def order(self, child_id: str, spec: ReplicatedChildSpec | None) -> list[str]:
         """Return the nodes that can run the child, preferred first."""
         members = self._members.accepting

@@ -165,11 +165,24 @@ class ReplicatedSupervisor:
             self._crashed[replica] = now_ms + self._digest_ms
         return []
 
-    def vacate(self, now_ms: int) -> list[Effect]:
-        """Take no more children, and move each one when it is idle. It may be repeated, and ``leave`` follows it."""
-        if self.reconciler.is_leaving or not self.moves.may_vacate():
+    def vacate(self, now_ms: int, *, has_successor: bool) -> list[Effect]:
+        """Take no more children, and move each one when it is idle. It may be repeated, and ``leave`` follows it.
+
+        If the other members can no longer run the children, take them again: the busy ones here may call them.
+
+        Args:
+            has_successor: whether a member that takes children keeps running.
+        """
+        if self.reconciler.is_leaving:
             return []
-        return [*self._decline(), *self.moves.vacate(now_ms)]
+        if has_successor and self.moves.may_vacate():
+            return [*self._decline(), *self.moves.vacate(now_ms)]
+        if not self.moves.is_vacating:
+            return []
+        self.moves.stay()
+        self.members.accept()
+        report = Members(self.members.report())
+        return [*(Send(peer, report) for peer in self.members.peers), *self._follow_members(now_ms)]
 
     def _decline(self) -> list[Effect]:
         self.members.decline()

@@ -30,6 +30,7 @@ class SupervisorMembers:
     __slots__ = (
         "_declined",
         "_expected",
+        "_has_declined",
         "_has_joined",
         "_hosts",
         "_last_report",
@@ -51,6 +52,7 @@ class SupervisorMembers:
     def __init__(self, me: Pid, *, hosts: bool = True) -> None:
         self.me = me
         self._hosts = hosts
+        self._has_declined = False
         self.by_node: dict[str, Pid] = {me.node: me}
         self.nodes: tuple[str, ...] = (me.node,)  # sorted
         self.peers: tuple[str, ...] = ()  # the other nodes, sorted
@@ -94,11 +96,16 @@ class SupervisorMembers:
 
     def report(self) -> tuple[Pid, ...]:
         """Return whom this replica reaches, for the others; nobody if it takes no children."""
-        return self.pids() if self._hosts else ()
+        return () if self.me.node in self._declined else self.pids()
 
     def decline(self) -> None:
         """Take no children from now on."""
-        self._hosts = False
+        self._has_declined = True
+        self._sort()
+
+    def accept(self) -> None:
+        """Undo ``decline``. A replica that only calls children still takes none."""
+        self._has_declined = False
         self._sort()
 
     def join(self, replica: Pid) -> bool:
@@ -152,7 +159,7 @@ class SupervisorMembers:
         self.nodes = tuple(sorted(self.by_node))
         self.peers = tuple(node for node in self.nodes if node != self.me.node)
         self._declined = {node for node, reached in self._reports.items() if not reached}
-        if not self._hosts:
+        if self._has_declined or not self._hosts:
             self._declined.add(self.me.node)
         self.accepting = tuple(node for node in self.nodes if node not in self._declined)
 
