@@ -135,6 +135,17 @@ def test_forget_passes_the_turn_on(updates):
     updates.expect("b1", "a2", within_s=12)
 
 
+def test_requests_of_a_forgotten_worker_keep_no_turn(updates):
+    """The limit learns only at its grant that each of them is gone."""
+    updates.ask(updates.limit.set, running=0)
+    for number in range(5):
+        updates.ask(updates.workers["a"].run.start, f"a{number}")
+    updates.start("a5")
+    updates.ask(zc.forget, KIND, "a")
+    updates.ask(updates.limit.reset)
+    updates.expect("a5", within_s=2)
+
+
 def test_final_failure_passes_the_turn_on(updates):
     job_id = updates.block(failures=3)
     updates.expect("b1", "a2")
@@ -170,12 +181,14 @@ def test_worker_that_cannot_start_keeps_its_turn_but_no_slot(updates):
 @pytest.mark.parametrize("updates", ["job"], indirect=True)
 def test_jobs_of_one_worker_stay_in_order_when_the_clock_goes_back(updates):
     updates.ask(updates.limit.set, running=0)
-    for name, ahead_s in (("a1", 10), ("a2", 0)):
+    for name, ahead_s in (("a1", 60), ("a2", 0), ("a3", 0)):
         for host in HOSTS:
             updates.cluster.set_clock(host, ahead_s)
         updates.ask(updates.workers["a"].run.start, name)
+    updates.deploy()  # a new node counts its requests from 0
+    updates.ask(updates.workers["a"].run.start, "a4")
     updates.ask(updates.limit.reset)
-    updates.expect("a1", "a2")
+    updates.expect("a1", "a2", "a3", "a4")
 
 
 def test_deploy_without_the_order_ends_the_turn(updates):

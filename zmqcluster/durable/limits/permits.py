@@ -184,9 +184,15 @@ class ServerPermits:
         return _recheck_ms(permit)
 
     def _arrival_ms(self, terms: Terms, now_ms: int) -> int:
-        """Return the time of a new request. For an order, it must follow those that a node with a fast clock made."""
-        last_letter_ms: int = self._state.extra_fields.get(CLOCK, (0,))[0]
-        return last_letter_ms + 1 if last_letter_ms > now_ms and is_ordered(terms.limit) else now_ms
+        """Return the time of a new request. For an order, it must follow those that a node with a fast clock made.
+
+        The worker's clock then advances with each request, because the next one may be made on another node.
+        """
+        clock: list[int] = self._state.extra_fields.setdefault(CLOCK, [0, 0])
+        if clock[0] <= now_ms or not is_ordered(terms.limit):
+            return now_ms
+        clock[0] += 1
+        return clock[0]
 
     def grant(self, step: str, permit: Permit, pace: Pace) -> None:
         """Give the attempt a grant, which it may use after this commit."""

@@ -363,6 +363,9 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         is_unreadable = report.phase is Phase.UNREADABLE and len(self._reservations) < HOLDERS_MAX
         if has_lost_slot and (self._is_ordered or is_unreadable):
             self._reserve(request)
+            if report.phase is not Phase.UNREADABLE:
+                # Else each request of a forgotten worker would stop its group until the next audit.
+                spawn_link(audit, self._state, [], [request], self._is_ordered)
 
     def _advance(self, holder: Holder, phase: Phase, request: Request) -> None:
         """Apply the transition for a permit that has reached ``phase``. The holder has ``request`` from now on."""
