@@ -19,7 +19,7 @@ class Updates:
 
     def __init__(self, cluster, is_whole):
         self.cluster, self.is_whole = cluster, is_whole
-        self.done, self.failures, self.broken = [], {}, set()
+        self.done, self.failures, self.broken, self.hanging = [], {}, set(), set()
         self.deploy()
 
     async def push(self, name):
@@ -40,7 +40,9 @@ class Updates:
         class Update(zc.GenServer, durable=KIND):
             sleep_after_s = 1
 
-            def init(self):
+            async def init(self):
+                while zc.own_key() in updates.hanging:
+                    await asyncio.sleep(10)
                 if zc.own_key() in updates.broken:
                     raise ValueError
 
@@ -176,6 +178,22 @@ def test_worker_that_cannot_start_keeps_its_turn_but_no_slot(updates):
     assert updates.done == ["b1"]
     updates.broken.clear()
     updates.expect("b1", "a1", "a2")
+
+
+def test_hanging_worker_takes_a_slot_only_once_for_all_its_groups(updates):
+    updates.ask(updates.limit.set, running=0)
+    for name in ("a1", "b1", "c1", "d1"):
+        updates.ask(updates.workers["all"].run.start, name)
+    for name in ("d2", "e1", "e2"):
+        updates.start(name)
+    updates.run(10)
+    updates.hanging.add("all")
+    updates.ask(updates.limit.reset)
+    updates.run(45)
+    assert updates.done == ["e1", "e2"]
+    updates.hanging.clear()
+    updates.cluster.eventually(lambda: len(updates.done) == 7, 150_000, step_ms=1000)
+    assert updates.done.index("d1") < updates.done.index("d2")
 
 
 @pytest.mark.parametrize("updates", ["job"], indirect=True)

@@ -24,6 +24,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import partial
@@ -129,7 +130,7 @@ class Courier:
     async def deliver(self, is_unspent: Callable[[Request], bool]) -> None:
         """Repeat the call until there is a phase to report, or the limit no longer waits for one."""
         while is_unspent(self._request):
-            phase = await self._call(self._request)
+            phase = await self._revoke_if_stalled() or await self._call(self._request)
             if phase is not None:
                 send(self._limit.pid, Report(self._request, phase))
                 return
@@ -172,6 +173,22 @@ class Courier:
                 return await self._revoke()
         except (ClusterError, OSError) as error:
             self._warn(error)
+        return None
+
+    async def _revoke_if_stalled(self) -> Phase | None:
+        """In an ordered limit, revoke without a call if the worker has not started since another job lost its permit.
+
+        A revocation leaves the other ordered requests in their places. Each would occupy a slot until its call has
+        timed out. A mistake costs little: the job keeps its turn, and asks again.
+        """
+        if not self._is_first_call or not is_ordered(self._limit.key):
+            return None
+        now_ms = self._limit.writer.clock.unix_ms()
+        with suppress(ClusterError, OSError):  # the call meets the same problem, and reports it
+            jobs = (await stored_jobs(self._worker)).values()
+            is_stalled = any(job.revocations and job.reservations and job.wake_ms <= now_ms for job in jobs)
+            if is_stalled and not await self._is_active():
+                return await self._revoke()
         return None
 
     def _hung_ms(self) -> int:
