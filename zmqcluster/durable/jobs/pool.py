@@ -32,6 +32,7 @@ log = logging.getLogger("zmqcluster.durable")
 
 RUNNING_MAX = 10_000  # slots of a node
 QUEUED_MAX = 100_000  # with so many attempts waiting for a slot, no job is started
+LINGERING_MAX = 10_000  # attempts of one kind that stay in memory only for their next signal
 SHUTDOWN_S = 5.0  # the default time of a drain for which the node offers none: that of a supervised child
 POLL_S = 0.01  # how often a drain looks whether it has ended
 NO_SLOT = "%d jobs run on this node, so further ones wait until one of them ends or only waits"
@@ -72,6 +73,8 @@ class NodeJobs:
         self.running_attempts: dict[Attempt, None] = {}
         self.running: Counter[str] = Counter()  # the same, counted by kind
         self.queued: dict[Attempt, list[asyncio.Future[None]]] = {}
+        self._lingering: dict[str, dict[Attempt, None]] = {}  # by kind; each keeps its place until it exits
+        self._lingering_max: dict[str, int] = {}  # by kind
         self.orphans = Orphans(self._stop_orphans)
         self.suspects = Suspects()
         self.events: Counter[tuple[str, str]] = Counter()
@@ -122,6 +125,17 @@ class NodeJobs:
             first = next(iter(self.queued))
             self._give_slot(first, self.queued.pop(first))
 
+    def limit_lingering(self, kind: str, max_awake: int | None) -> None:
+        """Let lingering attempts, whose workers cannot sleep, take no more than half of ``max_awake``."""
+        self._lingering_max[kind] = LINGERING_MAX if max_awake is None else min(LINGERING_MAX, max_awake // 2)
+
+    def admit_lingering(self, attempt: Attempt) -> bool:
+        """Give an attempt a place among those that stay in memory for a signal. Return whether it has one."""
+        lingering = self._lingering.setdefault(attempt.kind, {})
+        if len(lingering) < self._lingering_max.get(attempt.kind, LINGERING_MAX):
+            lingering[attempt] = None
+        return attempt in lingering
+
     def wake_queued(self, attempt: Attempt) -> None:
         """Let the steps of a draining attempt stop waiting for a slot: they will not begin."""
         _complete(self.queued.pop(attempt, ()))
@@ -129,6 +143,8 @@ class NodeJobs:
     def on_exit(self, attempt: Attempt) -> None:
         """Forget an attempt that has exited, or that was stopped before it had a process."""
         self._attempts.pop(attempt, None)
+        if attempt.kind in self._lingering:
+            self._lingering[attempt.kind].pop(attempt, None)
         if attempt in self.running_attempts:
             self.free_slot(attempt)
         else:

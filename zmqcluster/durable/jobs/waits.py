@@ -238,7 +238,7 @@ class Waits:
             since_s = self._permit_asked_s
             linger_s = max(LINGER_S_MIN, LINGER_S_PER_STEP * steps_count)
         elif self._signals_count and self._signalled_s is not None and steps_count >= SIGNAL_LINGER_STEPS_MIN:
-            if self._has_stray_permit():
+            if self._has_stray_permit() or not self._attempt.pool.admit_lingering(self._attempt):
                 return 0.0
             since_s = self._signalled_s
             linger_s = min(SIGNAL_LINGER_S_MAX, SIGNAL_LINGER_S_PER_STEP * steps_count)

@@ -207,6 +207,22 @@ class Delivery:
             return
         self._replace(is_running=False, retry_ms=self._retry_ms(attempts), problem=problem)
 
+    def refuse(self, refusal: Refusal) -> bool:
+        """Delay or give up a letter that its handler has refused. Return whether it stays in the inbox.
+
+        A method that lists the error in ``raises=`` wants its sender to decide, if that is a worker. The commands of a
+        job, whose names have a dot, list it only for their callers.
+        """
+        is_for_sender = refusal.is_declared and self._can_be_returned() and "." not in self.body.method
+        if isinstance(refusal, FullForNow) and not is_for_sender:
+            self.delay(refusal.error)
+            return True
+        self.give_up(refusal.error, refusal.is_declared)
+        return False
+
+    def _can_be_returned(self) -> bool:
+        return not self.body.error and not self.letter.sender.kind.startswith("zc.")
+
     def delay(self, error: Exception) -> None:
         """Schedule another run of a letter whose handler has found something full. This run was no attempt."""
         writer = self._state.writer
@@ -221,7 +237,7 @@ class Delivery:
         """Return the letter to its sender. Park an ``Undelivered``, and a letter whose sender is no worker."""
         body = self.body
         sender = self.letter.sender
-        if body.error or sender.kind.startswith("zc."):
+        if not self._can_be_returned():
             self._replace(None, is_running=False, retry_ms=0, problem=_text_of(error))
             self._writes().callbacks.append(partial(log.error, PARKED, *self._about(), self.body.problem))
         else:
@@ -521,11 +537,8 @@ class Inbox(Feature):
                 delivery.refusal = result
                 self._state.is_in_once = True  # ``call_once`` has reset it
                 raise result  # the restart undoes the change, see ``on_failure``
-            if isinstance(result, FullForNow):
-                delivery.delay(result.error)
+            if delivery.refuse(result):
                 self._held[delivery.letter.sender] = delivery.body.retry_ms
-            else:
-                delivery.give_up(result.error, result.is_declared)
             result = None
         else:
             delivery.consume()
@@ -549,10 +562,8 @@ class Inbox(Feature):
         settled = state.agenda.roll_back(server)
         state.extra_fields.pop(DELIVERING, None)  # the cause is known
         crash = reason if isinstance(reason, Crashed) else Crashed("ProcessExit", repr(reason), "")
-        if isinstance(delivery.refusal, FullForNow):
-            delivery.delay(delivery.refusal.error)
-        elif delivery.refusal is not None:
-            delivery.give_up(delivery.refusal.error, delivery.refusal.is_declared)
+        if delivery.refusal is not None:
+            delivery.refuse(delivery.refusal)
         else:
             error = crash.exception
             error = error if isinstance(error, Exception) else CallRefused(state.key, crash.kind, crash.text)

@@ -235,7 +235,9 @@ class Agenda:
         refusal = raised if isinstance(raised, Refusal) else None
         error = raised if refusal is None else refusal.error
         if isinstance(error, FULL) and not self._is_own_obstacle(error):
-            return FullForNow(error)
+            full = FullForNow(error)
+            full.is_declared = refusal is not None and refusal.is_declared
+            return full
         return refusal
 
     def _is_own_obstacle(self, error: Exception) -> bool:

@@ -95,6 +95,7 @@ class WorkersSupervisor(Supervisor):
         waker_of(kind).on_workers_started()  # before the first worker starts
         SCHEDULERS[kind] = current_scheduler()
         node_jobs().drain.open(kind, self._steps_s)
+        node_jobs().limit_lingering(kind, starter.max_awake)
         current_scheduler().node_local[DRAINS]["workers"] = _begin_to_vacate  # after that of the jobs
         current_scheduler().node_local[NODE_WORKERS] = RunningWorkers()
         stop = await super().init(children)

@@ -87,6 +87,25 @@ async def test_a_lingering_job_delays_no_stop_and_does_not_linger_after_it(tree)
     await radios["a"].rounds.result(job_id, timeout_s=1)
 
 
+@pytest.mark.parametrize("max_awake", [None, 4])
+async def test_only_so_many_jobs_linger_and_their_places_are_used_again(node, monkeypatch, max_awake):
+    if max_awake is None:
+        monkeypatch.setattr(pool, "LINGERING_MAX", 2, raising=False)
+    crowd = zc.Workers(Radio, max_awake=max_awake)
+    await zc.Supervisor.start_link([crowd])
+    for keys in ("abcdef", "ghijkl"):
+        job_ids = {key: await crowd[key].rounds.start(11) for key in keys}
+        for _ in range(10):
+            await asyncio.sleep(1)
+            for key in keys:
+                assert await crowd[key].rounds.signal("next")
+        await asyncio.sleep(1)
+        assert attempts_in_memory() == 2
+        for key, job_id in job_ids.items():
+            assert await crowd[key].rounds.signal("next")
+            await crowd[key].rounds.result(job_id, timeout_s=1)
+
+
 @pytest.fixture
 def indexings(monkeypatch):
     """Has an item for each time that the index entries of a worker's jobs are computed."""

@@ -12,6 +12,7 @@ from zmqcluster.errors import LinkBusy, MailboxFull, RemoteBusy, TooManyCallback
 
 errors = []  # that ``note`` raises next
 done = []
+returned = []
 
 
 class Yard(zc.GenServer, durable="crowded yards"):
@@ -48,6 +49,20 @@ class Yard(zc.GenServer, durable="crowded yards"):
     def relay(self, command, *arguments):
         getattr(yards["a"].work, command).on_commit(*arguments)
 
+    @zc.call(raises=zc.TooManyJobs)
+    def order(self, number, is_noted=False):
+        if is_noted:
+            self.notes.append(number)
+        self.work.start(number)
+
+    @zc.call
+    def place(self, is_noted):
+        yards["a"].order.on_commit(2, is_noted)
+        yards["a"].work.start.on_commit(3)
+
+    def handle_undelivered(self, undelivered):
+        returned.append((undelivered.method, type(undelivered.error)))
+
     @zc.call
     def read(self):
         return self.notes
@@ -61,6 +76,7 @@ async def yard(node, monkeypatch):
     monkeypatch.setattr(host, "JOBS_MAX", 2)
     errors.clear()
     done.clear()
+    returned.clear()
     await zc.Supervisor.start_link([yards])
     return yards["a"]
 
@@ -69,7 +85,7 @@ async def letters():
     return [describe(each) async for each in zc.node().store.letters()]
 
 
-@pytest.mark.parametrize("route", ["start", "once", "plain", "changing"])
+@pytest.mark.parametrize("route", ["start", "once", "plain", "changing", "order"])
 async def test_starts_wait_in_order_until_another_sender_makes_room(yard, caplog, route):
     for number in range(4):
         send = yard.work.start.enqueue if route in ("start", "once") else getattr(yard, route).enqueue
@@ -106,6 +122,17 @@ async def test_a_full_queue_uses_up_no_attempt(yard, error):
     await yard.note.enqueue(2)
     await asyncio.sleep(60)
     assert await yard.read() == [1, 2]
+
+
+@pytest.mark.parametrize("is_noted", [False, True])
+async def test_a_worker_gets_back_what_the_method_declares_but_its_start_of_a_job_waits(yard, is_noted):
+    for number in range(2):
+        await yard.order(number)
+    await yards["other"].place(is_noted)
+    await asyncio.sleep(10)
+    assert returned == [("order", zc.TooManyJobs)]
+    assert [(each.method, each.status) for each in await letters()] == [("work.start", "retrying")]
+    assert await yard.read() == []
 
 
 async def test_a_handler_that_is_its_own_obstacle_does_not_wait(yard):
