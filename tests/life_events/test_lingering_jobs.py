@@ -5,10 +5,11 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
-from tests.life_events.life import HOSTS, TIMING
+from tests.life_events.life import HOSTS
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.testing import SimulatedStore, Simulation
 
+KIND = "lingering listeners"
 KEY = "eve"  # it moves from a to b when b joins
 WARM_COUNT = 8  # signals after which the job lingers
 TIMEOUT_S = 70  # more than a job waits in memory without lingering
@@ -21,7 +22,7 @@ async def echo(value):
 turns = zc.Limit("lingering-turns", running=1)
 
 
-class Listener(zc.GenServer, durable="lingering listeners"):
+class Listener(zc.GenServer, durable=KIND):
     sleep_after_s = 1
 
     @zc.job
@@ -39,7 +40,7 @@ class Listener(zc.GenServer, durable="lingering listeners"):
         return heard
 
 
-listeners = zc.Workers(Listener)
+listeners = zc.Workers(Listener, supervisor=zc.ClusterSupervisor(KIND, redistribute=True))
 job = listeners[KEY].listen
 
 
@@ -72,7 +73,7 @@ class Lingering:
 
     def join(self):
         self.cluster.start("b", Program)
-        self.cluster.run_ms(3_000)
+        self.cluster.run_ms(8_000)
 
     def heard(self):
         self.send("end")
@@ -81,7 +82,7 @@ class Lingering:
 
 @pytest.fixture
 def cluster():
-    with Simulation(nodes=HOSTS, timing=TIMING, store=SimulatedStore(latency_s=0.005)) as simulation:
+    with Simulation(nodes=HOSTS, timing=zc.Timing.lan(), store=SimulatedStore(latency_s=0.005)) as simulation:
         yield simulation
 
 
@@ -123,7 +124,7 @@ def test_a_timeout_while_it_lingers_is_replayed(cluster, option):
     assert lingering.heard() == ["silence", "late"]
 
 
-@pytest.mark.parametrize("end", [job.cancel, lambda: listeners.forget(KEY)], ids=["cancel", "forget"])
+@pytest.mark.parametrize("end", [job.cancel, lambda: zc.forget(KIND, KEY)], ids=["cancel", "forget"])
 def test_it_ends_at_once(cluster, end):
     lingering = Lingering(cluster)
     lingering.ask(end)

@@ -17,6 +17,7 @@ A running job has no entry, because ``Store.due`` finds its worker: a job that j
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from functools import lru_cache
 from hashlib import blake2b
@@ -25,7 +26,7 @@ from typing import Any, NamedTuple
 from zmqcluster.core import CommitTracker
 from zmqcluster.durable.indexes.catalog import Definition
 from zmqcluster.durable.indexes.keys import json_of
-from zmqcluster.durable.jobs.record import FAILED, JOBS, all_just_run, count_listed, encode_name
+from zmqcluster.durable.jobs.record import FAILED, JOBS, Job, all_just_run, encode_name, listed_jobs
 from zmqcluster.durable.state.state_format import entry_of, split_entries
 from zmqcluster.errors import DecodeError
 from zmqcluster.stores.row_store import IndexedChange
@@ -47,6 +48,7 @@ HASH_BYTES, SURPLUS_BYTES = 8, 4
 OUTDATED = ""  # in the ``entries`` of a running server: its JobEntries, until the next commit
 FEW_JOBS = 4  # to go through so many after a message is faster than to decode a state
 FEW_ENTRIES = 16  # of more, those of waits that have ended are not removed one by one
+CHANGED_MAX = 100  # with more jobs that have changed, all are counted again
 NO_COLUMNS = b"{}"
 
 
@@ -141,69 +143,121 @@ def entry_key(status: str, method: str, signal: str) -> bytes:
     return status_prefix(status) + name_hash(method) + name_hash(signal)
 
 
-def job_entries(internal: Mapping[str, Any]) -> dict[bytes, bytes]:
-    """Return the entries in the index JOBS of a state that has these decoded ``zc.*`` entries."""
-    triples: set[tuple[str, str, str]] = set()
-    surplus: dict[str, int] = {}
-    for method, count in (internal.get(FAILED) or {}).items():
-        triples.add(("failed", method, ""))
-        surplus["failed"] = surplus.get("failed", 0) + count
-    for (status, method, *signals), count in count_listed(internal).items():
-        if status != "running":
+class JobCounts:
+    """The jobs of a state that has these decoded ``zc.*`` entries, counted by what finds them."""
+
+    __slots__ = ("_counts", "_failed", "_listed")
+
+    def __init__(self, internal: Mapping[str, Any]) -> None:
+        self._listed = listed_jobs(internal)
+        self._counts = Counter(self._listed.values())
+        self._failed: dict[str, int] = dict(internal.get(FAILED) or {})
+
+    @classmethod
+    def of(cls, state: bytes | None) -> JobCounts:
+        """Count the jobs of a stored state. A corrupt one has no job that could be listed."""
+        try:
+            return cls({name: entry_of(state, name) for name in (JOBS, FAILED)})
+        except DecodeError:
+            return cls({})
+
+    def update(self, internal: Mapping[str, Any], job_ids: Collection[str]) -> None:
+        """Count these jobs again, as they are now. No other unfinished job may have changed."""
+        for job_id in job_ids:
+            before = self._listed.pop(job_id, None)
+            if before is not None:
+                self._counts[before] -= 1
+                if not self._counts[before]:
+                    del self._counts[before]
+        now = listed_jobs(internal, job_ids)
+        self._listed.update(now)
+        self._counts.update(now.values())
+        self._failed = dict(internal.get(FAILED) or {})
+
+    def entries(self) -> dict[bytes, bytes]:
+        """Return their entries in the index JOBS."""
+        triples: set[tuple[str, str, str]] = set()
+        surplus: dict[str, int] = {}
+        for method, count in self._failed.items():
+            triples.add(("failed", method, ""))
+            surplus["failed"] = surplus.get("failed", 0) + count
+        for (status, method, *signals), count in self._counts.items():
             surplus[status] = surplus.get(status, 0) + count
             for signal in signals or ("",):
                 triples.add((status, method, signal))
-    if not triples:
-        return {}
-    for status, _, _ in triples:
-        surplus[status] -= 1
-    keys = [entry_key(*triple) for triple in triples]
-    keys += [surplus_prefix(status) + n.to_bytes(SURPLUS_BYTES, signed=True) for status, n in surplus.items() if n]
-    return dict.fromkeys(sorted(keys), NO_COLUMNS)
+        if not triples:
+            return {}
+        for status, _, _ in triples:
+            surplus[status] -= 1
+        keys = [entry_key(*triple) for triple in triples]
+        keys += [surplus_prefix(status) + n.to_bytes(SURPLUS_BYTES, signed=True) for status, n in surplus.items() if n]
+        return dict.fromkeys(sorted(keys), NO_COLUMNS)
+
+
+def job_entries(internal: Mapping[str, Any]) -> dict[bytes, bytes]:
+    """Return the entries in the index JOBS of a state that has these decoded ``zc.*`` entries."""
+    return JobCounts(internal).entries()
 
 
 def job_entries_in(state: bytes | None) -> dict[bytes, bytes]:
-    """As ``job_entries``, for a stored state. A corrupt one has no job that could be listed."""
-    try:
-        return job_entries({name: entry_of(state, name) for name in (JOBS, FAILED)})
-    except DecodeError:
-        return {}
+    """As ``job_entries``, for a stored state."""
+    return JobCounts.of(state).entries()
 
 
 class JobEntries:
     """The entries of a running server in the index of jobs. Make it before the first change of a job.
 
     They are computed from a settled state, so a handler that is rolled back leaves none. A server with many jobs
-    or waits computes them only once for each commit.
+    or waits computes them only once for each commit. It keeps its counts for the next commit, unless a handler
+    changes jobs without naming them.
     """
 
-    __slots__ = ("_is_outdated", "_sent")
+    __slots__ = ("_changed", "_counts", "_is_outdated", "_sent")
 
     def __init__(self, state: CommitTracker) -> None:
         internal = state.extra_fields
         self._sent = job_entries(internal) if JOBS in internal or FAILED in internal else None
         self._is_outdated = False
+        self._counts: JobCounts | None = None  # as of the last ``on_settled``
+        self._changed: set[str] | None = None  # the ids of the jobs that have changed since; None if any may have
 
-    def on_change(self, state: CommitTracker) -> None:
+    def on_change(self, state: CommitTracker, job_id: str | None = None) -> None:
         """Have ``update_entries`` call ``on_settled`` with the next change, unless all jobs just run."""
         internal = state.extra_fields
         if not (self._sent or self._is_outdated or FAILED in internal) and all_just_run(internal):
+            self._changed = None
             return
+        self._note(job_id)
         state.indexed = {**(state.indexed or {}), JOBS: self}
 
-    def can_stay(self, status: str, method: str, signals: Collection[str]) -> bool:
-        """Return whether the entries are too many to be written for each wait, and have these signals already."""
-        sent = self._sent
-        if sent is None or len(sent) <= FEW_ENTRIES or self._is_outdated:
-            return False
-        return all(entry_key(status, method, signal) in sent for signal in signals)
+    def on_waits_changed(self, state: CommitTracker, job: Job, signals: Collection[str]) -> None:
+        """As ``on_change``, unless the entries are too many to write for each wait, and have these signals already."""
+        sent = self._sent or {}
+        is_costly = len(sent) > FEW_ENTRIES and not self._is_outdated
+        if is_costly and all(entry_key(job.shown_status, job.name, signal) in sent for signal in signals):
+            self._note(job.id)
+        else:
+            self.on_change(state, job.id)
+
+    def _note(self, job_id: str | None) -> None:
+        if job_id is None or len(self._changed or ()) >= CHANGED_MAX:
+            self._changed = None
+        elif self._changed is not None:
+            self._changed.add(job_id)
 
     def on_settled(self, state: Any) -> None:
         """Add the entries to the next commit if they have changed. With many, leave that to ``add_to``."""
+        counts = self._counts
+        changed = self._changed
+        self._counts = None
+        self._changed = set()
         if state.writer.indexes.store is None:
             return
         is_large = len(state.extra_fields.get(JOBS, ())) > FEW_JOBS or len(self._sent or ()) > FEW_ENTRIES
         if self._is_outdated or is_large:
+            if counts is not None and changed is not None:
+                counts.update(state.extra_fields, changed)
+                self._counts = counts
             self._is_outdated = True
             state.entries = {**(state.entries or {}), OUTDATED: self}
             return
@@ -214,7 +268,9 @@ class JobEntries:
 
     def add_to(self, entries: dict[str, Any], state: bytes | None) -> None:
         """Add them to the ``entries`` of a commit if they have changed, or if a backfill has asked for them."""
-        own = job_entries_in(state)
+        if self._counts is None:
+            self._counts = JobCounts.of(state)
+        own = self._counts.entries()
         if JOBS in entries or own != (self._sent or {}):
             entries[JOBS] = own
         self._sent = own or None

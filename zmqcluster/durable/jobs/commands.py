@@ -110,7 +110,7 @@ def signal(state: SavedState, method: str | None, name: str, value: object = Non
     if is_one_running:
         host.on_progress(takers[0], was_listed)
     else:
-        host.on_change()
+        host.on_change(takers[0].id if len(takers) == 1 else None)
     return True
 
 

@@ -189,10 +189,13 @@ class ServerJobs(Feature):
         permits: JobPermits = self._limits.permits_of_job(self._state, job, attempt)
         return permits
 
-    def on_change(self, is_awake: bool = True) -> None:
-        """Save the earliest due time, so that a sleeping worker is woken then, and update the index of jobs."""
+    def on_change(self, job_id: str | None = None, *, is_awake: bool = True) -> None:
+        """Save the earliest due time, so that a sleeping worker is woken then, and update the index of jobs.
+
+        Pass ``job_id`` if no other job has changed: the others then need not be counted again.
+        """
         self._save_due_time(is_awake)
-        self._index_entries.on_change(self._state)
+        self._index_entries.on_change(self._state, job_id)
 
     def _save_due_time(self, is_awake: bool) -> None:
         state = self._state
@@ -212,9 +215,11 @@ class ServerJobs(Feature):
         status = job.shown_status
         if status == was_listed == "running":  # such a job has no entry
             return
+        if status != was_listed:
+            self._index_entries.on_change(self._state, job.id)
+            return
         needed = opened if job.awaits_any_signal else ("",)  # "": the entry of a job that awaits no signal
-        if status != was_listed or not self._index_entries.can_stay(status, job.name, needed):
-            self.on_change()
+        self._index_entries.on_waits_changed(self._state, job, needed)
 
     # --- beginning an attempt
 
@@ -261,7 +266,7 @@ class ServerJobs(Feature):
             recheck_ms = self.permits(job).acquire(WHOLE_JOB, terms)
             job.ask_again_at(recheck_ms)
             state.agenda.plan(recheck_ms)
-        self.on_change()
+        self.on_change(job_id)
         return job_id
 
     def resume_soon(self, job: Job) -> None:
@@ -445,7 +450,7 @@ class ServerJobs(Feature):
                     return
             else:
                 self._leave_to_next_attempt(job, ending, attempt)
-        self.on_change()
+        self.on_change(attempt.id)
 
     def _leave_to_next_attempt(self, job: Job, pause: Pause | None, attempt: Attempt) -> None:
         if pause is None:
@@ -649,7 +654,7 @@ def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...
     jobs: ServerJobs = server._saved.feature(ServerJobs)
     job = jobs.running(job_id, number)
     recheck_ms = jobs.permits(job).acquire(step, Terms(*terms))
-    jobs.on_change()
+    jobs.on_change(job_id)
     return recheck_ms
 
 
@@ -659,7 +664,7 @@ def _release(server: Any, job_id: str, number: int, steps: list[str]) -> None:
     job = jobs.running(job_id, number)
     for step in steps:
         jobs.permits(job).release(step)
-    jobs.on_change()
+    jobs.on_change(job_id)
 
 
 def _lend(server: Any, job_id: str, number: int) -> None:

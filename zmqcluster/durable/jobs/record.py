@@ -45,7 +45,6 @@ The entry in "zc.timeouts" is no timeout, and never fires. It is the time of the
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Any, Literal, NamedTuple
 
@@ -60,8 +59,8 @@ __all__ = [
     "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",
     "SLEEP", "VALUE_BYTES_MAX", "WAIT", "WAITERS_MAX", "WHOLE_JOB",
     "FailedJob", "Job", "JobRecord", "Outcome", "Permit", "RetryPlan", "Status", "StepRecord", "Tries",
-    "all_just_run", "check_id", "checked_records_in", "count_listed", "decode_name", "encode_bounded", "encode_name",
-    "first_due_ms", "first_wake_ms", "is_job_id", "record_of", "records_in", "records_of", "row_key", "row_name",
+    "all_just_run", "check_id", "checked_records_in", "decode_name", "encode_bounded", "encode_name", "first_due_ms",
+    "first_wake_ms", "is_job_id", "listed_jobs", "record_of", "records_in", "records_of", "row_key", "row_name",
     "row_range", "step_name",
 ]
 
@@ -631,22 +630,24 @@ def first_wake_ms(entries: Mapping[str, Any], running: Container[str]) -> int:
     return min([fields[_WAKE_MS] for job_id, fields in jobs.items() if job_id not in running], default=NEVER_MS)
 
 
-def count_listed(entries: Mapping[str, Any]) -> Counter[tuple[str, ...]]:
-    """Count the unfinished jobs by what finds them: their shown status, their method, and the signals they await.
+def listed_jobs(entries: Mapping[str, Any], job_ids: Iterable[str] | None = None) -> dict[str, tuple[str, ...]]:
+    """Return by id what finds each unfinished job: its shown status, its method, and the signals that it awaits.
 
-    This runs at most commits of a server with many jobs, so one that simply waits is read without a JobRecord.
+    Jobs that are shown as running are left out. ``job_ids`` selects some. This may run for a thousand jobs at a commit,
+    so one that simply waits is read without a JobRecord.
     """
-    found: list[tuple[str, ...]] = []
-    for fields in (entries.get(JOBS) or {}).values():
+    jobs = entries.get(JOBS) or {}
+    if job_ids is not None:
+        jobs = {job_id: jobs[job_id] for job_id in job_ids if job_id in jobs}
+    found: dict[str, tuple[str, ...]] = {}
+    for job_id, fields in jobs.items():
         status = fields[_STATUS]
         details = fields[_DETAILS] if len(fields) > _DETAILS else None
-        if not details:
-            found.append((status, fields[_NAME]))
-            continue
-        if status == "running" or _RETRYING in details:
+        if details and (status == "running" or _RETRYING in details):
             status = JobRecord(fields).shown_status
-        found.append((status, fields[_NAME], *awaited_in(details)))
-    return Counter(found)
+        if status != "running":
+            found[job_id] = (status, fields[_NAME], *(awaited_in(details) if details else ()))
+    return found
 
 
 def all_just_run(entries: Mapping[str, Any]) -> bool:

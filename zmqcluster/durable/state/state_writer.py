@@ -69,12 +69,11 @@ def current_writer() -> StateWriter:
 class JobIndexEntries(Protocol):
     """The entries of one running server in the built-in index of jobs."""
 
-    def on_change(self, state: SavedState) -> None:
-        """Have the entries computed again when the running handler has returned."""
+    def on_change(self, state: SavedState, job_id: str | None = None) -> None:
+        """Have the entries computed again when the running handler has returned. ``job_id``: no other has changed."""
 
-    def can_stay(self, status: str, method: str, signals: Collection[str]) -> bool:
-        """Return whether the entries are too many to be written for each wait, and have these signals already."""
-        ...
+    def on_waits_changed(self, state: SavedState, job: Any, signals: Collection[str]) -> None:
+        """As ``on_change``, for a job that keeps its status, and must now be found by these signals too."""
 
 
 class HostedIndexes(Lease, Protocol):

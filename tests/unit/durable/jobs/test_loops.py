@@ -1,6 +1,7 @@
 """The work for a signal does not grow with a job's rounds or waits, and the log warns before a bound."""
 
 import asyncio
+import random
 
 import pytest
 
@@ -22,6 +23,14 @@ class Radio(zc.GenServer, durable="looping radios"):
             await zc.step(f"echo {number}", echo, await zc.wait("next"))
             passes.append(number)
         return zc.current_job().attempt
+
+    @zc.job
+    async def any_order(radio, names):
+        async def wait_for_each():
+            for name in names:
+                await zc.wait(name)
+
+        await asyncio.gather(wait_for_each(), zc.wait("never"))
 
     @zc.job
     async def parts(radio, count):
@@ -110,8 +119,8 @@ async def test_only_so_many_jobs_linger_and_their_places_are_used_again(node, mo
 def indexings(monkeypatch):
     """Has an item for each time that the index entries of a worker's jobs are computed."""
     calls = []
-    compute = server_entries.job_entries
-    monkeypatch.setattr(server_entries, "job_entries", lambda entries: calls.append(None) or compute(entries))
+    compute = server_entries.JobCounts.entries
+    monkeypatch.setattr(server_entries.JobCounts, "entries", lambda counts: calls.append(None) or compute(counts))
     return calls
 
 
@@ -136,6 +145,39 @@ async def test_a_signal_to_one_of_many_jobs_indexes_them_once(tree, indexings):
     await radios["a"].rounds.result(job_ids[7])
     assert len(indexings) == 1
     assert await listed() == ["suspended"] * 19
+
+
+async def test_a_signal_to_one_of_many_jobs_does_not_count_the_others_again(tree, monkeypatch):
+    job_ids = [await radios["a"].rounds.start(2) for _ in range(20)]
+    await asyncio.sleep(1)
+    decoded = []
+    entry_of = server_entries.entry_of
+    monkeypatch.setattr(server_entries, "entry_of", lambda state, name: decoded.append(name) or entry_of(state, name))
+    for job_id in job_ids[:5] + job_ids[:3]:
+        assert await radios["a"].rounds.signal("next", job_id=job_id)
+        await asyncio.sleep(1)
+    assert not decoded
+    assert await listed(signal="next") == ["suspended"] * 17
+
+
+async def test_the_kept_counts_always_find_each_job(tree, monkeypatch):
+    """Jobs share the names of their signals, so an entry that one needs may be left over from another."""
+    monkeypatch.setattr(server_entries, "FEW_ENTRIES", 2)
+    add_to = server_entries.JobEntries.add_to
+    differences = []
+
+    def compare(self, entries, state):
+        add_to(self, entries, state)
+        differences.append((self._sent or {}).keys() ^ server_entries.job_entries_in(state).keys())
+
+    monkeypatch.setattr(server_entries.JobEntries, "add_to", compare)
+    chance = random.Random(1)
+    job = radios["a"].any_order
+    job_ids = [await job.start([chance.choice("abcdef") for _ in range(30)]) for _ in range(8)]
+    for _ in range(600):
+        _ = await job.signal(chance.choice("abcdef"), job_id=chance.choice([*job_ids, None]))
+        await asyncio.sleep(chance.choice([0, 0, 0.5]))
+    assert len(differences) > 50 and not any(differences)
 
 
 @pytest.mark.zmqcluster(within_s=2_000)
