@@ -19,6 +19,7 @@ remains after its end. A *signal* is a value that is sent to a job by name.
 
     host.py            the side of the server: begins attempts, saves steps, and commits how an attempt has ended
     commands.py        cancel, signal, accept, retry and discard
+    own_calls.py       the calls and casts of a job to its own server
     signals.py         which wait gets a signal
     retry.py           which saved steps the retry of a failed job removes
     outcomes.py        what remains of a job that has ended

@@ -22,6 +22,7 @@ from zmqcluster.core import CallMethod, CastMethod, encode
 from zmqcluster.durable.jobs.host import HOST_METHODS, ServerJobs, named
 from zmqcluster.durable.jobs.listing import infos_of
 from zmqcluster.durable.jobs.outcomes import TELL_END, discard_failed, find_failed
+from zmqcluster.durable.jobs.own_calls import OWN_CALL_METHODS
 from zmqcluster.durable.jobs.record import (
     WAIT,
     FailedJob,
@@ -235,6 +236,7 @@ def _ended(server: Any, job: JobInfo) -> Any:
 
 OWN_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
     *HOST_METHODS,
+    *OWN_CALL_METHODS,
     CallMethod(named(CANCEL, _cancel)),
     CallMethod(named(LIST, _list), read_only=True),
 )

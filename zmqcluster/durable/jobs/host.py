@@ -24,11 +24,9 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Protocol
 
-from zmqcluster.core import CallMethod, CastMethod, current_scheduler, hash64
+from zmqcluster.core import CallMethod, current_scheduler, hash64
 from zmqcluster.durable.jobs.attempt import (
     ASK,
-    CALL,
-    CAST,
     LEND,
     RELEASE,
     SAVE,
@@ -40,7 +38,7 @@ from zmqcluster.durable.jobs.attempt import (
     Terms,
     held,
 )
-from zmqcluster.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled
+from zmqcluster.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled, warn_of_unreceived
 from zmqcluster.durable.jobs.pool import QUEUED_MAX, node_jobs
 from zmqcluster.durable.jobs.record import (
     COUNT,
@@ -62,7 +60,6 @@ from zmqcluster.durable.jobs.record import (
 )
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.jobs.suspects import is_suspicious, losses_max_of, queue_delay_ms
-from zmqcluster.durable.once.once import call_once, refuse_misfit
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState
@@ -94,12 +91,6 @@ MANY_JOBS = (
     "%s %r has %d unfinished jobs, and can start no more than %d. Each of its commits writes them all, so each job "
     "gets slower with their number. Spread them over more keys, such as one for each job"
 )
-NOT_RECEIVED = "%s %r: the job %s (%s) had taken the signal %r, but %s"
-ENDS_WITHOUT_SIGNAL = {
-    "done": "has ended without receiving it. The signal is lost",
-    "cancelled": "was cancelled before it received it. The signal is lost",
-    "failed": "has failed before it received it. The signal is lost unless the job is retried",
-}
 
 
 def check_store(state: SavedState) -> None:
@@ -512,7 +503,7 @@ class ServerJobs(Feature):
             for step in (*job.permits, *job.reservations):
                 self._permits_with(job, attempt).release(step)
             self._wake_waiters(job)
-            self._warn_of_unreceived(job, outcome.status, attempt)
+            warn_of_unreceived(state, job, outcome.status, attempt)
         if isinstance(ending, Failure):
             keep_failed(state, job.id, FailedJob(job, self._now_ms(), **ending._asdict()))
         else:
@@ -529,18 +520,6 @@ class ServerJobs(Feature):
         if workers is not None:
             writes = self._state.pending_rows().writes()
             writes.callbacks.extend(partial(workers.wake_job, *waiter) for waiter in job.pop_waiters())
-
-    def _warn_of_unreceived(self, job: Job, status: str, attempt: Attempt | None) -> None:
-        """Log each signal that an ending job has taken but not received. It may stand for a payment."""
-        state = self._state
-        steps = set(job.unreceived_waits)
-        if attempt is not None:  # it knows what it has received since its last save
-            steps -= attempt.received.keys()
-            if status == "done":  # it may have cancelled a wait while the end of that was being saved
-                steps.update(attempt.signals.keys() - attempt.received.keys())
-        for step in sorted(steps):
-            about = (*state.store_key, job.name, job.id, signal_of(step)[0], ENDS_WITHOUT_SIGNAL[status])
-            state.pending_rows().writes().callbacks.append(partial(log.warning, NOT_RECEIVED, *about))
 
     def _on_end_committed(self, job_id: str, outcome: Outcome) -> None:
         if outcome.status == "cancelled" and job_id in self._attempts:
@@ -598,29 +577,6 @@ class ServerJobs(Feature):
 
 
 # --- the typed methods that a class with jobs gets. An attempt names itself by the job's id and its own number.
-
-
-def _call(
-    server: Any, job_id: str, number: int, name: str, key: str | None, /, *arguments: Any, **keywords: Any
-) -> Any:
-    """Run a job's call to its own server. In a step it has an idempotency key."""
-    server._saved.feature(ServerJobs).running(job_id, number)
-    method = getattr(type(server), name)
-    function = method.handler if isinstance(method, CallMethod) else method.function
-    if key is not None:
-        return call_once({name: function}, server, name, key, *arguments, **keywords)
-    try:
-        return function(server, *arguments, **keywords)
-    except TypeError as error:
-        refuse_misfit(server, function, error)
-        raise
-
-
-def _cast(server: Any, job_id: str, number: int, name: str, /, *arguments: Any, **keywords: Any) -> Any:
-    """Run a job's cast to its own server, or drop it if the attempt is over."""
-    if server._saved.feature(ServerJobs).is_current(job_id, number):
-        return getattr(type(server), name).function(server, *arguments, **keywords)
-    return None
 
 
 def _save(server: Any, job_id: str, number: int, name: bytes, row: bytes) -> None:
@@ -681,9 +637,7 @@ def named(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
     return function
 
 
-HOST_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
-    CallMethod(named(CALL, _call)),
-    CastMethod(named(CAST, _cast)),
+HOST_METHODS: tuple[CallMethod[..., Any], ...] = (
     CallMethod(named(SAVE, _save)),
     CallMethod(named(SAVE_ALL, _save_all)),
     CallMethod(named(RESULT, _wait), read_only=True),

@@ -11,6 +11,8 @@ steps. The state only counts such jobs.
 
 A class with ``handle_job_ended`` gets a letter for each job that fails or is cancelled. The sender of that letter is
 the job. So one that keeps failing delays no other letter, and is parked instead of being returned.
+
+A signal that the job has taken, but whose value its code has not received, leaves a warning.
 """
 
 from __future__ import annotations
@@ -19,11 +21,13 @@ import asyncio
 import logging
 import math
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from zmqcluster.constants import KEEP_FAILED_JOBS_S
 from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, encode
 from zmqcluster.durable.commit.pending_rows import WriteSet
+from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed
 from zmqcluster.durable.jobs.record import (
     ENDED,
@@ -36,6 +40,7 @@ from zmqcluster.durable.jobs.record import (
     is_job_id,
     row_range,
 )
+from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.mail.inbox import MailHint
 from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
 from zmqcluster.durable.rows.collection import key_after, reader_of
@@ -53,7 +58,7 @@ from zmqcluster.stores.store import Key
 __all__ = [
     "KEPT_MS", "POLL_S", "TELL_END", "UNKNOWN", "Outcomes",
     "discard_failed", "find_failed", "hint_own_inbox", "is_removed", "keep_failed", "keep_s_of", "outcome_key",
-    "remove_failed", "tell_cancelled", "warn_of_unusable_handler",
+    "remove_failed", "tell_cancelled", "warn_of_unreceived", "warn_of_unusable_handler",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -65,6 +70,13 @@ NO_REPLY = NoReply()
 
 TELL_END = "@job ended"  # the typed method of the letter
 HANDLER = "handle_job_ended"
+
+NOT_RECEIVED = "%s %r: the job %s (%s) had taken the signal %r, but %s"
+ENDS_WITHOUT_SIGNAL = {
+    "done": "has ended without receiving it. The signal is lost",
+    "cancelled": "was cancelled before it received it. The signal is lost",
+    "failed": "has failed before it received it. The signal is lost unless the job is retried",
+}
 
 
 # --- outcomes
@@ -259,3 +271,15 @@ def warn_of_unusable_handler(cls: type[Any], base: type[Any]) -> None:
         found = alike(HANDLER, own)
         if found:
             log.warning("%s.%s is not told of ended jobs: did you mean %s?", cls.__qualname__, found, HANDLER)
+
+
+def warn_of_unreceived(state: SavedState, job: Job, status: str, attempt: Attempt | None) -> None:
+    """Log each signal that an ending job has taken but not received. It may stand for a payment."""
+    steps = set(job.unreceived_waits)
+    if attempt is not None:  # it knows what it has received since its last save
+        steps -= attempt.received.keys()
+        if status == "done":  # it may have cancelled a wait while the end of that was being saved
+            steps.update(attempt.signals.keys() - attempt.received.keys())
+    for step in sorted(steps):
+        about = (*state.store_key, job.name, job.id, signal_of(step)[0], ENDS_WITHOUT_SIGNAL[status])
+        state.pending_rows().writes().callbacks.append(partial(log.warning, NOT_RECEIVED, *about))

@@ -646,7 +646,8 @@ def listed_jobs(entries: Mapping[str, Any], job_ids: Iterable[str] | None = None
         if details and (status == "running" or _RETRYING in details):
             status = JobRecord(fields).shown_status
         if status != "running":
-            found[job_id] = (status, fields[_NAME], *(awaited_in(details) if details else ()))
+            signals = awaited_in(details) if details and SIGNALS in details else ()
+            found[job_id] = (status, fields[_NAME], *signals)
     return found
 
 

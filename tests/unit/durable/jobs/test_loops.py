@@ -99,7 +99,7 @@ async def test_a_lingering_job_delays_no_stop_and_does_not_linger_after_it(tree)
 @pytest.mark.parametrize("max_awake", [None, 4])
 async def test_only_so_many_jobs_linger_and_their_places_are_used_again(node, monkeypatch, max_awake):
     if max_awake is None:
-        monkeypatch.setattr(pool, "LINGERING_MAX", 2, raising=False)
+        monkeypatch.setattr(pool, "LINGERING_MAX", 2)
     crowd = zc.Workers(Radio, max_awake=max_awake)
     await zc.Supervisor.start_link([crowd])
     for keys in ("abcdef", "ghijkl"):
