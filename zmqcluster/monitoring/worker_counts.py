@@ -48,7 +48,7 @@ def directories(scheduler: Scheduler) -> list[Directory]:
     if "zmqcluster.durable.workers.directory" not in sys.modules:
         return []
     from zmqcluster.durable.workers.directory import Directory
-    from zmqcluster.durable.workers.via import DIRECTORIES
+    from zmqcluster.durable.workers.starter import DIRECTORIES
 
     return [each for _, each in DIRECTORIES.items(scheduler.node_local) if isinstance(each, Directory)]
 

@@ -27,8 +27,7 @@ from zmqcluster.durable.workers.call import WorkerCall
 from zmqcluster.durable.workers.directory import SwitchingLayout
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.durable.workers.shards.shard import ShardedLayout
-from zmqcluster.durable.workers.starter import WorkerStarter
-from zmqcluster.durable.workers.via import Layout, WorkerVia
+from zmqcluster.durable.workers.starter import Layout, WorkerStarter, WorkerVia
 from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError
 from zmqcluster.monitoring.masking import masked_text

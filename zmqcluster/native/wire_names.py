@@ -16,7 +16,7 @@ RELEASED_PATHS = {
     "zmqcluster.durable.mail.transactional.send": "zmqcluster.cluster.workers.mail.transactional.pending_letter",
     "zmqcluster.durable.workers.call": "zmqcluster.cluster.workers.job_calls",
     "zmqcluster.durable.workers.shards.shard": "zmqcluster.cluster.workers.shards.shard",
-    "zmqcluster.durable.workers.via": "zmqcluster.cluster.workers.via",
+    "zmqcluster.durable.workers.starter": "zmqcluster.cluster.workers.via",
 }
 
 

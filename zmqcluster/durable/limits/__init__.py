@@ -15,8 +15,7 @@ the permit. The limit itself frees the slots of workers that are forgotten or ca
     protocol.py      the phases of a permit, the messages, and the rate window; no I/O
     permits.py       the side of the job and its worker: asking, taking a grant, releasing
     server.py        the limit's own worker, and its holders
-    backlog.py       the requests that wait
-    reservations.py  the former holders that keep their group's turn, or whose state cannot be read
+    backlog.py       the requests that wait, and the former holders that keep their turn
     delivery.py      the calls that bring a grant to its job, and the revocation of one that cannot arrive
     recovery.py      the audit of holders, the warning of deadlocks, and limits that a deploy has removed
 

@@ -1,4 +1,4 @@
-"""The backlog of a limit: the requests that wait for a slot, in three Tables, and the cache in front of those.
+"""The backlog of a limit: the requests that wait for a slot, in three Tables with a cache, and the reservations.
 
     waiting    group, rank, ticket -> Request
     ready      rank, group                        the groups that may have a request to grant
@@ -10,22 +10,36 @@ first. A *group* in a key is the hash of the group's name. The *head* of a group
 Within a rank, a cursor goes round the groups. They are ordered by their hashes, so that new groups with ever higher
 names cannot keep the cursor from coming round. ``ready`` may have too many entries, which ``peek`` corrects. So no
 write needs a read, and a full group is passed over once, however many requests it has.
+
+A *reservation* is a former holder that has no slot, and that the limit expects back. There are two cases:
+
+- The limit is ordered, and the job's work is unfinished: it waits for a retry, is held, or its worker cannot start. The
+  reservation counts against ``running_per_group``, so no later job of the group can pass, but not against ``running``.
+- The job's state cannot be read, so the job cannot be told that it has lost its slot. If the state is repaired, the
+  audit puts the job's request back into the backlog.
+
+A reservation belongs to a step of a job, and not to a ticket, because the job asks again with a new ticket. That
+request waits in the backlog like any other, but passes the full group.
+
+Reservations are rows of ``waiting``, under a prefix that no group has. Release 0.3 never reads them there,
+whereas it would warn of another table, and would take further rows of ``holders`` for permits that may run.
 """
 
 from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Any
+from typing import Any, NamedTuple
 
 from zmqcluster.durable.limits.protocol import Request, request_of, time_of_ticket
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS, decode_table_key, decode_value, encode_table_key
 from zmqcluster.durable.rows.table import Table
 
-__all__ = ["PRIORITY_MAX", "Backlog", "CachedTable"]
+__all__ = ["PRIORITY_MAX", "RESERVED", "Backlog", "CachedTable", "Reservation", "Reservations"]
 
 PRIORITY_MAX = 1_000_000
 RANK_LENGTH = 6  # hexadecimal digits
@@ -36,6 +50,8 @@ ENTRIES_MAX = 16_384  # of a cache, including the bounds of its ranges. A full c
 PAGE_ROWS = 128
 AHEAD_ROWS = 2  # of a prefix: its first entry, and the one that is first after that
 END = "~"  # above all keys, which are digits, letters and dots
+
+RESERVED = "reserved."  # the keys of groups begin with a hexadecimal digit
 
 
 class Backlog:
@@ -245,3 +261,77 @@ class CachedTable:
             self._bounds = []
             self._keys = []
             self._values = {}
+
+
+class Reservation(NamedTuple):
+    """The ``request`` that has had no slot since the Unix time ``since_ms``, and its successor in the backlog."""
+
+    request: Request
+    since_ms: int
+    queued: Request | None = None
+
+
+class Reservations:
+    """The reservations of a limit: rows by ticket, all of which are also in memory.
+
+    Attributes:
+        groups: how many reservations each group has.
+    """
+
+    def __init__(self, table: Table[str, Any]) -> None:
+        self._table = table
+        self._by_step: dict[tuple[str, str], Reservation] = {}
+        self._queued: dict[str, list[Request]] = {}  # by group
+        self.groups: Counter[str] = Counter()
+
+    def __len__(self) -> int:
+        return len(self._by_step)
+
+    def __iter__(self) -> Iterator[Reservation]:
+        return iter(self._by_step.values())
+
+    async def load(self) -> None:
+        async for fields, since_ms, queued, *_ in self._table.values(prefix=RESERVED):
+            self._add(Reservation(request_of(fields), since_ms, None if queued is None else request_of(queued)))
+
+    def find(self, request: Request) -> Reservation | None:
+        """Return the reservation of the step that has made a request."""
+        return self._by_step.get((request.job_id, request.step))
+
+    def queued_in(self, group: str) -> Request | None:
+        """Return a request in the backlog that has a reservation in this group."""
+        return self._queued[group][0] if group in self._queued else None
+
+    def any_queued(self) -> Request | None:
+        """Return a request in the backlog that has a reservation."""
+        return next((requests[0] for requests in self._queued.values()), None)
+
+    def put(self, reservation: Reservation) -> None:
+        """Add a reservation, or replace that of its step."""
+        request, since_ms, queued = reservation
+        self.discard(request)
+        self._add(reservation)
+        self._table[RESERVED + request.ticket] = (tuple(request), since_ms, None if queued is None else tuple(queued))
+
+    def discard(self, request: Request) -> Reservation | None:
+        """Remove the reservation of the step that has made a request, and return it."""
+        reservation = self._by_step.pop((request.job_id, request.step), None)
+        if reservation is None:
+            return None
+        del self._table[RESERVED + reservation.request.ticket]
+        group = reservation.request.group
+        self.groups[group] -= 1
+        if not self.groups[group]:
+            del self.groups[group]
+        if reservation.queued is not None:
+            self._queued[group].remove(reservation.queued)
+            if not self._queued[group]:
+                del self._queued[group]
+        return reservation
+
+    def _add(self, reservation: Reservation) -> None:
+        request = reservation.request
+        self._by_step[request.job_id, request.step] = reservation
+        self.groups[request.group] += 1
+        if reservation.queued is not None:
+            self._queued.setdefault(request.group, []).append(reservation.queued)

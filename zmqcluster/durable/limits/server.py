@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
-from zmqcluster.durable.limits.backlog import Backlog
+from zmqcluster.durable.limits.backlog import Backlog, Reservation, Reservations
 from zmqcluster.durable.limits.delivery import Courier, Report
 from zmqcluster.durable.limits.protocol import (
     RESERVE,
@@ -33,7 +33,6 @@ from zmqcluster.durable.limits.protocol import (
     request_of,
 )
 from zmqcluster.durable.limits.recovery import ReservationReport, audit
-from zmqcluster.durable.limits.reservations import Reservation, Reservations
 from zmqcluster.durable.limits.settings import (
     DECLARED,
     HOLDERS_MAX,

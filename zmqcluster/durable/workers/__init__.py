@@ -13,9 +13,8 @@ a *hint* tells a worker to read its letters.
     enqueue.py          sends a letter from outside a durable server
     follow/             reads the Log of a worker from any node, as it grows
 
-    via.py              a worker as a destination, and the interface of a layout
     directory.py        the layout that is in force on a node
-    starter.py          starts a worker by that layout; and the layout without shards
+    starter.py          a worker as a destination, its start by a layout, and the layout without shards
     start_queue.py      refuses a call whose worker would start too late
     shards/             the layout with shards
     switch/             changes the number of shards in a running cluster

@@ -26,10 +26,9 @@ from zmqcluster.durable.indexes.job_search import JobFilter, find_jobs
 from zmqcluster.durable.jobs.attempt import JobFunction
 from zmqcluster.durable.workers.call import handle_template
 from zmqcluster.durable.workers.follow.publisher import PUBLISHER, Publisher, names_of_logs
-from zmqcluster.durable.workers.starter import WorkerStarter
+from zmqcluster.durable.workers.starter import WorkerNames, WorkerStarter
 from zmqcluster.durable.workers.supervisor import WorkersSupervisor
 from zmqcluster.durable.workers.switch.server import LayoutServer
-from zmqcluster.durable.workers.via import WorkerNames
 from zmqcluster.durable.workers.waker import PREFIX, WakerServer
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec

@@ -80,8 +80,7 @@ from zmqcluster.durable.workers.send_queue import (
     current_send_queue,
 )
 from zmqcluster.durable.workers.start_queue import StartQueue, Ticket
-from zmqcluster.durable.workers.starter import WorkerStarter, start_remotely
-from zmqcluster.durable.workers.via import LayoutChanged, Place, WorkerVia, node_at
+from zmqcluster.durable.workers.starter import LayoutChanged, Place, WorkerStarter, WorkerVia, node_at, start_remotely
 from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import (
     CallTimeout,

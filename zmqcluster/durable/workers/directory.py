@@ -20,8 +20,7 @@ from zmqcluster.core import WorkerLookup, current_scheduler
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.durable.workers.shards.shard import LocalShards, ShardedLayout, address_prefix
 from zmqcluster.durable.workers.shards.worker_start import WorkerStart
-from zmqcluster.durable.workers.starter import WorkerStarter
-from zmqcluster.durable.workers.via import DIRECTORIES, Layout, Place
+from zmqcluster.durable.workers.starter import DIRECTORIES, Layout, Place, WorkerStarter
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid

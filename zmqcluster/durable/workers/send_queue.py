@@ -50,8 +50,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.durable.state.lost_casts import report_lost_casts
 from zmqcluster.durable.state.state_writer import END_S_MAX, current_writer
 from zmqcluster.durable.state.workers_interface import SENT_CASTS
-from zmqcluster.durable.workers.starter import WorkerStarter
-from zmqcluster.durable.workers.via import Place, WorkerVia, node_at
+from zmqcluster.durable.workers.starter import Place, WorkerStarter, WorkerVia, node_at
 from zmqcluster.errors import (
     CallTimeout,
     LinkBusy,

@@ -1,7 +1,8 @@
-"""Start of the workers of one class, on a host or for a client.
+"""Finds and starts the workers of one class, on a host or for a client.
 
-A *layout* is the way in which workers are placed: each by itself (``NamedLayout``), or in shards. ``WorkerStarter``
-starts a worker by the layout that is in force on the running node, and retries if that changes meanwhile.
+A *layout* is the way in which workers are placed: each by itself (``NamedLayout``), or in groups that are called
+*shards*. A node's *directory* holds the layout that is in force there. ``WorkerVia`` is a worker as the destination of
+a message, and asks that layout. ``WorkerStarter`` starts a worker by it, and retries if it changes meanwhile.
 
 A *client* is a node that runs no workers, and is no member of their cluster supervisor. It asks a peer that is one:
 
@@ -15,8 +16,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
+from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES
@@ -32,7 +34,6 @@ from zmqcluster.cluster.supervisor.handle import (
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
 from zmqcluster.core import SLOW_STARTS_CAUSE, current_scheduler, hash64
 from zmqcluster.durable.state.peer_requests import ask_any
-from zmqcluster.durable.workers.via import DIRECTORIES, Layout, LayoutChanged, WorkerVia
 from zmqcluster.errors import (
     CallTimeout,
     NoMember,
@@ -46,18 +47,111 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Crashed, Superseded
 from zmqcluster.ids import Pid
+from zmqcluster.native.message_types import register_stand_in
+from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp import erpc
 from zmqcluster.protocol.replication.entries import PID
 from zmqcluster.protocol.replication.keys import encode_key
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.store import Key
 
-__all__ = ["START_FOR_CALL", "START_FOR_CLIENT", "START_S_MAX", "WorkerStarter", "check_reachable", "start_remotely"]
+__all__ = [
+    "DIRECTORIES",
+    "START_FOR_CALL",
+    "START_FOR_CLIENT",
+    "START_S_MAX",
+    "Layout",
+    "LayoutChanged",
+    "Place",
+    "WorkerNames",
+    "WorkerStarter",
+    "WorkerVia",
+    "check_reachable",
+    "node_at",
+    "start_remotely",
+]
 
+Place = Pid | tuple[str, str]  # an instance; or the worker's address and the node of its shard, which starts it
 
 START_S_MAX = 5.0  # timeout of one try to start a worker, unless ``timeout_s`` is an option
 SHUTDOWN_S, MAX_RESTARTS, MAX_SECONDS = 5.0, 3, 5.0  # the defaults of ``ClusterSupervisor.ensure``
 RETRY_PAUSE_S = 0.005  # before a start is retried, in another layout or with a newer state
+
+
+class Layout(Protocol):
+    """How one node finds and starts the workers of one kind.
+
+    Attributes:
+        shards: their number; 0 if each worker is placed by itself. The core then finds it in the registry.
+    """
+
+    shards: int
+
+    @property
+    def tables(self) -> list[dict[str, Pid] | None] | None:
+        """The workers of this node by shard, in which the core looks first; always the same list. None: no shards."""
+
+    def whereis(self, key: str) -> Place | None:
+        """Return where to send a message; None: call ``start`` first. It may start a worker of this node."""
+
+    def find(self, key: str) -> Pid | None:
+        """Return the instance of a worker, as far as this node knows. It starts nothing."""
+
+    def node_of(self, key: str) -> str | None:
+        """Return the node of the worker or of its shard; None if neither runs."""
+
+    async def start(self, key: str, timeout_s: float, *, lazily: bool = False) -> Pid | None:
+        """Start the worker unless it runs, and wait for its ``init``. Raises as ``ClusterSupervisor.ensure``.
+
+        With ``lazily`` it may return None as soon as ``whereis`` has a place at which a message starts the worker.
+        """
+
+
+class HasLayout(Protocol):
+    """The part of a node's directory that senders need."""
+
+    layout: Layout
+
+    def follow(self, in_use: tuple[int, tuple[int, ...]], key: str) -> int: ...
+
+    def refuses(self, key: str, timeout_s: float | None) -> int: ...
+
+
+class LayoutChanged(NoMember):
+    """Nothing was started, because these workers have another number of shards now. ``Workers`` retry."""
+
+
+DIRECTORIES: ScopedKeys[HasLayout] = ScopedKeys("workers.directory:")  # by kind
+
+
+def node_at(place: Place) -> str:
+    return place[1] if isinstance(place, tuple) else place.node
+
+
+class WorkerVia(RegistryVia):
+    """The destination of a worker: ``scope`` is its kind. It equals the name that the worker has without shards."""
+
+    __slots__ = ()
+
+    def whereis(self) -> Place | None:  # type: ignore[override]
+        directory = current_scheduler().node_local.get(DIRECTORIES[self.scope])
+        return super().whereis() if directory is None else directory.layout.whereis(self.key)
+
+
+register_stand_in(WorkerVia, RegistryVia)
+
+
+class WorkerNames(ClusterRegistry):
+    """The registry of a kind. With shards it lists those, but ``via`` and ``whereis`` still take a worker's key."""
+
+    __slots__ = ()
+
+    def via(self, key: str) -> WorkerVia:
+        return WorkerVia(self.scope, key)
+
+    def whereis(self, key: str) -> Pid | None:
+        directory = current_scheduler().node_local.get(DIRECTORIES[self.scope])
+        return super().whereis(key) if directory is None else directory.layout.find(key)
 
 
 class WorkerStarter:

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from zmqcluster.durable.jobs.listing import info_of
 from zmqcluster.durable.jobs.record import records_in
+from zmqcluster.durable.limits.backlog import RESERVED
 from zmqcluster.durable.limits.protocol import request_of
-from zmqcluster.durable.limits.reservations import RESERVED
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.rows.stored_format import decode_value, prefix_range, saved_heads

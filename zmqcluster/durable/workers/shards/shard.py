@@ -65,8 +65,14 @@ from zmqcluster.durable.state.state_writer import awake_servers, current_writer
 from zmqcluster.durable.workers.send_queue import PAUSES_S
 from zmqcluster.durable.workers.shards.worker_start import InitPacing, ShardsQueue, WorkerStart
 from zmqcluster.durable.workers.start_queue import StartQueue
-from zmqcluster.durable.workers.starter import START_S_MAX, WorkerStarter, check_reachable, start_remotely
-from zmqcluster.durable.workers.via import DIRECTORIES, Place
+from zmqcluster.durable.workers.starter import (
+    DIRECTORIES,
+    START_S_MAX,
+    Place,
+    WorkerStarter,
+    check_reachable,
+    start_remotely,
+)
 from zmqcluster.errors import (
     WORKER_PREFIX,
     AlreadyRegistered,

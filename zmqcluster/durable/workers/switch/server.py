@@ -42,8 +42,8 @@ from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_sche
 from zmqcluster.durable.server.server_state import NO_QUORUM
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.shards.shard import shard_of
+from zmqcluster.durable.workers.starter import LayoutChanged
 from zmqcluster.durable.workers.switch.protocol.agreement import LayoutAgreement, LayoutReport
-from zmqcluster.durable.workers.via import LayoutChanged
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
