@@ -127,6 +127,8 @@ def test_column_in_virtual_time(trouble, place, monkeypatch, caplog):
         waits_s = {row: max(scene.waits_s(row)) for row in SHARED}
         assert all(waits_s[row] <= bound_s for row, bound_s in BOUNDS_S[trouble, place].items()), waits_s
         assert f"culprits {CULPRIT!r}" in caplog.text
+        if place == "state":
+            assert caplog.text.count("last message: 'init'") <= 3  # one crash report a minute
 
         run.repair()
         cluster.eventually(lambda: is_accounted_for(scene, caplog.messages), 600_000, step_ms=5_000)

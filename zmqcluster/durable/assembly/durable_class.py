@@ -186,6 +186,10 @@ class DurableClass(DurableFields):
         key = new_pair(Key, self.kind, name)
         writer.gate.load(key, LoadingChild(receiver, run, writer, key, self.version))
 
+    def is_restoring(self, server: Any) -> bool:
+        state: ServerState | None = getattr(server, "_saved", None)
+        return state is not None and not state.encoded
+
     def begin(self, server: Any) -> None:
         server._saved.begin(server)
 

@@ -135,6 +135,10 @@ class Durability(Protocol):
     def restore_state(self, server: Any, loaded: LoadedState, register: Callable[[Pid], None] | None, pid: Pid) -> None:
         """Register a child, and give it the state from ``preload``. Called in its process, before ``init``."""
 
+    def is_restoring(self, server: Any) -> bool:
+        """Return whether a server has begun to take its saved state, but does not have it."""
+        ...
+
     def begin(self, server: Any) -> None:
         """Save what ``init`` has changed, and all changes from now on."""
 

@@ -147,8 +147,8 @@ class ServerStart:
         if self.server._durable is not None:
             try:
                 await self._load_state()
-            except BaseException as error:  # usually all servers of the class have this problem
-                self._end_with_error(error, cause=f"{self.server._durable.kind}: {type(error).__name__}")
+            except BaseException as error:
+                self._end_without_state(error)
         try:
             result = self.server.init(*self.arguments, **self.keywords)
         except BaseException as error:
@@ -174,6 +174,9 @@ class ServerStart:
     async def finish(self, result: Any, error: BaseException | None = None) -> None:
         """Act on what ``init`` returned or raised."""
         if error is not None:
+            durable: Durability | None = self.server._durable
+            if durable is not None and durable.is_restoring(self.server):  # a preloaded state, so ``init`` has not run
+                self._end_without_state(error)
             self._end_with_error(error)
         try:
             result = await maybe_await(result)
@@ -211,6 +214,10 @@ class ServerStart:
         if self.promise is not None:
             self.promise.fail(AlreadyStarted.under(self.name, holder))
         self._end(Normal())
+
+    def _end_without_state(self, error: BaseException) -> NoReturn:
+        """End with a report that is logged once a minute: the next start, or the whole class, has the same problem."""
+        self._end_with_error(error, cause=f"{self.server._durable.kind}: {type(error).__name__}")
 
     def _end_with_error(self, error: BaseException, cause: str | None = None) -> NoReturn:
         end_child_of_loop(error)
