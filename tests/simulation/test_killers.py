@@ -9,7 +9,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.test_agenda import running
+from zmqcluster.durable.jobs import suspects
 from zmqcluster.durable.jobs.record import Job
+from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.monitoring.saved_worker import saved_worker
 from zmqcluster.monitoring.shown_values import ShownValues
 from zmqcluster.runtime.overload import overload_counts
@@ -31,6 +33,11 @@ async def work(seconds, kills):
         await zc.forever()
 
 
+async def kill_soon(pid):
+    await asyncio.sleep(0.1)
+    zc.exit(pid, zc.Kill())
+
+
 class Report(zc.GenServer, durable="killer reports"):
     @zc.job
     async def build(report, seconds, kills=False, where="step"):
@@ -44,6 +51,10 @@ class Report(zc.GenServer, durable="killer reports"):
     @zc.call
     def remind(self):
         zc.set_alarm("digest", 1)
+
+    @zc.call
+    def die(self):
+        zc.spawn(kill_soon, zc.self())
 
     async def handle_info(self, alarm):
         await work(0, True)
@@ -59,6 +70,12 @@ def cluster_of_reports(nodes=1, shards=None):
     reports = zc.Workers(Report, shards=shards)
     with running(reports, slots, nodes=nodes) as cluster:
         yield cluster, reports
+
+
+def shorten_count(monkeypatch, attempts):
+    """Give jobs up after fewer losses than a program can ask for, to save time."""
+    monkeypatch.setattr(Report, "max_delivery_attempts", attempts)
+    monkeypatch.setattr(suspects, "LOSSES_MIN", 5)
 
 
 def restart(cluster, name):
@@ -89,7 +106,7 @@ def start(cluster, reports, keys, *arguments):
     [(1, None, 3, 0, "body", 10), (2, 4, 1, 0, "step", 4), (1, 4, 1, 320, "step", 5)],
 )
 def test_killers_fail_and_their_neighbours_finish(nodes, shards, killers_count, after_s, where, attempts, monkeypatch):
-    monkeypatch.setattr(Report, "max_delivery_attempts", attempts)
+    shorten_count(monkeypatch, attempts)
     killers = [f"killer {number}" for number in range(killers_count)]
     neighbours = [f"neighbour {number}" for number in range(4)]
     with cluster_of_reports(nodes, shards) as (cluster, reports):
@@ -116,7 +133,7 @@ def test_a_killer_frees_its_permit_names_the_cause_and_continues_after_a_retry(c
 
 
 def test_a_long_step_outlasts_a_machine_that_is_lost_every_hour(monkeypatch):
-    monkeypatch.setattr(Report, "max_delivery_attempts", 3)
+    shorten_count(monkeypatch, 3)
     with cluster_of_reports() as (cluster, reports):
         start(cluster, reports, ["long"], 1.1 * HOUR_S)
         for _ in range(6):
@@ -126,20 +143,78 @@ def test_a_long_step_outlasts_a_machine_that_is_lost_every_hour(monkeypatch):
     assert ENDED == {"long": "done"}
 
 
-def test_after_failovers_in_a_row_all_jobs_resume_together():
+@pytest.mark.parametrize(("attempts", "every_s", "kills_count"), [(10, 60, 40), (1, 20, 10), (1, 700, 6)])
+def test_a_job_outlasts_kills_that_have_another_cause(attempts, every_s, kills_count, monkeypatch):
+    shorten_count(monkeypatch, attempts)
+    with cluster_of_reports() as (cluster, reports):
+        start(cluster, reports, ["long"], 1.5 * every_s)
+        for _ in range(kills_count):
+            cluster.run_ms(every_s * 1000)
+            restart(cluster, "a")
+        restart_doomed_until(cluster, lambda: ENDED, 2 * HOUR_S)
+    assert ENDED == {"long": "done"}
+
+
+def test_a_long_step_outlasts_an_alarm_that_kills_its_node(monkeypatch):
+    shorten_count(monkeypatch, 1)
+    with cluster_of_reports() as (cluster, reports):
+        start(cluster, reports, ["x"], 400)
+        cluster.run_on("a", reports["x"].remind)
+        repaired_s = cluster.loop.time() + 1_000
+        restart_doomed_until(cluster, lambda: cluster.loop.time() > repaired_s, HOUR_S)
+        REPAIRED.append(True)
+        restart_doomed_until(cluster, lambda: ENDED, HOUR_S)
+    assert ENDED == {"x": "done"}
+
+
+def test_the_loss_of_a_peer_ends_the_calm_and_its_graceful_stop_does_not():
+    with cluster_of_reports(nodes=3) as (cluster, _):
+        cluster.run_ms(30_000)
+        cluster.stop("c")
+        cluster.run_ms(5_000)
+        assert cluster.run_on("a", lambda: current_writer().calm_ms()) >= 35_000
+        restart(cluster, "b")
+        cluster.run_ms(10_000)
+        assert cluster.run_on("a", lambda: current_writer().calm_ms()) <= 10_000
+
+
+def test_a_job_still_gets_attempts_while_its_nodes_are_never_calm(monkeypatch):
+    shorten_count(monkeypatch, 1)
+    with cluster_of_reports() as (cluster, reports):
+        start(cluster, reports, ["x"], 60)
+        for every_s in [20] * 6 + [240] * 12:
+            cluster.run_ms(every_s * 1000)
+            restart(cluster, "a")
+    assert ENDED == {"x": "done"}
+
+
+def test_a_job_that_is_lost_while_its_node_lives_does_not_fail(monkeypatch):
+    shorten_count(monkeypatch, 1)
+    with cluster_of_reports() as (cluster, reports):
+        cluster.run_ms(HOUR_S * 1000)
+        start(cluster, reports, ["x"], 300)
+        for _ in range(6):
+            cluster.run_ms(60_000)
+            cluster.run_on("a", reports["x"].die)
+        restart_doomed_until(cluster, lambda: ENDED, HOUR_S)
+    assert ENDED == {"x": "done"} and BEGUN["x"] == 7
+
+
+def test_after_failovers_in_a_row_all_jobs_resume_together(monkeypatch):
+    monkeypatch.setattr(Report, "max_delivery_attempts", 1)
     keys = [str(number) for number in range(300)]  # more than the suspects that may run at once
     with cluster_of_reports(shards=4) as (cluster, reports):
         start(cluster, reports, keys, 600)
-        for attempt in (1, 2, 3):
+        for attempt in (1, 2, 3, 4):
             cluster.eventually(lambda attempt=attempt: BEGUN.total() == attempt * len(keys), 10_000, step_ms=500)
-            if attempt < 3:
+            if attempt < 4:
                 restart(cluster, "a")
 
 
 def test_the_losses_that_an_older_release_has_counted_give_no_job_up():
     job = Job("id", ["build", "running", 40, 0, 0, 39, ""])
     job.lose(1_000)
-    assert (job.losses, job.lived_ms) == (3, 1_000)
+    assert (job.losses, job.repeated_losses.lived_ms) == (3, 1_000)
 
 
 def test_an_alarm_that_kills_its_node_is_counted_and_shown():

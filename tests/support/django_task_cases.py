@@ -293,7 +293,7 @@ def test_a_task_that_kills_its_node_fails_with_the_cause():
         result = cluster.run_on("a", attempt.aenqueue)
         for number in range(1, 13):
             cluster.store.fail_commit("kill before", when=lambda _, number=number: number in runs)
-            cluster.eventually(lambda: not cluster.running, 330_000, step_ms=1_000)
+            cluster.eventually(lambda: not cluster.running, 1_200_000, step_ms=1_000)
             cluster.restart("a")
         cluster.run_on("a", lambda: after(20, result), within_ms=30_000)
     assert result.status == "FAILED" and len(runs) == 12

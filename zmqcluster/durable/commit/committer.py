@@ -162,12 +162,18 @@ class Committer(ChangeQueue):
         self.followed: dict[Key, Callable[[Any, Any], None]] = {}
         self.trusted_from_s = -math.inf
         self.awake_until_s = math.inf
+        self._started_s = self.now_s()
         self._staleness = None if node().links is None else Staleness(self, node())
         self._logged = RateLimit()
 
     def is_cut_off_since(self, since_s: float) -> bool:
         """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
         return self._staleness is not None and self._staleness.is_cut_off_since(since_s)
+
+    def calm_ms(self) -> int:
+        """Return for how long this node has run without seeing the loss of another."""
+        since_s = self._started_s if self._staleness is None else max(self._started_s, self._staleness.peer_lost_s)
+        return round((self.now_s() - since_s) * 1000)
 
     def misses_node_without_signs(self) -> bool:
         """Whether a node is missing whose release commits no signs of life for its contested servers."""
@@ -658,6 +664,7 @@ class Staleness:
         self._lost: list[str] = []
         self._without_signs: set[str] = set()  # the connected or lost peers that lack the capability ALIVE
         self._joined_s = -SETTLE_S  # when the last peer came
+        self.peer_lost_s = -math.inf  # when the last peer went without a goodbye
         self._missing_since_s: dict[str, float] = {}
         self._unwatch = node.watch(self._on_node)
         self._on_node(None)
@@ -681,13 +688,15 @@ class Staleness:
         self._queue.trusted_from_s = max([now_s + SETTLE_S, *gone_s])
         self._queue.awake_until_s = now_s + self._pause_s
 
-    def _on_node(self, _: NodeUp | NodeDown | None) -> None:
+    def _on_node(self, event: NodeUp | NodeDown | None) -> None:
         assert self._node.links is not None
         before = self._peers
         self._peers = self._node.nodes_without_clients()
         if len(self._peers) > len(before):
             self._joined_s = self._loop.time()
         self._lost = self._node.links.lost_nodes()
+        if isinstance(event, NodeDown) and event.node in before and event.reason != "left":
+            self.peer_lost_s = self._loop.time()
         self._without_signs.intersection_update([*self._lost, *self._missing_since_s])
         for peer in self._peers:
             if ALIVE in self._node.links.up[peer].capabilities:

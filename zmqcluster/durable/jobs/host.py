@@ -60,6 +60,8 @@ from zmqcluster.durable.jobs.record import (
 )
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.jobs.suspects import is_suspicious, losses_max_of, queue_delay_ms
+from zmqcluster.durable.jobs.suspects import is_killer, is_suspicious, is_trial, queue_delay_ms
+from zmqcluster.durable.once.once import call_once, refuse_misfit
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState
@@ -275,8 +277,9 @@ class ServerJobs(Feature):
             self._resume(job, self._now_ms())
 
     def _resume_in_turn(self, job: Job, now_ms: int) -> None:
-        """Resume a job, unless it is a suspect that must wait for others."""
-        if self._node_jobs.suspects.has_room_for(job, self._state.fields.cls, now_ms):
+        """Resume a job, unless it is a suspect that must wait for others, or for a calm."""
+        state = self._state
+        if self._node_jobs.suspects.may_resume(job, state.fields.cls, now_ms, state.writer.calm_ms()):
             self._resume(job, now_ms)
         else:
             job.interrupt(now_ms + queue_delay_ms(job.id, now_ms))
@@ -288,6 +291,8 @@ class ServerJobs(Feature):
             self._pause(job, held(f"{cls.__qualname__} has no job {job.name!r}"))
             return
         job.resume(now_ms)
+        if is_trial(job, cls, self._state.writer.calm_ms()):
+            job.put_on_trial()
         self._begin_attempt(function, job, job.snapshot())
         self._node_jobs.suspects.on_resumed(job, self._attempts[job.id], now_ms)
         self._state.agenda.on_mark()
@@ -476,10 +481,11 @@ class ServerJobs(Feature):
         """Plan the next attempt of a job whose attempt has vanished, or give the job up."""
         state = self._state
         is_counted = may_count and is_suspicious(job, now_ms)
+        is_given_up = is_counted and is_killer(job, state.fields.cls, now_ms, state.writer.calm_ms())
         job.lose(now_ms, is_counted=is_counted)
         self._node_jobs.count(state.store_key.kind, "lost")
         delay_ms = job.wake_ms - now_ms
-        if is_counted and job.losses >= losses_max_of(state.fields.cls):
+        if is_given_up:
             self.end(job, Failure("Interrupted", KILLS % job.losses, [], 0, b""), None)
             about = (*state.store_key, job.name, job.id, job.losses)
             state.pending_rows().writes().callbacks.append(partial(log.error, GIVEN_UP, *about))

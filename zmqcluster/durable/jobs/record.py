@@ -96,10 +96,19 @@ _REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated 
 _FIRST_RUNS = "first_runs"  # {encoded name of a step that a retry has removed: Unix time in ms of its first try}
 _WAITERS = "waiters"  # [[kind, key, id]] of the suspended jobs that wait for its result
 _ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a retry
-_LIVED = "lived"  # ms from the beginning of its last lost attempt until the loss was noticed, after repeated losses
+_LOST = "lost"  # its RepeatedLosses
+_TRIAL = "trial"  # the number of the attempt whose loss gives it up
 _TRACE = "trace"  # of the handler that has started it
 
 Status = Literal["running", "sleeping", "suspended", "interrupted", "waiting"]
+
+
+class RepeatedLosses(NamedTuple):
+    """The times of a job that has more than ORDINARY_LOSSES. An attempt lives until its loss is noticed."""
+
+    last_ms: int  # when the last loss was noticed
+    lived_ms: int  # how long that attempt has lived
+    longest_ms: int  # the same for the longest of these attempts
 
 
 class JobRecord:
@@ -159,9 +168,15 @@ class JobRecord:
         return int(self._optional(_LOSSES))
 
     @property
-    def lived_ms(self) -> int | None:
-        """How long its last lost attempt has lived; None unless it has more than ORDINARY_LOSSES."""
-        return self._details.get(_LIVED) if self.losses > ORDINARY_LOSSES else None
+    def repeated_losses(self) -> RepeatedLosses | None:
+        if self.losses <= ORDINARY_LOSSES or _LOST not in self._details:
+            return None
+        return RepeatedLosses(*self._details[_LOST][: len(RepeatedLosses._fields)])
+
+    @property
+    def is_on_trial(self) -> bool:
+        """Whether its last attempt is the one that shows if it kills its node."""
+        return self._details.get(_TRIAL) == self.attempt
 
     @property
     def holds(self) -> int:
@@ -404,18 +419,25 @@ class Job(JobRecord):
         if has_got_signal or misses_permit:
             self._set_status("interrupted", now_ms)
 
+    def put_on_trial(self) -> None:
+        """Note that the loss of the attempt that has just begun gives the job up."""
+        self._own_details()[_TRIAL] = self.attempt
+
     def interrupt(self, wake_ms: int) -> None:
         """End an attempt on purpose, or put the next one off. That does not count as a loss."""
         self._set_status("interrupted", wake_ms, "")
 
     def lose(self, now_ms: int, *, is_counted: bool = True) -> None:
         """End an attempt that has vanished. The job may be the cause, so repeated losses have growing delays."""
-        if self.lived_ms is None:  # release 0.3 also counts the losses that another job has caused
+        earlier = self.repeated_losses
+        if earlier is None:  # release 0.3 also counts the losses that another job has caused
             self._fields[_LOSSES] = min(self.losses, ORDINARY_LOSSES)
         if is_counted:
             self._fields[_LOSSES] += 1
         if self.losses > ORDINARY_LOSSES:
-            self._own_details()[_LIVED] = max(0, now_ms - self.wake_ms)
+            lived_ms = max(0, now_ms - self.wake_ms)
+            longest_ms = lived_ms if earlier is None else max(lived_ms, earlier.longest_ms)
+            self._own_details()[_LOST] = list(RepeatedLosses(now_ms, lived_ms, longest_ms))
         self._set_status("interrupted", now_ms + spread_backoff_ms(self.losses, self.id), "")
 
     def hold(self, problem: str, step_number: int, now_ms: int) -> None:

@@ -1,7 +1,8 @@
 """Suspects: jobs that are lost again and again without finishing a step, and may be what kills their nodes.
 
 A job that kills its node is given up like a letter, after the ``max_delivery_attempts`` of its class and two more
-losses. But the other jobs of the node are lost with it, and must not fail. Two things tell them apart:
+losses, but not before LOSSES_MIN. The other jobs of the node are lost with it, and must not fail. Two things tell them
+apart:
 
 - Their pauses differ. A job with short steps finishes one before the killer resumes, which ends its count.
 - Near the end of their counts, ever fewer suspects run on a node at once. The last three attempts run without others.
@@ -13,6 +14,11 @@ So the first failovers delay nobody, and a killer is found among a thousand long
 
 A suspect keeps others waiting only for its *turn*, which is somewhat more than twice as long as its last attempt has
 lived: its step may never end, or may wait for another suspect. A loss after the turn does not count.
+
+The nodes may also die of something that is no job: a bad release, an alarm, a machine. So the last attempt, the
+*trial*, waits until the cluster is *calm*: it has lost no node without the job for much longer than it lasted with it.
+While no calm comes, the job makes further attempts that cannot fail it. Their pauses double, because several killers
+would otherwise keep each other from their trials.
 """
 
 from __future__ import annotations
@@ -20,12 +26,12 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from zmqcluster.durable.jobs.attempt import Attempt
-from zmqcluster.durable.jobs.record import JobRecord, record_of
-from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, spread_backoff_ms
+from zmqcluster.durable.jobs.record import JobRecord, RepeatedLosses, record_of
+from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, SKEW_MS, spread_backoff_ms
 
-__all__ = ["Suspects", "is_suspicious", "losses_max_of", "queue_delay_ms"]
+__all__ = ["Suspects", "is_killer", "is_suspicious", "is_trial", "queue_delay_ms"]
 
-LOSSES_MIN = 5  # a class with few attempts for its letters still gets through some failovers
+LOSSES_MIN = 12  # with fewer, some failovers in a row would make all jobs of a class resume one by one
 ALONE_COUNT = 3  # the last attempts, which run without other suspects
 NARROWING = 4  # with each loss, so many times fewer suspects run at once
 LEFT_MAX = 7  # a job with more losses left is no suspect
@@ -33,6 +39,8 @@ LEFT_MAX = 7  # a job with more losses left is no suspect
 LONG_MS = 45 * 60_000
 LONG_COUNTS_EVERY = 4
 QUEUE_BACKOFF = 6  # a suspect without room asks again after 16 to 32 s
+CALM_MS_MIN = 2 * BACKOFF_MS_MAX  # well above the pauses of an alarm that kills its node
+CALM_MS_MAX = 3_600_000
 
 
 def losses_max_of(cls: type) -> int:
@@ -44,23 +52,54 @@ def losses_max_of(cls: type) -> int:
 def is_suspicious(job: JobRecord, now_ms: int) -> bool:
     """Return whether the loss of a running job, which is noticed now, counts against it."""
     lived_ms = now_ms - job.wake_ms
-    if job.lived_ms is not None and lived_ms > _turn_ms(job.lived_ms):
+    earlier = job.repeated_losses
+    if earlier is not None and lived_ms > _turn_ms(earlier):
         return False
     return lived_ms < LONG_MS or job.attempt % LONG_COUNTS_EVERY == 0
+
+
+def is_trial(job: JobRecord, cls: type, calm_ms: int) -> bool:
+    """Return whether an attempt that begins now, after a calm of this length, is the job's trial."""
+    losses = job.repeated_losses
+    return losses is not None and _left_count(job, cls) <= 1 and calm_ms >= _needed_calm_ms(losses)
+
+
+def is_killer(job: JobRecord, cls: type, now_ms: int, calm_ms: int) -> bool:
+    """Return whether a suspicious loss, which is not counted yet, gives the job up."""
+    has_lost_node = calm_ms <= now_ms - job.wake_ms + SKEW_MS  # else only its worker was lost
+    return job.is_on_trial and _left_count(job, cls) <= 1 and has_lost_node
 
 
 def queue_delay_ms(job_id: str, now_ms: int) -> int:
     return spread_backoff_ms(QUEUE_BACKOFF, (job_id, now_ms))
 
 
-def _turn_ms(lived_ms: int) -> int:
-    return 2 * lived_ms + BACKOFF_MS_MAX
+def _left_count(job: JobRecord, cls: type) -> int:
+    """Return how many losses a job has left. It is below 1 after attempts that were made for lack of a calm."""
+    return losses_max_of(cls) - job.losses
+
+
+def _turn_ms(losses: RepeatedLosses) -> int:
+    return 2 * losses.lived_ms + BACKOFF_MS_MAX
+
+
+def _needed_calm_ms(losses: RepeatedLosses) -> int:
+    return min(2 * losses.longest_ms + CALM_MS_MIN, CALM_MS_MAX)
+
+
+def _awaits_calm(job: JobRecord, cls: type, now_ms: int, calm_ms: int) -> bool:
+    losses = job.repeated_losses
+    left_count = _left_count(job, cls)
+    if losses is None or left_count > 1 or is_trial(job, cls, calm_ms):
+        return False
+    patience_ms = _needed_calm_ms(losses) << (2 - left_count)
+    return now_ms < losses.last_ms + patience_ms
 
 
 def _room_of(job: JobRecord, cls: type) -> int | None:
     """Return how many suspects may run on a node while this job does, itself included; None if it is no suspect."""
-    left_count = losses_max_of(cls) - job.losses
-    if job.lived_ms is None or left_count > LEFT_MAX:
+    left_count = _left_count(job, cls)
+    if job.repeated_losses is None or left_count > LEFT_MAX:
         return None
     room: int = NARROWING ** max(0, left_count - ALONE_COUNT)
     return room
@@ -77,19 +116,22 @@ class Suspects:
     def __init__(self) -> None:
         self._turns: dict[Attempt, Turn] = {}
 
-    def has_room_for(self, job: JobRecord, cls: type, now_ms: int) -> bool:
+    def may_resume(self, job: JobRecord, cls: type, now_ms: int, calm_ms: int) -> bool:
         """Return whether a job may resume now."""
         room = _room_of(job, cls)
         if room is None:
             return True
+        if _awaits_calm(job, cls, now_ms, calm_ms):
+            return False
         self._turns = {each: turn for each, turn in self._turns.items() if now_ms < turn.until_ms and _is_suspect(each)}
         return len(self._turns) < min([room, *(turn.room for turn in self._turns.values())])
 
     def on_resumed(self, job: JobRecord, attempt: Attempt, now_ms: int) -> None:
         """Begin the turn of a job, if it is a suspect."""
         room = _room_of(job, attempt.cls)
-        if room is not None:
-            self._turns[attempt] = Turn(room, now_ms + _turn_ms(job.lived_ms or 0))
+        losses = job.repeated_losses
+        if room is not None and losses is not None:
+            self._turns[attempt] = Turn(room, now_ms + _turn_ms(losses))
 
 
 def _is_suspect(attempt: Attempt) -> bool:
