@@ -38,7 +38,7 @@ BOUNDS_S = {
     ("hangs", "step"): UNHARMED | {"limit": STEP_TIMEOUT_S + 5},
     ("kills its node", "handler"): RESTARTED,
     ("kills its node", "init"): RESTARTED,
-    ("kills its node", "step"): RESTARTED | {"limit": 60},  # until the job is given up
+    ("kills its node", "step"): RESTARTED | {"limit": 60},  # until the job's fifth loss
     ("is corrupt", "state"): UNHARMED | {"limit": 20},
 }
 NEVER_GIVEN_UP = pytest.mark.xfail(reason="an init that kills its node leaves no mark", raises=AssertionError)

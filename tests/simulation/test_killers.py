@@ -123,8 +123,9 @@ def test_a_killer_frees_its_permit_names_the_cause_and_continues_after_a_retry(c
         (job_id,) = start(cluster, reports, ["killer"], 0, True, "limit")
         cluster.run_ms(500)
         start(cluster, reports, ["next"], 1, False, "limit")
-        assert restart_doomed_until(cluster, lambda: len(ENDED) == 2, HOUR_S) == 12
-        assert ENDED["next"] == "done"
+        kills_count = restart_doomed_until(cluster, lambda: ENDED, 60)
+        assert ENDED == {"next": "done"}
+        assert kills_count + restart_doomed_until(cluster, lambda: len(ENDED) == 2, HOUR_S) == 12
         assert "lost with its worker or node 12 times" in ENDED["killer"].error
         assert f"'killer': the job build ({job_id}) has failed" in caplog.text
         REPAIRED.append(True)

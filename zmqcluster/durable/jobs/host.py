@@ -59,9 +59,13 @@ from zmqcluster.durable.jobs.record import (
     step_name,
 )
 from zmqcluster.durable.jobs.signals import signal_of
-from zmqcluster.durable.jobs.suspects import is_suspicious, losses_max_of, queue_delay_ms
-from zmqcluster.durable.jobs.suspects import is_killer, is_suspicious, is_trial, queue_delay_ms
-from zmqcluster.durable.once.once import call_once, refuse_misfit
+from zmqcluster.durable.jobs.suspects import (
+    LENDING_LOSSES,
+    is_killer,
+    is_suspicious,
+    is_trial,
+    queue_delay_ms,
+)
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState
@@ -489,7 +493,10 @@ class ServerJobs(Feature):
             self.end(job, Failure("Interrupted", KILLS % job.losses, [], 0, b""), None)
             about = (*state.store_key, job.name, job.id, job.losses)
             state.pending_rows().writes().callbacks.append(partial(log.error, GIVEN_UP, *about))
-        elif delay_ms:
+            return
+        if is_counted and job.losses >= LENDING_LOSSES and job.has_permits:
+            self._permits_with(job, None).on_pause(held(""))  # like a held job, it asks again when it resumes
+        if delay_ms:
             self._warn(LOST, job, job.losses, round(delay_ms / 1000))
 
     def _warn(self, text: str, job: Job, *arguments: object) -> None:

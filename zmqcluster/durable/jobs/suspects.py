@@ -29,9 +29,10 @@ from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.record import JobRecord, RepeatedLosses, record_of
 from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, SKEW_MS, spread_backoff_ms
 
-__all__ = ["Suspects", "is_killer", "is_suspicious", "is_trial", "queue_delay_ms"]
+__all__ = ["LENDING_LOSSES", "Suspects", "is_killer", "is_suspicious", "is_trial", "queue_delay_ms"]
 
 LOSSES_MIN = 12  # with fewer, some failovers in a row would make all jobs of a class resume one by one
+LENDING_LOSSES = 5  # from so many on, a job gives its permits back during its pauses, which are then long
 ALONE_COUNT = 3  # the last attempts, which run without other suspects
 NARROWING = 4  # with each loss, so many times fewer suspects run at once
 LEFT_MAX = 7  # a job with more losses left is no suspect
