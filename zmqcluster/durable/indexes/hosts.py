@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.durable.indexes.catalog import Catalog, Definition
 from zmqcluster.durable.indexes.server_entries import JOBS_DEFINITION, job_entries_in, rewrite_entries
+from zmqcluster.durable.jobs.host import ServerJobs
 from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.state.peer_requests import ask_all, ask_any
 from zmqcluster.durable.state.state_writer import awake_servers
@@ -75,7 +76,11 @@ def rewrite_here(kind: str, names: list[str], dropped: list[str]) -> None:
             rewrite_entries(state)
             own = {index.name for index in state.fields.indexes}  # the request may be older than a deploy
             state.entries = {**{name: {} for name in dropped if name not in own}, **(state.entries or {})}
-            state.entries[JOBS] = job_entries_in(state.encoded)
+            job_entries = job_entries_in(state.encoded)
+            state.entries[JOBS] = job_entries
+            jobs = state.find(ServerJobs)
+            if jobs is not None:
+                jobs.on_index_rewritten(job_entries)
 
 
 async def leave_to_instances(kind: str, names: list[str], dropped: list[str]) -> None:

@@ -239,6 +239,10 @@ class JobEntries:
         else:
             self.on_change(state, job.id)
 
+    def on_rewritten(self, entries: dict[bytes, bytes]) -> None:
+        """Note that the next commit replaces all entries with these, which lack those of waits that have ended."""
+        self._sent = entries or None
+
     def _note(self, job_id: str | None) -> None:
         if job_id is None or len(self._changed or ()) >= CHANGED_MAX:
             self._changed = None

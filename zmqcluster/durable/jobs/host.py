@@ -194,6 +194,10 @@ class ServerJobs(Feature):
         self._save_due_time(is_awake)
         self._index_entries.on_change(self._state, job_id)
 
+    def on_index_rewritten(self, entries: dict[bytes, bytes]) -> None:
+        """Note that a backfill has put these entries of the index of jobs into the next commit."""
+        self._index_entries.on_rewritten(entries)
+
     def _save_due_time(self, is_awake: bool) -> None:
         state = self._state
         first_ms = first_due_ms(state.extra_fields, is_awake)

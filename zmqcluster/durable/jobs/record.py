@@ -415,7 +415,7 @@ class Job(JobRecord):
         details = self._own_details()
         if has_run:
             details.pop(_HELD_AT, None)
-        has_got_signal = not set(signals) <= set(self.awaited_signals)
+        has_got_signal = bool(signals) and not set(signals) <= set(self.awaited_signals)
         if has_got_signal or misses_permit:
             self._set_status("interrupted", now_ms)
 

@@ -75,6 +75,9 @@ class JobIndexEntries(Protocol):
     def on_waits_changed(self, state: SavedState, job: Any, signals: Collection[str]) -> None:
         """As ``on_change``, for a job that keeps its status, and must now be found by these signals too."""
 
+    def on_rewritten(self, entries: dict[bytes, bytes]) -> None:
+        """Note that the next commit replaces all entries with these."""
+
 
 class HostedIndexes(Lease, Protocol):
     """The indexes of the classes whose states this node may save: see ``NodeIndexes``.

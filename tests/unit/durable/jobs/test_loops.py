@@ -7,6 +7,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.durable.indexes import server_entries
+from zmqcluster.durable.indexes.hosts import rewrite_here
 from zmqcluster.durable.jobs import host, pool, steps
 
 passes = []
@@ -17,6 +18,12 @@ async def echo(value):
 
 
 class Radio(zc.GenServer, durable="looping radios"):
+    touches: int = 0
+
+    @zc.call
+    def touch(self):
+        self.touches += 1
+
     @zc.job
     async def rounds(radio, count):
         for number in range(count):
@@ -158,6 +165,25 @@ async def test_a_signal_to_one_of_many_jobs_does_not_count_the_others_again(tree
         await asyncio.sleep(1)
     assert not decoded
     assert await listed(signal="next") == ["suspended"] * 17
+
+
+async def test_a_wait_that_opens_again_after_a_backfill_is_found(tree, monkeypatch):
+    """The backfill removes the entry of the ended wait, which the worker had left in the index."""
+    monkeypatch.setattr(server_entries, "FEW_ENTRIES", 1)
+    job = radios["a"].any_order
+    await job.start(["b"])  # so the index has the entry for "b" all the time
+    job_id = await job.start([*"x" * 12, "a", "b", "a"])
+
+    async def signal(name):
+        await job.signal(name, job_id=job_id)
+        await asyncio.sleep(0.5)
+
+    for name in [*"x" * 12, "a"]:
+        await signal(name)
+    rewrite_here("looping radios", ["a"], [])
+    await radios["a"].touch()
+    await signal("b")
+    assert [key async for key, _ in radios.jobs(signal="a")] == ["a"]
 
 
 async def test_the_kept_counts_always_find_each_job(tree, monkeypatch):
