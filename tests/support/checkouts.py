@@ -90,4 +90,5 @@ def run_checkouts(store, work=listed, wait_s=20, workers=checkouts):
         await asyncio.sleep(wait_s)
         return await work()
 
-    return run(main, store=store)
+    # The clock of the next node begins at the same time of day, so this one must not wait long for an endless step.
+    return run(main, store=store, shutdown_s=6)

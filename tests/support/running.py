@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from zmqcluster.core import Down
 from zmqcluster.ids import Pid
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop, run_node
+from zmqcluster.runtime.lifecycle.run_node import SHUTDOWN_S, run_in_new_loop, run_node
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import monitor, receive
 from zmqcluster.testing.virtual_loop import VirtualLoop
@@ -26,11 +26,11 @@ T = TypeVar("T")
 Main = Callable[..., Coroutine[Any, Any, T]] | type[Supervisor]
 
 
-def run(main: Main[T], *arguments: Any, **node: Any) -> T:
+def run(main: Main[T], *arguments: Any, shutdown_s: float = SHUTDOWN_S, **node: Any) -> T:
     """Run ``main`` in virtual time, and return its result; ``node`` has arguments of ``Node``."""
     loop = VirtualLoop()
     try:
-        result: T = loop.run(run_node(Node(**node), main, *arguments))
+        result: T = loop.run(run_node(Node(**node), main, *arguments, shutdown_s=shutdown_s))
         return result
     finally:
         loop.run_until_complete(loop.shutdown_asyncgens())
