@@ -41,8 +41,6 @@ BOUNDS_S = {
     ("kills its node", "step"): RESTARTED | {"limit": 60},  # until the job's fifth loss
     ("is corrupt", "state"): UNHARMED | {"limit": 20},
 }
-NEVER_GIVEN_UP = pytest.mark.xfail(reason="an init that kills its node leaves no mark", raises=AssertionError)
-COLUMNS = [pytest.param(*each, marks=NEVER_GIVEN_UP if each == ("kills its node", "init") else ()) for each in BOUNDS_S]
 
 
 class Run:
@@ -106,7 +104,7 @@ class Run:
 
 
 @both_layouts
-@pytest.mark.parametrize(("trouble", "place"), COLUMNS)
+@pytest.mark.parametrize(("trouble", "place"), BOUNDS_S)
 def test_column_in_virtual_time(trouble, place, monkeypatch, caplog):
     caplog.set_level(logging.WARNING, "zmqcluster")
     scene = Scene()

@@ -103,16 +103,19 @@ class ChildProcesses:
     def __len__(self) -> int:
         return len(self._pids) + len(self._loading)
 
-    def start(self, child: StartProcess) -> Pid | None:
+    def start(self, child: StartProcess, is_repeated: bool) -> Pid | None:
         """Start a child. Return its pid if it runs.
 
         Otherwise the supervisor receives Started, NotStarted, SpawnFailed, or StatesLoaded if the child is durable.
+        ``is_repeated`` says that earlier starts may have failed or been lost.
         """
         try:
             server, args, kwargs, name = child.spec.start_arguments()
             if type(args) is not tuple or not (kwargs is None or type(kwargs) is dict):
                 raise ConfigError(f"child {child.id!r}: args is a tuple and kwargs a dict, not {args!r} and {kwargs!r}")
             cls = resolve_server(server)
+            if is_repeated and cls._durable is not None:
+                cls._durable.on_repeated_start(child.id)
             if cls._durable is None or cls.hibernate_after_s is not None:
                 return self._begin(child, cls, args, kwargs, name, None)
             self._loading.add(child.run, child.id, cls._durable, partial(self._begin, child, cls, args, kwargs, name))

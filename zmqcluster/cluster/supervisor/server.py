@@ -320,10 +320,11 @@ class SupervisorServer(Replica):
         return {"node": self._me.node, "scope": self._name.removeprefix(PREFIX)}
 
     def _start(self, order: StartProcess) -> None:
+        is_repeated = self._supervisor.reconciler.take_repetition(order.run)
         if self._max_children is not None and len(self._processes) >= self._max_children:
             send(self._me, SpawnFailed(order.run, (MAX_CHILDREN, self._max_children)))
             return
-        pid = self._processes.start(order)
+        pid = self._processes.start(order, is_repeated)
         if pid is not None and (effects := self._supervisor.on_started(order.run, pid, self.now_ms())):
             self.perform(effects)
         if not self._is_flush_due:

@@ -27,6 +27,7 @@ from zmqcluster.durable.jobs.outcomes import keep_s_of, warn_of_unusable_handler
 from zmqcluster.durable.limits.permits import GRANT_METHOD
 from zmqcluster.durable.once.once import call_once
 from zmqcluster.durable.rows.declarations import CollectionAttribute, changing_code, install_collections
+from zmqcluster.durable.server.lost_starts import may_be_suspect
 from zmqcluster.durable.server.server_state import (
     ServerState,
     begin_to_end,
@@ -181,10 +182,13 @@ class DurableClass(DurableFields):
     restore_state = staticmethod(restore_state)
     begin_to_end = staticmethod(begin_to_end)
 
+    def on_repeated_start(self, name: str) -> None:
+        current_writer().gate.on_repeated_start(Key(self.kind, name))
+
     def preload(self, name: str, receiver: StateReceiver, run: int) -> None:
         writer = current_writer()
         key = new_pair(Key, self.kind, name)
-        writer.gate.load(key, LoadingChild(receiver, run, writer, key, self.version))
+        writer.gate.load(key, LoadingChild(receiver, run, writer, key, self))
 
     def is_restoring(self, server: Any) -> bool:
         state: ServerState | None = getattr(server, "_saved", None)
@@ -258,26 +262,27 @@ def _jobs_of(server: Any) -> ServerJobs | None:
 class LoadingChild:
     """The load of the state of a child that has no process yet. It takes the store's answer, as a future does.
 
-    A state of another version may take several turns to convert, and one that cannot be loaded needs a crash report. In
-    both cases the receiver gets None, and the child's own process loads the state again.
+    A state of another version may take several turns to convert, a suspect start commits a mark, and a state that
+    cannot be loaded needs a crash report. The receiver then gets None, and the child's own process loads it again.
     """
 
-    __slots__ = ("_asked_s", "_key", "_receiver", "_run", "_version", "_writer")
+    __slots__ = ("_asked_s", "_fields", "_key", "_receiver", "_run", "_writer")
 
-    def __init__(self, receiver: StateReceiver, run: int, writer: StateWriter, key: Key, version: int) -> None:
+    def __init__(self, receiver: StateReceiver, run: int, writer: StateWriter, key: Key, fields: DurableFields) -> None:
         self._receiver = receiver
         self._run = run
         self._writer = writer
         self._key = key
-        self._version = version
+        self._fields = fields
         self._asked_s = writer.now_s()
 
     def done(self) -> bool:
         return not self._receiver.is_waiting_for(self._run)
 
     def set_result(self, saved: Saved) -> None:
-        has_other_version = saved.state is not None and saved.version != self._version
-        loaded = None if has_other_version else (self._writer, self._key, saved, self._asked_s)
+        has_other_version = saved.state is not None and saved.version != self._fields.version
+        needs_process = has_other_version or may_be_suspect(self._fields, self._writer, self._key, saved)
+        loaded = None if needs_process else (self._writer, self._key, saved, self._asked_s)
         self._receiver.on_loaded(self._run, loaded)
 
     def set_exception(self, error: BaseException) -> None:

@@ -4,6 +4,7 @@ A *feature* is a part that only some servers use, such as alarms, an inbox or jo
 has returned, and the state is encoded for the next commit.
 
     server_state.py    loads the state before ``init``, takes the answer to each commit, and ends the server
+    lost_starts.py     backoff for a worker whose ``init`` may be what kills its nodes
     task_changes.py    what other tasks change while a handler awaits, which a rollback reports
     settled_state.py   the last settled state, for a stream that runs beside the mailbox
     store_upgrade.py   migrates an older store before the node's first load

@@ -55,6 +55,7 @@ from zmqcluster.durable.jobs.record import ENDED, FAILED, JOBS
 from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.durable.rows.stored_format import ROWS
+from zmqcluster.durable.server.lost_starts import MarkedStart, is_suspect, may_be_suspect
 from zmqcluster.durable.server.task_changes import note_task_changes
 from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
@@ -147,6 +148,9 @@ async def load_state(server: Any, name: Any) -> None:
     server._saved = state
     writer.gate.load(state.store_key, load)
     await load.promise
+    store_key = state.store_key
+    if may_be_suspect(fields, writer, store_key, load.saved) and await is_suspect(writer, store_key, load.saved):
+        await state.mark_start()
     state.restore(server, load.saved)
     if load.saved.state is not None and load.saved.version < fields.version:
         await state.convert(server, load.saved)
@@ -196,7 +200,7 @@ class ServerState(SavedState):
     Its base classes settle changes, hold replies, and serve the features. This class adds the start and the end.
     """
 
-    __slots__ = ("_before_init",)
+    __slots__ = ("_before_init", "_marked_start")
     fields: DurableFields
     writer: StateWriter  # pyright: ignore[reportIncompatibleVariableOverride]
 
@@ -209,8 +213,14 @@ class ServerState(SavedState):
         self._agenda = None
         self._end_error = None
         self._before_init: dict[str, bytes] | None = None  # the loaded fields, for ``check_init``
+        self._marked_start: MarkedStart | None = None
 
     # --- before ``init``
+
+    async def mark_start(self) -> None:
+        """Commit that this start begins, so that the next one learns if it is lost. Raises as ``MarkedStart.begin``."""
+        self._marked_start = MarkedStart(self.writer, self.store_key, self.pid)
+        await self._marked_start.begin()
 
     def restore(self, server: Any, saved: Saved) -> None:
         """Set the fields of ``server`` to what was saved, or to their defaults."""
@@ -257,6 +267,8 @@ class ServerState(SavedState):
 
     def begin(self, server: Any) -> None:
         """Save what ``init`` has changed, and all changes from now on."""
+        if self._marked_start is not None:
+            self._marked_start.end()
         if self._before_init:
             self.check_init(server)
         if self.rows is not None and self.rows.reads is not None:

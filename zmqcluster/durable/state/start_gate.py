@@ -33,10 +33,12 @@ class StartGate:
 
     Attributes:
         starting: the servers between their load and the end of their ``init``, each with the time of its load.
+        repeated: those of them whose earlier starts may have been lost, according to their cluster supervisor.
     """
 
     def __init__(self, writer: Committer) -> None:
         self.starting: dict[Key, float] = {}
+        self.repeated: set[Key] = set()
         self._writer = writer
         self._holds: dict[str, set[Key]] = {}
         self._waiting: list[tuple[Key, Receiver[Saved]]] = []
@@ -50,6 +52,9 @@ class StartGate:
             self._waiting.append((key, loaded))
         else:
             self._writer.load(key, loaded)
+
+    def on_repeated_start(self, key: Key) -> None:
+        self.repeated.add(key)
 
     def hold(self, hold_id: str, keys: set[Key]) -> None:
         """Delay the loads of these keys until ``release``, for HOLD_S_MAX at most."""
@@ -71,6 +76,7 @@ class StartGate:
         """Remove from ``starting`` the servers whose ``init`` has not returned within START_S_MAX."""
         since_s = self._writer.now_s() - START_S_MAX
         self.starting = {key: load_s for key, load_s in self.starting.items() if load_s > since_s}
+        self.repeated.intersection_update(self.starting)
         self._announced = {key: time_s for key, time_s in self._announced.items() if time_s > since_s}
 
     # --- ``forget`` beside job calls

@@ -158,6 +158,8 @@ class StateWriter(Committer):
         servers = self._kinds.get(kind) or awake_servers(kind)
         servers.add(state)
         self.gate.starting.pop(state.store_key, None)
+        if self.gate.repeated:
+            self.gate.repeated.discard(state.store_key)
 
     def remove(self, state: SavedState) -> None:
         """Stop counting a server as awake."""
@@ -245,6 +247,7 @@ class AwakeServers(UseOrder):
         self.classes: dict[Any, None] = {}  # their DurableFields: several after ``sys.change_code``
         self._on_added: Callable[[], None] | None = None
         self.kept_awake: frozenset[str] = frozenset()  # the keys in ``start=`` of the ``Workers``
+        self.with_old_letters: frozenset[str] | None = None  # their keys; None before the first scan of the inboxes
         self.falling_asleep: dict[Pid, None] = {}
         self.evicted_count = 0  # by ``max_awake``
         self.with_garbage: dict[SavedState, None] = {}
@@ -287,6 +290,10 @@ class AwakeServers(UseOrder):
     def keep_awake(self, keys: frozenset[str]) -> None:
         """Exempt the servers with these keys from sleep."""
         self.kept_awake = keys
+
+    def note_old_letters(self, keys: frozenset[str]) -> None:
+        """Take the keys whose letters have outlasted a node, or the time between two scans."""
+        self.with_old_letters = keys
 
     def add_class(self, fields: Any) -> None:
         """Note the DurableFields of a class of this kind, even if none of its servers is awake."""

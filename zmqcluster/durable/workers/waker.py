@@ -143,6 +143,7 @@ class Waker:
         self._backoff = StartBackoff(self._scheduler.loop.time)
         self._passed: set[str] = set()  # left to another member since the last periodic scan
         self._passed_before: set[str] = set()
+        self._with_letters: frozenset[str] | None = None  # at the last scan; None if a node has come or gone since
 
     @property
     def has_workers(self) -> bool:
@@ -176,6 +177,7 @@ class Waker:
             self._backoff.prune(self._servers.find)
         else:  # a worker may now be placed on another node, with another release
             self._backoff.clear()
+            self._with_letters = None
         self._failed = set()
         self._is_overloaded = False
         self.inboxes.start()
@@ -223,6 +225,9 @@ class Waker:
     def _on_inboxes(self, names: list[str]) -> None:
         """Hint this node's share of the workers in whose inboxes a scan has found due letters."""
         self._failed.clear()  # the scan may have waited out an outage
+        found = frozenset(names)
+        self._servers.note_old_letters(found if self._with_letters is None else found & self._with_letters)
+        self._with_letters = found
         for name in filter(self.ownership(), names) if names else ():
             self.hint(name)
 

@@ -129,6 +129,9 @@ class Durability(Protocol):
         """Give a server the state that is saved under its name. Called in its process, before ``init``."""
         ...
 
+    def on_repeated_start(self, name: str) -> None:
+        """Note before its load that earlier starts of a child may have killed their nodes. Raises as ``preload``."""
+
     def preload(self, name: str, receiver: StateReceiver, run: int) -> None:
         """Begin to load the state of a child that has no process yet. Raises ConfigError if the node has no store."""
 

@@ -107,6 +107,7 @@ class ChildReconciler:
         self._to_end: deque[str] = deque()  # children to stop before anything starts, because none may run here
         self._is_step_due = False
         self._taken: Counter[str] = Counter()  # by lost node, the children that were taken over from it
+        self._retaken: set[int] = set()  # runs that take over after another replica may have tried to
         self._me = members.me
         self._table = table
         self._members = members
@@ -114,6 +115,14 @@ class ChildReconciler:
         self._hosted = hosted
         self._restarts = restarts
         self._moves = moves
+
+    def take_repetition(self, number: int) -> bool:
+        """Return whether earlier starts of this run's child may have failed or been lost. Asked once for each start."""
+        if number in self._retaken:
+            self._retaken.remove(number)
+            return True
+        run = self.runs.by_number.get(number)
+        return run is not None and run.failures > 0
 
     # --- reports of the driver
 
@@ -391,6 +400,11 @@ class ChildReconciler:
         if host is not None:
             # The record is sent once the child runs, or found by a digest if that is slow: there may be thousands.
             self._table.merge(record.taken_over(self._me), now_ms)
-            return [self._hosted.start(ChildRun(self._table.children[record.id]))]
+            run = ChildRun(self._table.children[record.id])
+            start = self._hosted.start(run)
+            # A replica that was lost during this start has therefore left the old record, or one that is not running.
+            if record.state != RUNNING or not self._members.has_met(record.owner):
+                self._retaken.add(run.number)
+            return [start]
         run = ChildRun(self._hosted.write(record.taken_over(self._me), now_ms))
         return self._restarts.wait_for_host(run, now_ms)

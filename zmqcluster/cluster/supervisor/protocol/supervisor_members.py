@@ -35,6 +35,7 @@ class SupervisorMembers:
         "_hosts",
         "_last_report",
         "_left",
+        "_met",
         "_nodes_count_max",
         "_reached",
         "_receiving",
@@ -68,6 +69,7 @@ class SupervisorMembers:
         self._reports: dict[str, frozenset[Pid]] = {}
         self._last_report: tuple[tuple[Pid, ...], frozenset[Pid]] = (), frozenset()
         self._left: dict[Pid, None] = {}  # the earliest first
+        self._met: dict[Pid, None] = {}  # the latest replicas that have joined, the earliest first
         self._reached: dict[str, None] | None = None  # the result of ``reached``, until something changes
 
     def on_session(self, node: str, until_ms: int) -> None:
@@ -113,6 +115,9 @@ class SupervisorMembers:
         if self.by_node.get(replica.node) == replica:
             return False
         self.by_node[replica.node] = replica
+        self._met[replica] = None
+        if len(self._met) > LEFT_MAX:
+            del self._met[next(iter(self._met))]
         self._receiving[replica.node] = 0
         self.awaited.pop(replica.node, None)
         self._sort()
@@ -162,6 +167,10 @@ class SupervisorMembers:
         if self._has_declined or not self._hosts:
             self._declined.add(self.me.node)
         self.accepting = tuple(node for node in self.nodes if node not in self._declined)
+
+    def has_met(self, replica: Pid) -> bool:
+        """Whether ``replica`` is or was a member. If not, it may have been lost before this one began."""
+        return replica in self._met
 
     def is_leaving(self, node: str) -> bool:
         """Whether the children of ``node`` are ending or moving: it takes none any more."""
