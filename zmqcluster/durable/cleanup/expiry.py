@@ -31,9 +31,8 @@ from zmqcluster.durable.jobs.record import FAILED
 from zmqcluster.durable.once.reply_rows import window_s_of
 from zmqcluster.durable.rows.collection import RowReader, reader_of, rows_of
 from zmqcluster.durable.state.saved_state import SavedState
-from zmqcluster.durable.state.start_gate import HOLD_S_MAX
 from zmqcluster.durable.state.state_format import IMPORTING
-from zmqcluster.durable.state.state_writer import StateWriter, awake_servers
+from zmqcluster.durable.state.state_writer import HOLD_S_MAX, StateWriter, awake_servers
 from zmqcluster.errors import ClusterError, NoProcessError, NotRegistered
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive, register, spawn
