@@ -99,5 +99,6 @@ def _header_s(headers: Any, now_ms: int) -> float:
 
 
 def _is_finite(value: Any) -> bool:
-    is_number = isinstance(value, Real) and not isinstance(value, bool)
-    return is_number and bool(-math.inf < value < math.inf)  # ``math.isfinite`` overflows for a large int
+    if not isinstance(value, Real) or isinstance(value, bool):
+        return False
+    return bool(abs(value) < math.inf)  # ``math.isfinite`` overflows for a large int

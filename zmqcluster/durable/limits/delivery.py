@@ -36,7 +36,7 @@ from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.jobs.pool import NODE_JOBS
 from zmqcluster.durable.jobs.record import JOBS, Job, JobRecord, Permit, checked_records_in, records_in
 from zmqcluster.durable.limits.protocol import GRANT, RESERVE, STALLED_MS, Answer, JobSide, Pace, Phase, Request
-from zmqcluster.durable.limits.settings import is_ordered, key_of_limit
+from zmqcluster.durable.limits.settings import DECLARED, ORDERED, key_of_limit
 from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
 from zmqcluster.durable.state.peer_requests import answers_of_all
 from zmqcluster.durable.state.saved_state import SavedState
@@ -55,7 +55,7 @@ from zmqcluster.stores.store import Key, Saved
 
 __all__ = [
     "ANSWER_S", "Courier", "Presence", "Report",
-    "letter_to_limit", "permit_of", "presence_of", "request_for", "revoke_permits", "worker_of",
+    "is_ordered", "letter_to_limit", "permit_of", "presence_of", "request_for", "revoke_permits", "worker_of",
 ]
 
 log = logging.getLogger("zmqcluster.cluster")
@@ -80,6 +80,11 @@ class Report(UndroppableMessage):
 def worker_of(request: Request) -> Key:
     """Return the key of the worker whose job has made the request."""
     return Key(request.kind, request.key)
+
+
+def is_ordered(name: str) -> bool:
+    """Return whether the code of this node declares the limit with ``ordered=True``."""
+    return ORDERED in current_scheduler().node_local.get(DECLARED, {}).get(name, ())
 
 
 def request_for(worker: Key, job_id: str, step: str, permit: Permit) -> Request:

@@ -40,9 +40,9 @@ from zmqcluster.durable.jobs.record import WHOLE_JOB, Job, JobRecord, Permit
 from zmqcluster.durable.jobs.replay import awaits_only_steps
 from zmqcluster.durable.jobs.steps import Steps
 from zmqcluster.durable.limits import recovery
-from zmqcluster.durable.limits.delivery import letter_to_limit, request_for
+from zmqcluster.durable.limits.delivery import is_ordered, letter_to_limit, request_for
 from zmqcluster.durable.limits.protocol import GRANT, Answer, JobSide, Pace, Request, new_ticket, time_of_ticket
-from zmqcluster.durable.limits.settings import is_limit, is_ordered, key_of_limit
+from zmqcluster.durable.limits.settings import is_limit, key_of_limit
 from zmqcluster.durable.mail.letter import CLOCK
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import NEVER_MS

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, TypedDict
 
-from zmqcluster.core import current_scheduler, message
+from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
 from zmqcluster.node_local import NodeKey
 from zmqcluster.stores.store import Key
@@ -29,7 +29,6 @@ __all__ = [
     "checked_settings",
     "is_amount",
     "is_limit",
-    "is_ordered",
     "key_of_limit",
 ]
 
@@ -58,11 +57,6 @@ def is_limit(key: Key) -> bool:
 
 DECLARED: NodeKey[dict[str, dict[str, Any]]] = NodeKey("limits.declared")  # the settings in this node's code, by name
 ORDERED = "ordered"  # among the declared settings only if it is true. It has no override, because jobs read it too
-
-
-def is_ordered(name: str) -> bool:
-    """Return whether the code of this node declares the limit with ``ordered=True``."""
-    return ORDERED in current_scheduler().node_local.get(DECLARED, {}).get(name, ())
 
 
 class Settings(TypedDict, total=False):

@@ -12,8 +12,7 @@ The *state writer* is the one object of a node that commits for its servers. Thi
     rivals.py              when an instance leaves work to one across a partition, and its own signs of life
     after_commit.py        functions that run once the change of a handler is committed
     tracing.py             the trace context of stored work
-    state_writer.py        the state writer, and the servers that are awake on its node
-    start_gate.py          delays the start of a server while its stored state is rewritten
+    state_writer.py        the state writer, the servers that are awake on its node, and the gate of their starts
     orphans.py             what a crashed server leaves for its restart
     lost_casts.py          counts and logs the casts that no server has confirmed
     walker.py              a slow walk over the stored states of a kind
