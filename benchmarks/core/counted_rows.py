@@ -11,6 +11,7 @@ import gc
 import os
 
 import zmqcluster as zc
+from benchmarks.core import durable_rows
 from benchmarks.node import local_ours
 from zmqcluster.runtime.lifecycle.collector import YOUNG_OBJECTS_MAX
 from zmqcluster.testing import Simulation, VirtualLoop
@@ -19,8 +20,9 @@ __all__ = ["MARK", "ROWS"]
 
 MARK = "getpgid"
 LOCAL = ("local.burst", "local.ping_pong", "local.call", "local.cast", "local.spawn")
-ROWS = (*LOCAL, "link.call", "link.cast")
+ROWS = (*LOCAL, "link.call", "link.cast", *durable_rows.PATHS)
 CALLS_COUNT, CALLERS_COUNT, CASTS_COUNT = 40, 50, 5_000
+WARM_UP_COUNT = 15
 
 
 class Echo(zc.GenServer):
@@ -78,9 +80,20 @@ def run_links() -> None:
             mark()
 
 
+def run_durable() -> None:
+    with durable_rows.running_cluster() as repeat:
+        for name, operation in durable_rows.PATHS.items():
+            repeat(operation, WARM_UP_COUNT)
+            mark()
+            repeat(operation, durable_rows.COUNTS[name])
+            mark()
+
+
 if __name__ == "__main__":
     thresholds = gc.get_threshold()
     gc.set_threshold(YOUNG_OBJECTS_MAX)  # as with pace_collector, without the thread whose work depends on time
     zc.run(run_local, loop_factory=VirtualLoop)
     gc.set_threshold(*thresholds)
     run_links()
+    gc.disable()  # a full collection would fall into one row or another
+    run_durable()
