@@ -1,7 +1,7 @@
 """A worker whose start kills its node is named and paused, and other starts do not pay for that."""
 
 import asyncio
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -9,8 +9,10 @@ import zmqcluster as zc
 from tests.simulation.test_agenda import running
 from tests.support.layouts import both_layouts, node_of
 from zmqcluster.core import encode
-from zmqcluster.durable.server.lost_starts import STARTS_KIND
+from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.stores.last_commit import STARTS_KIND
 from zmqcluster.stores.store import Change, Key
+from zmqcluster.testing import SimulatedStore
 
 pytestmark = both_layouts
 
@@ -66,12 +68,12 @@ class Converted(zc.GenServer, durable="lost conversions"):
 
 
 @contextmanager
-def cluster_of(cls, nodes=1, killers=(), **options):
+def cluster_of(cls, nodes=1, killers=(), store=None, **options):
     for each in (KILLERS, RAISERS, DOOMED, STARTED, SERVED):
         each.clear()
     KILLERS.update(killers)
     workers = zc.Workers(cls, **options)
-    with running(workers, nodes=nodes) as cluster:
+    with running(workers, nodes=nodes, store=store) as cluster:
         yield cluster, workers
 
 
@@ -156,8 +158,7 @@ def test_ordinary_starts_and_an_ordinary_failover_commit_no_mark():
         cluster.crash("b")
         cluster.run_ms(12_000)
         for_each(cluster, keys, lambda key: caches[key].use())
-        rows = [Key(STARTS_KIND, f"lost caches/{key}") for key in keys]
-        assert {saved.revision for saved in cluster.run_on("a", lambda: zc.node().store.load(rows))} == {0}
+        assert STARTS_KIND not in cluster.run_on("a", lambda: zc.node().store.kinds())
 
 
 def test_an_init_that_raises_is_not_taken_for_a_killer(caplog):
@@ -168,3 +169,72 @@ def test_an_init_that_raises_is_not_taken_for_a_killer(caplog):
         RAISERS.clear()
         cluster.eventually(lambda: "mallet" in SERVED, 6_000)
         assert "was lost with its node" not in caplog.text
+
+
+def test_a_graceful_stop_during_init_is_no_loss(caplog):
+    with cluster_of(Cache, killers=["ada"], start=["ada"]) as (cluster, _):  # nobody acts on DOOMED, so it only hangs
+        for _ in range(3):
+            assert marks(cluster)
+            cluster.stop("a")
+            cluster.restart("a")
+            cluster.run_ms(2_000)
+        assert "was lost with its node" not in caplog.text
+
+
+def test_no_row_but_its_own_has_the_key_of_a_worker():
+    store = SimulatedStore(1, latency_s=0.002)
+    with cluster_of(Cache, store=store, start=["ada@example.org"]):
+        (name,) = [key.name for key in store.rows if key.kind == STARTS_KIND]
+        assert "ada" not in name
+
+
+class RefusingStore(SimulatedStore):
+    """Raises for the requests of one sort, as a store with a table for each kind, or without some privileges."""
+
+    def __init__(self, refused):
+        super().__init__(1, latency_s=0.002)
+        self.refused = refused
+
+    async def load(self, keys):
+        if self.refused == "load" and any(key.kind == STARTS_KIND for key in keys):
+            raise LookupError("no such table")
+        return await super().load(keys)
+
+    async def save(self, changes):
+        if self.refused == "save" and any(change.key.kind == STARTS_KIND for change in changes):
+            raise LookupError("no such table")
+        return await super().save(changes)
+
+    def inboxes(self, kind, until_ms):
+        if self.refused == "mail":
+            raise LookupError("no such table")
+        return super().inboxes(kind, until_ms)
+
+    async def read_mail(self, ranges):
+        if self.refused == "mail":
+            raise LookupError("no such table")
+        return await super().read_mail(ranges)
+
+
+@pytest.mark.parametrize("refused", ["load", "save", "mail"])
+def test_a_worker_starts_although_the_store_refuses_its_mark(refused, caplog):
+    with cluster_of(Cache, store=RefusingStore(refused), start=["listed"]) as (cluster, caches):
+        cluster.run_on("a", caches["called"].use)
+        assert {"listed", "called"} == STARTED
+        assert "the mark of its start cannot be read, saved or removed" in caplog.text
+
+
+@pytest.mark.parametrize("alarms", [5, {"use": "soon"}])
+def test_damaged_alarms_fail_only_their_own_worker(alarms):
+    damaged = Change(Key("lost caches", "damaged"), "editor", 0, 1, encode({"count": 1, "zc.alarms": alarms}))
+
+    async def use(key):
+        with suppress(zc.ClusterError):
+            await caches[key].use()
+
+    with cluster_of(Cache) as (cluster, caches):
+        cluster.run_on("a", lambda: zc.node().store.save([damaged]))
+        before = cluster.run_on("a", lambda: current_writer().pid)
+        for_each(cluster, ["damaged", *INNOCENTS], use)
+        assert set(INNOCENTS) <= SERVED
+        assert cluster.run_on("a", lambda: current_writer().pid) == before

@@ -13,7 +13,9 @@ from __future__ import annotations
 from zmqcluster.stores.sql_rows import FORGET_STEP
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack
 
-__all__ = ["LastCommit"]
+__all__ = ["STARTS_KIND", "LastCommit"]
+
+STARTS_KIND = "zc.starts"  # of the marks of durable/server/lost_starts.py
 
 
 class LastCommit:
@@ -33,7 +35,8 @@ class LastCommit:
 
     def note(self, key: Key, revision: int) -> None:
         """Record that a commit gave this row this revision."""
-        self.key, self.revision = key, revision
+        if key.kind != STARTS_KIND:  # a mark is deleted soon, which would leave no row to verify
+            self.key, self.revision = key, revision
 
     def verify(self, revision: int) -> None:
         """Compare with the revision that the row has now, 0 if it is gone. Raises RevisionsWentBack, once."""

@@ -235,6 +235,23 @@ def test_a_file_that_is_overwritten_under_a_node_is_neither_used_nor_damaged(pat
     assert path.read_bytes() == backup.read_bytes()
 
 
+def test_a_restore_is_noticed_after_the_mark_of_a_start_has_come_and_gone(path: Path) -> None:
+    async def main() -> None:
+        store = SqliteStore(path)
+        await save(store, b"good")
+        with closing(sqlite3.connect(path)) as live, closing(sqlite3.connect(":memory:")) as backup:
+            live.backup(backup)
+            await save(store, b"mistake")
+            for mark in (b"begun", None):
+                assert await store.save([Change(Key("zc.starts", "1"), "start", 0, 1, mark)]) == [True]
+            backup.backup(live)
+        with pytest.raises(RevisionsWentBack):
+            await save(store, b"undone")
+        await store.close()
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("request_name", ["save", "check"])
 @pytest.mark.parametrize("last", [KEY, Key("donors", "new")])
 def test_a_restore_with_the_tools_of_sqlite_is_noticed_once(path: Path, last: Key, request_name: str) -> None:

@@ -11,6 +11,8 @@ Workers that were starting beside the culprit are lost with it. Their pauses dif
 Nobody is given up: a release with a fix starts the worker when its pause is over.
 
 The mark is a row of its own. A commit of the worker's state would make a live rival stale, and a new worker has none.
+Its name is a hash, because the row or its tombstone may outlast a ``forget``, and a key may be personal data.
+A mark only protects the node, so a worker starts without one if the store refuses it.
 """
 
 from __future__ import annotations
@@ -19,21 +21,20 @@ import asyncio
 import logging
 from typing import Any, NamedTuple
 
-from zmqcluster.core import at_end, current_scheduler, decode, encode
+from zmqcluster.core import at_end, current_scheduler, decode, encode, hash64
 from zmqcluster.durable.state.agenda import spread_backoff_ms
 from zmqcluster.durable.state.fields import DurableFields
 from zmqcluster.durable.state.state_format import ALARMS, DEADLINE, JOBS, TIMEOUTS, entry_of, next_wake_ms
 from zmqcluster.durable.state.state_writer import StateWriter, awake_servers
-from zmqcluster.errors import DecodeError
 from zmqcluster.ids import Pid
+from zmqcluster.stores.last_commit import STARTS_KIND
 from zmqcluster.stores.row_store import InboxRange, Stage
 from zmqcluster.stores.store import Change, Key, Saved
 
-__all__ = ["STARTS_KIND", "MarkedStart", "is_suspect", "may_be_suspect"]
+__all__ = ["MarkedStart", "may_be_suspect"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-STARTS_KIND = "zc.starts"  # of the rows with marks
 OVERDUE_MS = 15_000  # well above the interval of the scan that starts sleeping workers
 WAIT_MS_MAX = 8_000  # a start with a longer pause fails, so that callers and limits do not wait for it
 VALID_MS = 3_600_000  # an older mark was left behind, as by a start that was not suspect and has succeeded
@@ -41,6 +42,7 @@ LOST = (
     "%s %r was lost with its node %d times in a row while it started, so its init or code_change may be what kills "
     "nodes. Its next start is in %.0f s"
 )
+NO_MARK = "%s %r: the mark of its start cannot be read, saved or removed, so lost starts may be miscounted: %r"
 
 
 class StartPaused(Exception):
@@ -66,7 +68,7 @@ def may_be_suspect(fields: DurableFields, writer: StateWriter, key: Key, saved: 
     return _is_inbox_unknown(writer, key) or _is_repeated(writer, key, saved)
 
 
-async def is_suspect(writer: StateWriter, key: Key, saved: Saved) -> bool:
+async def _is_suspect(writer: StateWriter, key: Key, saved: Saved) -> bool:
     """Decide on a start that ``may_be_suspect``. A peer may ask for it before this node's first scan."""
     if _is_repeated(writer, key, saved):
         return True
@@ -84,29 +86,38 @@ def _is_repeated(writer: StateWriter, key: Key, saved: Saved) -> bool:
         return True
     try:
         tables = {name: entry_of(saved.state, name) for name in (ALARMS, TIMEOUTS, JOBS, DEADLINE)}
-    except DecodeError:  # the load reports it
+        due_ms = next_wake_ms({name: table for name, table in tables.items() if table})
+        return due_ms is not None and due_ms + OVERDUE_MS < writer.clock.unix_ms()
+    except Exception:  # the worker reports a damaged state; this may run in the state writer, which all others need
         return False
-    due_ms = next_wake_ms({name: table for name, table in tables.items() if table})
-    return due_ms is not None and due_ms + OVERDUE_MS < writer.clock.unix_ms()
 
 
 class MarkedStart:
-    """One suspect start of the worker ``key``, in the process ``pid``."""
+    """One start of the worker ``key`` that ``may_be_suspect``, in the process ``pid``."""
 
     def __init__(self, writer: StateWriter, key: Key, pid: Pid) -> None:
         self._writer = writer
         self._key = key
         self._pid = pid
-        self._row = Key(STARTS_KIND, f"{key.kind}/{key.name}")
+        self._row = Key(STARTS_KIND, f"{hash64(ascii(tuple(key)).encode()):016x}")
         self._revision = 0
         self._has_begun = False
 
-    async def begin(self) -> None:
-        """Wait out the pause after lost starts, and commit the mark.
+    async def begin(self, saved: Saved) -> None:
+        """If the start is suspect, wait out the pause after lost starts, and commit the mark.
 
         Raises:
             StartPaused: too much of the pause is left.
         """
+        try:
+            if await _is_suspect(self._writer, self._key, saved):
+                await self._pause_and_mark()
+        except StartPaused:
+            raise
+        except Exception as error:  # an outage is waited out, so the store has refused, or the mark is damaged
+            self._report(error)
+
+    async def _pause_and_mark(self) -> None:
         clock = self._writer.clock
         mark = await self._read()
         if mark.has_begun:
@@ -128,8 +139,12 @@ class MarkedStart:
             self._commit(None).add_done_callback(self._on_removed)
 
     def _on_removed(self, answer: asyncio.Future[bool]) -> None:
-        if not answer.cancelled() and answer.exception() is not None:
-            log.warning("%s %r: the mark of its start stays in the store: %r", *self._key, answer.exception())
+        if not answer.cancelled() and (error := answer.exception()) is not None:
+            self._report(error)
+
+    def _report(self, error: BaseException) -> None:
+        if self._writer.may_log(NO_MARK):
+            log.warning(NO_MARK, *self._key, error)
 
     async def _read(self) -> Mark:
         saved = await self._writer.read(self._row)

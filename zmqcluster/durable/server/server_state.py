@@ -55,7 +55,7 @@ from zmqcluster.durable.jobs.record import ENDED, FAILED, JOBS
 from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.durable.rows.stored_format import ROWS
-from zmqcluster.durable.server.lost_starts import MarkedStart, is_suspect, may_be_suspect
+from zmqcluster.durable.server.lost_starts import MarkedStart, may_be_suspect
 from zmqcluster.durable.server.task_changes import note_task_changes
 from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
@@ -148,9 +148,8 @@ async def load_state(server: Any, name: Any) -> None:
     server._saved = state
     writer.gate.load(state.store_key, load)
     await load.promise
-    store_key = state.store_key
-    if may_be_suspect(fields, writer, store_key, load.saved) and await is_suspect(writer, store_key, load.saved):
-        await state.mark_start()
+    if may_be_suspect(fields, writer, state.store_key, load.saved):
+        await state.mark_start(load.saved)
     state.restore(server, load.saved)
     if load.saved.state is not None and load.saved.version < fields.version:
         await state.convert(server, load.saved)
@@ -217,10 +216,10 @@ class ServerState(SavedState):
 
     # --- before ``init``
 
-    async def mark_start(self) -> None:
-        """Commit that this start begins, so that the next one learns if it is lost. Raises as ``MarkedStart.begin``."""
+    async def mark_start(self, saved: Saved) -> None:
+        """Commit that a suspect start begins, so that the next one learns of its loss. See ``MarkedStart.begin``."""
         self._marked_start = MarkedStart(self.writer, self.store_key, self.pid)
-        await self._marked_start.begin()
+        await self._marked_start.begin(saved)
 
     def restore(self, server: Any, saved: Saved) -> None:
         """Set the fields of ``server`` to what was saved, or to their defaults."""
