@@ -80,7 +80,7 @@ async def _tap(pubsub: PubSub, pattern: str, seeds: Callable[[], list[str]]) -> 
             tasks.create_task(_make_lines(messages, lines))
             tasks.create_task(_write_lines(lines))
             await _check_scope(pubsub.scope, await TappedNodes(seeds, tasks).start())
-    except ExceptionGroup as errors:
+    except BaseExceptionGroup as errors:  # Python 3.11 also puts an exit signal into the group, such as of Ctrl-C
         raise errors.exceptions[0] from None
 
 
