@@ -105,7 +105,8 @@ def test_watchdog_program_prints_the_stack_of_a_blocked_loop(tmp_path: Path, cap
     saved("failure-detection.md", tmp_path / "orders.py")
     text = (tmp_path / "orders.py").read_text(encoding="utf-8")
     hangs = "await asyncio.sleep(0.1)\n    __import__('threading').Event().wait()"
-    text = text.replace("HUNG_S = 60", "HUNG_S = 2").replace("await zc.forever()", hangs)
+    # Not 2 s, when the node's own watchdog reports: faulthandler can crash on the frames of a thread that is running.
+    text = text.replace("HUNG_S = 60", "HUNG_S = 3").replace("await zc.forever()", hangs)
     text = text.replace("127.0.0.1", f"127.0.0.1:{free_port()}")
     (tmp_path / "orders.py").write_text(text, encoding="utf-8")
     with terminal(tmp_path / "orders.py") as program:
