@@ -91,7 +91,10 @@ def test_work_of_five_minutes_ends_in_a_lasting_partition(kind, shards):
 
 @pytest.mark.parametrize(
     ("kind", "cut_s", "shards"),
-    [*((kind, cut_s, None) for kind in KINDS for cut_s in (12, 140)), ("limit", 70, 8), ("alarm", 70, 8)],
+    [
+        *((kind, cut_s, None) for kind in KINDS for cut_s in (12, 140)),
+        *[("limit", 70, 8), ("alarm", 70, 8), ("letter", 12, 8), ("letter", 70, 8)],
+    ],
 )
 def test_a_dead_rival_delays_work_by_at_most_20_s(kind, cut_s, shards):
     with partitioned(kind, shards, 3_000) as cluster:

@@ -332,7 +332,12 @@ class Inbox(Feature):
 
     def on_hint(self) -> None:
         """Read the inbox now, or after the letters at hand. Any process of the node may call this."""
-        if self._is_hinted or self._is_waiting or self._turns_count or self._letters or self.running:
+        if self.running:
+            self._is_hinted = True
+            # Each scan hints at the running letter. With shards, nothing else ends a stale instance in its handler.
+            if self._needs_check():
+                self._state.check_now()
+        elif self._is_hinted or self._is_waiting or self._turns_count or self._letters:
             self._is_hinted = True
         elif self._writer.stages.present is not Stage.NO_ROWS:
             self._read()
@@ -341,6 +346,10 @@ class Inbox(Feature):
         """As ``on_hint``, for a committed letter without a delay. A read that has not been sent yet will find it."""
         if not self._is_waiting or self._prepared is not None or self._writer.queries.is_answering:
             self.on_hint()
+
+    def _needs_check(self) -> bool:
+        state = self._state
+        return state.may_be_stale() and self._writer.now_s() - state.confirmed_s > CONFIRMED_S
 
     def pause(self) -> None:
         """Begin no further letter for PAUSE_S."""
