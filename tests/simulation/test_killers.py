@@ -1,6 +1,7 @@
 """Jobs and alarms that kill their nodes are given up or shown, and the work beside them finishes."""
 
 import asyncio
+import itertools
 from collections import Counter
 from contextlib import contextmanager
 from functools import partial
@@ -23,6 +24,8 @@ BEGUN = Counter()
 ENDED = {}
 REPAIRED = []
 slots = zc.Limit("killer-slots", running=1)
+turns = zc.Limit("killer-turns", running=1, running_per_group=1, ordered=True)
+pair = zc.Limit("killer-pair", running=2)
 
 
 async def work(seconds, kills):
@@ -31,6 +34,10 @@ async def work(seconds, kills):
     if kills and not REPAIRED:
         DOOMED.append(zc.node().name[0])
         await zc.forever()
+
+
+async def note_begun(key):
+    BEGUN[key] += 1
 
 
 async def kill_soon(pid):
@@ -47,6 +54,39 @@ class Report(zc.GenServer, durable="killer reports"):
         else:
             await zc.step("work", work, seconds, kills, limit=slots if where == "limit" else None)
         ENDED[zc.own_key()] = "done"
+
+    @zc.job
+    async def build_with_progress(report, seconds, kills, is_limited):
+        async def show_progress():
+            for number in itertools.count():
+                await zc.step(f"show {number}", asyncio.sleep, 0)
+                await zc.sleep(f"pause {number}", 2)
+
+        showing = asyncio.create_task(show_progress())
+        await zc.step("work", work, seconds, kills, limit=slots if is_limited else None)
+        showing.cancel()
+        ENDED[zc.own_key()] = "done"
+
+    @zc.job
+    async def build_parts(report, parts_count):
+        places = asyncio.Semaphore(2)
+
+        async def build_part(number):
+            async with places:
+                await zc.step(f"part {number}", asyncio.sleep, 1 + number % 2)
+
+        await asyncio.gather(*map(build_part, range(parts_count)))
+        ENDED[zc.own_key()] = "done"
+
+    @zc.job(limit=pair)
+    async def publish(report, seconds):
+        await zc.step("upload", work, seconds, False, limit=turns)
+        ENDED[zc.own_key()] = "done"
+
+    @zc.job
+    async def publish_beside(report, seconds):
+        uploading = zc.step("upload", note_begun, zc.own_key(), limit=turns)
+        await asyncio.gather(uploading, zc.step("other", asyncio.sleep, seconds))
 
     @zc.call
     def remind(self):
@@ -68,7 +108,7 @@ def cluster_of_reports(nodes=1, shards=None):
     for each in (DOOMED, BEGUN, ENDED, REPAIRED):
         each.clear()
     reports = zc.Workers(Report, shards=shards)
-    with running(reports, slots, nodes=nodes) as cluster:
+    with running(reports, slots, turns, pair, nodes=nodes) as cluster:
         yield cluster, reports
 
 
@@ -131,6 +171,56 @@ def test_a_killer_frees_its_permit_names_the_cause_and_continues_after_a_retry(c
         REPAIRED.append(True)
         cluster.run_on("a", lambda: reports["killer"].build.retry(job_id))
         cluster.eventually(lambda: ENDED["killer"] == "done", 5_000)
+
+
+@pytest.mark.parametrize("is_limited", [False, True])
+def test_a_killer_is_given_up_although_its_other_steps_keep_finishing(is_limited, monkeypatch):
+    shorten_count(monkeypatch, 4)
+    with cluster_of_reports() as (cluster, reports):
+        cluster.run_on("a", lambda: reports["killer"].build_with_progress.start(5, True, is_limited))
+        cluster.run_on("a", lambda: reports["neighbour"].build_with_progress.start(30, False, False))
+        restart_doomed_until(cluster, lambda: len(ENDED) == 2 or BEGUN["killer"] > 6, HOUR_S)
+    assert BEGUN["killer"] == 6
+    assert (ENDED["killer"].error_type, ENDED["neighbour"]) == ("Interrupted", "done")
+
+
+def test_overlapping_steps_that_all_finish_end_the_count(caplog):
+    with cluster_of_reports() as (cluster, reports):
+        cluster.run_on("a", lambda: reports["x"].build_parts.start(60))
+        for _ in range(4):
+            cluster.run_ms(9_000)
+            restart(cluster, "a")
+        restart_doomed_until(cluster, lambda: ENDED, 60)
+    assert ENDED == {"x": "done"} and "was lost" not in caplog.text
+
+
+def test_an_ordered_step_keeps_its_turn_through_repeated_losses():
+    with cluster_of_reports() as (cluster, reports):
+        cluster.run_on("a", lambda: reports["first"].publish.start(60))
+        cluster.run_ms(500)
+        cluster.run_on("a", lambda: reports["second"].publish.start(1))
+        for attempt in range(1, 6):
+            cluster.eventually(lambda attempt=attempt: BEGUN["first"] == attempt, 30_000)
+            restart(cluster, "a")
+        cluster.run_ms(5_000)
+        assert cluster.run_on("a", turns.status).holders == 0
+        restart_doomed_until(cluster, lambda: len(ENDED) == 2, 120)
+    assert list(ENDED) == ["first", "second"]
+
+
+def test_an_ordered_step_keeps_its_place_in_the_backlog_through_repeated_losses():
+    with cluster_of_reports() as (cluster, reports):
+        cluster.run_on("a", partial(turns.set, running=0))
+        cluster.run_on("a", lambda: reports["first"].publish_beside.start(600))
+        cluster.run_ms(500)
+        cluster.run_on("a", lambda: reports["second"].publish.start(1))
+        for _ in range(5):
+            cluster.run_ms(12_000)
+            restart(cluster, "a")
+        cluster.run_ms(2_000)
+        cluster.run_on("a", turns.reset)
+        restart_doomed_until(cluster, lambda: "second" in ENDED, 120)
+    assert list(BEGUN) == ["first", "second"]
 
 
 def test_a_long_step_outlasts_a_machine_that_is_lost_every_hour(monkeypatch):

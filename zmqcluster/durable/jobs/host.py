@@ -20,7 +20,7 @@ Rules:
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container
 from functools import partial
 from typing import Any, Protocol
 
@@ -55,6 +55,7 @@ from zmqcluster.durable.jobs.record import (
     first_due_ms,
     first_wake_ms,
     row_key,
+    row_name,
     row_range,
     step_name,
 )
@@ -124,6 +125,9 @@ class JobPermits(Protocol):
     def on_pause(self, pause: Pause) -> bool:
         """Release what the job does not need until its next attempt. Return whether it would wait in vain."""
         ...
+
+    def on_repeated_loss(self) -> None:
+        """Give back what other jobs can use during a long pause. The job keeps its order in ordered limits."""
 
     def on_resume(self) -> None:
         """Give a new attempt the permit that the whole job has kept."""
@@ -330,7 +334,7 @@ class ServerJobs(Feature):
         was_listed = "running" if job.is_plain else job.shown_status
         if job.has_permits:
             self.permits(job).release(decode_name(name))
-        if job.note_progress():
+        if job.note_progress(keeps_losses=number > 1 and self._has_older_step(job, ())):
             self.on_progress(job, was_listed)
         self.put_row(job, name, row)
 
@@ -339,8 +343,16 @@ class ServerJobs(Feature):
         job = self.running(job_id, number)
         was_listed = job.shown_status
         opened = self._put_steps(job, rows)
-        if job.note_progress(retrying):
+        if job.note_progress(retrying, keeps_losses=number > 1 and self._has_older_step(job, rows)):
             self.on_progress(job, was_listed, opened)
+
+    def _has_older_step(self, job: Job, rows: Container[bytes]) -> bool:
+        """Return whether a lost job saves ``rows`` while its oldest step, which may be the cause, is unfinished."""
+        attempt = self._attempts.get(job.id)
+        if not job.losses or attempt is None or attempt.steps is None:
+            return False
+        name = attempt.steps.unfinished_oldest()
+        return name is not None and encode_name(row_name("tries", name)) not in rows
 
     def _put_steps(self, job: Job, rows: dict[bytes, bytes]) -> list[str]:
         """Write rows of steps, note the waits among them, and release the permits of those that have ended.
@@ -499,7 +511,7 @@ class ServerJobs(Feature):
             state.pending_rows().writes().callbacks.append(partial(log.error, GIVEN_UP, *about))
             return
         if is_counted and job.losses >= LENDING_LOSSES and job.has_permits:
-            self._permits_with(job, None).on_pause(held(""))  # like a held job, it asks again when it resumes
+            self._permits_with(job, None).on_repeated_loss()
         if delay_ms:
             self._warn(LOST, job, job.losses, round(delay_ms / 1000))
 

@@ -164,7 +164,7 @@ class JobRecord:
 
     @property
     def losses(self) -> int:
-        """How many attempts were lost since it has last finished a step."""
+        """How many attempts were lost since it has last finished a step that no older one outlasted."""
         return int(self._optional(_LOSSES))
 
     @property
@@ -512,13 +512,15 @@ class Job(JobRecord):
         fields[_ROOM_BYTES] = room_bytes
         return True
 
-    def note_progress(self, retrying: list[Any] | None = None) -> bool:
+    def note_progress(self, retrying: list[Any] | None = None, *, keeps_losses: bool = False) -> bool:
         """Forget losses and holds, because a step was saved. Return whether listings may now show another status.
 
         ``retrying`` is the name and the Tries of the step that has failed last, unless all such steps have ended.
+        ``keeps_losses`` says that an older step, which may be their cause, is unfinished.
         """
         fields = self._fields
-        fields[_LOSSES] = 0
+        if not keeps_losses:
+            fields[_LOSSES] = 0
         if retrying is None and len(fields) <= _HOLDS:
             return False
         details = self._own_details()

@@ -531,6 +531,13 @@ class Steps:
 
     # --- the steps behind a failure
 
+    def unfinished_oldest(self) -> str | None:
+        """Return the name of the oldest open step with a function; None if there is none, or if it has just ended."""
+        for step in self.open.values():
+            if step.fingerprint >= 0 and step.phase != "replaying":
+                return None if step.end_status else step.name
+        return None
+
     def name_of_failure(self, job_id: str) -> str:
         """Return the name of the step that saves the next failure of an awaited job."""
         names = (f"failure {number} of the job {job_id}" for number in itertools.count(1))

@@ -12,6 +12,8 @@ apart:
 
 So the first failovers delay nobody, and a killer is found among a thousand long steps in a few rounds.
 
+A step ends the count only if no older one is unfinished. Else a loop that reports progress would protect a killer.
+
 A suspect keeps others waiting only for its *turn*, which is somewhat more than twice as long as its last attempt has
 lived: its step may never end, or may wait for another suspect. A loss after the turn does not count.
 
@@ -136,7 +138,7 @@ class Suspects:
 
 
 def _is_suspect(attempt: Attempt) -> bool:
-    """Return whether an attempt still runs, and has finished no step."""
+    """Return whether an attempt still runs, and its job still has its count."""
     if attempt.is_over:
         return False
     if attempt.state is None:  # its server restarts

@@ -254,6 +254,16 @@ class ServerPermits:
         permits = job.permits
         return any(step not in permits or permits[step].status == JobSide.TAKEN for step in needed)
 
+    def on_repeated_loss(self) -> None:
+        """Give back what other jobs can use during a long pause. The job keeps its order in ordered limits."""
+        job = self._job
+        ordered = {step for step, permit in (job.permits | job.reservations).items() if is_ordered(permit.limit)}
+        for step, permit in job.permits.items():
+            is_in_backlog = permit.is_requested and not permit.number  # a reservation would not keep its place
+            guards_turn = step == WHOLE_JOB and bool(ordered - {WHOLE_JOB})  # a step has a turn only with this slot
+            if not guards_turn and not (is_in_backlog and step in ordered):
+                self.lend(step)
+
     def on_resume(self) -> None:
         """Give a new attempt the permit that its whole job has kept. The limit is not asked again."""
         whole = self._job.permit(WHOLE_JOB)
