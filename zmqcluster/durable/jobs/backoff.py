@@ -98,7 +98,7 @@ def _header_s(headers: Any, now_ms: int) -> float:
     return date.timestamp() - now_ms / 1000
 
 
-def _is_finite(value: Any) -> bool:
-    if not isinstance(value, Real) or isinstance(value, bool):
-        return False
-    return bool(abs(value) < math.inf)  # ``math.isfinite`` overflows for a large int
+def _is_finite(value: object) -> bool:
+    number: Any = value  # type checkers cannot compare a Real with a float
+    is_number = isinstance(value, Real) and not isinstance(value, bool)
+    return is_number and bool(-math.inf < number < math.inf)  # ``math.isfinite`` overflows for a large int
