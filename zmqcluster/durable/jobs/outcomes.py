@@ -1,4 +1,4 @@
-"""What remains of a job that has ended: its outcome, the record of a failure, and a letter to its server.
+"""Outcomes of jobs that have ended, the records of failed jobs, and the letters that tell a server of an end.
 
 All three commit with the end of the job.
 

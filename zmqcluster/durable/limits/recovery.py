@@ -1,4 +1,4 @@
-"""What a limit's letters and grants do not cover: holders that changed silently, deadlocks, and removed limits.
+"""Recovery of limits: the audit of holders, the warning of deadlocks, and the jobs of limits that were removed.
 
 A *holder* is a permit that has a slot of a limit. Its grant is *spent* once the job's try has begun, and from then on
 the limit only waits for the letter that releases the permit.

@@ -1,4 +1,4 @@
-"""What describes a limit from outside: its key in the store, its settings, and the status that it reports.
+"""Settings of a limit, its key in the store, and the status that it reports.
 
 A setting of None means no bound. The settings in force are those that the code *declares*, with the *overrides* of
 ``Limit.set`` on top of them.

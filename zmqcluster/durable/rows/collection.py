@@ -1,4 +1,4 @@
-"""What Logs and Tables have in common: how they read their rows, and how a running server checks their use.
+"""Base classes of Log and Table: the reads of their rows, and the checks of their use in a running server.
 
 A *collection* is a Log or a Table. It is a view: it holds no rows, caches none, and gets them from a *source*. Its
 *head*, which is in the server's state, names its rows in the store.

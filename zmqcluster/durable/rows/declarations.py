@@ -1,4 +1,4 @@
-"""How a class declares its Logs and Tables, and what happens when a saved state has other ones.
+"""Declarations of a class's Logs and Tables, and the schema changes when a saved state has other ones.
 
 An attribute that is annotated as a Log or a Table becomes a descriptor, which gives each server a view of its own rows.
 Annotations may be texts whose names are not defined, so this file parses them itself.

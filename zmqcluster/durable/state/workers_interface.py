@@ -1,4 +1,4 @@
-"""What the features of a durable server ask of ``Workers``, which are a higher layer.
+"""Interfaces through which the features of a durable server reach ``Workers``, which are a higher layer.
 
 A *worker* is a durable server that is started on demand. Only ``Workers`` know where one runs and how to start it, so
 mail, jobs and ``forget`` reach them through the interfaces of this file, without importing them.

@@ -1,4 +1,4 @@
-"""What a consumer needs to know of a source that it can resume later, such as a followed ``Log``.
+"""Interface of a resumable source, such as a followed ``Log``, for its consumers.
 
 Such a source yields pairs of a position and a value. A response of server-sent events sends each position as the id of
 its event, so a browser that reconnects continues after it. The sources themselves belong to durable workers.
