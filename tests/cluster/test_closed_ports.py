@@ -83,4 +83,5 @@ async def test_failed_dial_to_a_client_does_not_count_once_there_is_a_tunnel(clu
     links.relay.tunnels.dial = note_and_dial
     assert await other.connect(node.name) and await script.connect(node.name)
     await eventually(lambda: other.name in script.nodes())
-    assert meshed == [False] and RELAYED in links.up[other.name].endpoints
+    assert meshed[0] is False  # a second dial follows if the other client's Hello arrives first
+    assert RELAYED in links.up[other.name].endpoints
