@@ -5,6 +5,7 @@ import runpy
 import sys
 from datetime import timedelta
 from importlib import import_module
+from itertools import product
 
 import django
 import pytest
@@ -17,7 +18,7 @@ from django.utils import timezone
 
 import zmqcluster as zc
 from tests.support.django_project import FRAMEWORK
-from zmqcluster.django import framework
+from zmqcluster.django import framework, operations
 from zmqcluster.django.backend import the_backend
 from zmqcluster.django.framework import InvalidTask, TaskResultDoesNotExist, signals
 from zmqcluster.django.options import Options
@@ -82,6 +83,9 @@ class Signup(zc.GenServer, durable="signups with tasks"):
 
 class Tree(zc.Supervisor):
     children = list(the_backend().parsed_options.children)
+
+
+WORKERS = Tree.children[-1]
 
 
 @pytest.fixture(autouse=True)
@@ -342,3 +346,57 @@ def test_system_check_finds_a_second_entry_or_client():
         assert "needs one entry" in run_checks()[0].msg
     with zc.client():
         assert "a client or a Background of its own" in run_checks()[0].msg
+
+
+# --- the operations of the admin's page
+
+
+async def all_pages(**wanted):
+    """Return the ids of the matching tasks, which are read two at a time."""
+    ids, cursor = [], ""
+    while cursor is not None:
+        tasks, cursor, _ = await operations.list_tasks(WORKERS, after=cursor, limit=2, **wanted)
+        ids += [each.id for each in tasks]
+    return ids
+
+
+async def test_tasks_are_listed_newest_first_by_any_filter(node):
+    await Tree.start_link()
+    await zc.Limit("django.tasks.mail").set(running=0)
+    later = echo.using(run_after=timezone.now() + timedelta(days=1))
+    sorts = [(echo, "SUCCESSFUL"), (fail, "FAILED"), (later, "READY"), (fail.using(queue_name="mail"), "READY")]
+    made = []
+    for each, status in sorts * 3:
+        result = await after(0.5, await each.aenqueue("exit"))
+        made.insert(0, (result.id, (status, each.queue_name, each.module_path)))
+    for wanted in product((None, *operations.STATUSES), (None, "default", "mail"), (None, fail.module_path, "no.such")):
+        expected = [key for key, has in made if all(one in (None, own) for one, own in zip(wanted, has, strict=True))]
+        assert await all_pages(**dict(zip(("status", "queue", "function"), wanted, strict=True))) == expected
+    failed = await operations.read_task(made[2][0])
+    assert (failed.arguments, failed.errors[0][0]) == ('[["exit"],{}]', "builtins.SystemExit")
+    assert await operations.read_task("\0") is None
+    with pytest.raises(zc.UsageError, match="no cursor"):
+        await operations.list_tasks(WORKERS, after="1")
+
+
+async def test_tasks_of_one_function_are_cancelled_and_retried_wherever_they_wait(node):
+    letter = await echo.aenqueue("letter")
+    assert await operations.cancel_task(WORKERS, letter.id)
+    assert (await after(0, letter)).errors[0].exception_class is zc.JobCancelled  # no node has run
+    await Tree.start_link()
+    mail = zc.Limit("django.tasks.mail")
+    await mail.set(running=0)
+    queued = await echo.using(queue_name="mail").aenqueue("queued")
+    delayed = await echo.using(run_after=timezone.now() + timedelta(seconds=20)).aenqueue("delayed")
+    await after(1, await attempt.using(queue_name="mail").aenqueue())
+    assert await operations.cancel_all(WORKERS, echo.module_path) == 2
+    await after(1, queued)
+    await mail.reset()
+    await asyncio.sleep(30)
+    assert (runs, await all_pages(status="FAILED")) == ([1], [delayed.id, queued.id, letter.id])
+    assert not await operations.cancel_task(WORKERS, letter.id)
+    assert await operations.retry_all(WORKERS, echo.module_path) == 3
+    await operations.retry_task(WORKERS, letter.id)  # a second click has no effect
+    assert ((await after(5, letter)).status, letter.errors) == ("SUCCESSFUL", [])
+    assert sorted(runs[1:]) == ["delayed", "letter", "queued"]
+    assert not await operations.retry_task(WORKERS, letter.id)

@@ -8,7 +8,6 @@ That of a handler waits for the handler's commit, and runs on the node of the te
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Mapping, Sequence
 from contextvars import copy_context
 from typing import Any, ParamSpec, TypeVar
@@ -33,7 +32,7 @@ from zmqcluster.django.framework import (
 )
 from zmqcluster.django.lookup import Found, find_task
 from zmqcluster.django.options import Options
-from zmqcluster.django.records import Record, new_request, now_s, result_of, with_attempt
+from zmqcluster.django.records import ID, Record, new_request, now_s, result_of, with_attempt
 from zmqcluster.django.submission import Submission, find_uncommitted
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.mail.transactional.node_lookup import is_on_node
@@ -46,7 +45,6 @@ __all__ = ["TaskBackend", "the_backend"]
 P = ParamSpec("P")
 R = TypeVar("R")
 
-ID = re.compile("[0-9a-f]{32}")
 BLOCKS = "{0}() would block the event loop of this node: await a{0}() instead"
 
 _options: dict[str, Options] = {}

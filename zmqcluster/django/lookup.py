@@ -12,10 +12,10 @@ from zmqcluster.durable.mail.letter import body_of
 from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import CallTimeout
-from zmqcluster.stores.row_store import InboxRange, RowStore
+from zmqcluster.stores.row_store import InboxRange, Letter, RowStore
 from zmqcluster.stores.store import Key
 
-__all__ = ["Found", "find_task"]
+__all__ = ["Found", "find_task", "request_in"]
 
 Found = tuple[Record, Record] | None  # the request and the progress
 LATEST_MS = 2**63 - 1
@@ -42,5 +42,11 @@ async def _in_state(key: Key) -> Found:
 async def _in_inbox(key: Key) -> Found:
     writer = current_writer()
     page = await writer.queries.ask(cast("RowStore", writer.store).read_mail, InboxRange(key, LATEST_MS, 1))
-    bodies = [body for body in map(body_of, page.items) if body.method == "accept"]
-    return (bodies[0].decoded_arguments()[0][0], {}) if bodies else None
+    request = request_in(page.items[0]) if page.items else None
+    return None if request is None else (request, {})
+
+
+def request_in(letter: Letter) -> Record | None:
+    """Return the request of the task that a letter brings; None for any other letter."""
+    body = body_of(letter)
+    return body.decoded_arguments()[0][0] if body.method == "accept" else None

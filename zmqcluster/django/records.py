@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import re
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
@@ -23,10 +24,17 @@ from zmqcluster.django.framework import InvalidTask, Task, TaskError, TaskResult
 from zmqcluster.errors import EncodeError
 from zmqcluster.runtime.django_private import set_return_value
 
-__all__ = ["Record", "check_arguments", "new_request", "now_s", "result_of", "to_json", "with_attempt"]
+__all__ = [
+    "ID", "INDEX_PARTS", "Record",
+    "check_arguments", "errors_of", "index_key", "new_request", "now_s", "result_of", "time_of", "to_json",
+    "with_attempt",
+]
 
+ID = re.compile("[0-9a-f]{32}")
 JSON_BYTES_MAX = 1_000_000  # leaves room in the result of a step
 NOT_A_TASK = "{!r} is no task of this release: define it with @task from {}, at the top level of an importable module"
+
+INDEX_PARTS = {"status": str, "queue": str, "function": str, "enqueued_us": int}
 
 Record = dict[str, Any]
 
@@ -57,25 +65,39 @@ def with_attempt(progress: Record, worker_id: str) -> Record:
     }
 
 
+def errors_of(progress: Record) -> list[Record]:
+    """Return the errors of a task's tries, the oldest first. Each has a "class" and a "traceback"."""
+    errors = list(progress.get("earlier_errors", ()))
+    return [*errors, progress["error"]] if "error" in progress else errors
+
+
+def index_key(request: Record, progress: Record) -> tuple[str, str, str, int] | None:
+    """Return the INDEX_PARTS of a task; None for a worker without one."""
+    if not request:
+        return None
+    return progress.get("status", "READY"), request["queue"], request["path"], round(request["enqueued_at"] * 1e6)
+
+
 def result_of(alias: str, result_id: str, request: Record, progress: Record) -> TaskResult[..., Any]:
     """Raises InvalidTask if this release lacks the task or its queue."""
+    run_after = time_of(request["run_after"])
     task = _find_task(request["path"]).using(
-        backend=alias, queue_name=request["queue"], priority=request["priority"], run_after=_time(request["run_after"])
+        backend=alias, queue_name=request["queue"], priority=request["priority"], run_after=run_after
     )
     args, kwargs = json.loads(request["arguments"])
-    error = progress.get("error")
+    errors = errors_of(progress)
     result = TaskResult(
         task=task,
         id=result_id,
         status=TaskResultStatus(progress.get("status", "READY")),
-        enqueued_at=_time(request["enqueued_at"]),
-        started_at=_time(progress.get("started_at")),
-        last_attempted_at=_time(progress.get("last_attempted_at")),
-        finished_at=_time(progress.get("finished_at")),
+        enqueued_at=time_of(request["enqueued_at"]),
+        started_at=time_of(progress.get("started_at")),
+        last_attempted_at=time_of(progress.get("last_attempted_at")),
+        finished_at=time_of(progress.get("finished_at")),
         args=args,
         kwargs=kwargs,
         backend=alias,
-        errors=[TaskError(exception_class_path=error["class"], traceback=error["traceback"])] if error else [],
+        errors=[TaskError(exception_class_path=error["class"], traceback=error["traceback"]) for error in errors],
         worker_ids=list(progress.get("worker_ids", ())),
     )
     set_return_value(result, json.loads(progress.get("return_value", "null")))
@@ -106,7 +128,7 @@ def now_s() -> float:
     return timezone.now().timestamp()
 
 
-def _time(unix_s: float | None) -> datetime | None:
+def time_of(unix_s: float | None) -> datetime | None:
     return None if unix_s is None else datetime.fromtimestamp(unix_s, UTC if settings.USE_TZ else None)
 
 

@@ -8,7 +8,8 @@ from typing import Any, ClassVar
 
 from zmqcluster.django.execution import execute, failure
 from zmqcluster.django.framework import InvalidTask
-from zmqcluster.django.records import Record, check_arguments, result_of, with_attempt
+from zmqcluster.django.records import INDEX_PARTS, Record, check_arguments, index_key, result_of, with_attempt
+from zmqcluster.durable.indexes.computed import ComputedIndex
 from zmqcluster.durable.jobs.api import current_steps, job, step
 from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.durable.state.saved_state import own_key
@@ -43,6 +44,7 @@ class TaskWorker(GenServer):
 
     request: dict[str, Any] = {}
     progress: dict[str, Any] = {}
+    by_status = ComputedIndex(index_key, ("request", "progress"), INDEX_PARTS)
 
     @call
     def accept(self, request: Record) -> None:
@@ -74,6 +76,14 @@ class TaskWorker(GenServer):
     @call
     def finish(self, progress: Record) -> None:
         self.progress = progress
+
+    @call
+    async def retry(self, finished_at: float, job_id: str | None) -> None:
+        """Run the task again, unless it has moved on since the failure at that time."""
+        if self.progress.get("finished_at") == finished_at and not self.run.unfinished():
+            if job_id is None or not await self.run.retry(job_id, force=True):
+                self.run.start(self.request["queue"], self.request["priority"])
+            self.progress = {}
 
     def handle_job_ended(self, job: JobInfo) -> None:
         """An operator has cancelled the job, or it has failed outside of the task."""

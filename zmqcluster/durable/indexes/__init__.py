@@ -1,6 +1,7 @@
 """Secondary indexes of durable servers. docs/internals/decisions/indexes.md has the design.
 
     a class    definition.py, keys.py          what an index is, and the bytes of an entry
+               computed.py                     an index whose key is computed from attributes
     a commit   server_entries.py               the entries of a state, which are written with it
     a query    index.py, saved_attributes.py   reads entries, states and the catalog from one snapshot
                job_search.py                   the same for the built-in index of jobs

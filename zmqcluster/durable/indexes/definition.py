@@ -24,7 +24,7 @@ from zmqcluster.errors import ConfigError, StateNotEncodable
 from zmqcluster.native.annotations import Scope, named_by
 from zmqcluster.native.reachable_code import may_change, mentioned_names
 
-__all__ = ["Hints", "IndexDefinition"]
+__all__ = ["NO_COLUMNS", "Hints", "IndexDefinition"]
 
 Hints = Mapping[str, tuple[Any, Scope]]
 MACHINE_STATE = "_state"  # the field that a StateMachine names as "state"
@@ -43,9 +43,12 @@ class IndexDefinition:
         fields: the DurableFields of the class.
         place: the class and the index, for the texts of errors.
         names: the fields that an entry depends on, those of the key first.
+        sources: in their place, the fields from which the key of a ComputedIndex is computed.
     Raises:
         ConfigError: an attribute is missing, or has a type or a default that does not fit.
     """
+
+    sources: tuple[str, ...] = ()
 
     def __init__(self, fields: Any, hints: Hints, name: str, attributes: Sequence[str], columns: Sequence[str]) -> None:
         self.fields = fields

@@ -45,7 +45,7 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange
 from zmqcluster.stores.store import Key
 
-__all__ = ["ATTRIBUTES_MAX", "Hits", "Index", "Query", "indexes_in", "install_indexes"]
+__all__ = ["ATTRIBUTES_MAX", "Hits", "Index", "IndexReader", "Query", "indexes_in", "install_indexes"]
 
 T = TypeVar("T")
 
@@ -119,6 +119,9 @@ class Index:
         await reader.check_times()
         return await reader.count()
 
+    def _define(self, fields: Any, hints: Hints, name: str) -> IndexDefinition:
+        return IndexDefinition(fields, hints, name, self._attributes, self._columns)
+
     def _query(self, values: Sequence[object], start: object, stop: object) -> tuple[IndexDefinition, Query]:
         index = self._definition
         if index is None:
@@ -133,7 +136,7 @@ class Index:
 def indexes_in(cls: type[Any]) -> dict[str, Index]:
     """Return the indexes of a class and its parents, by name."""
     members = {name: member for each in reversed(cls.__mro__) for name, member in vars(each).items()}
-    return {name: member for name, member in members.items() if type(member) is Index}
+    return {name: member for name, member in members.items() if issubclass(type(member), Index)}
 
 
 def install_indexes(fields: Any, hints: Hints) -> tuple[IndexDefinition, ...]:
@@ -141,7 +144,7 @@ def install_indexes(fields: Any, hints: Hints) -> tuple[IndexDefinition, ...]:
     definitions = []
     for name, declared in indexes_in(fields.cls).items():
         own = copy.copy(declared)
-        own._definition = IndexDefinition(fields, hints, name, own._attributes, own._columns)
+        own._definition = own._define(fields, hints, name)
         definitions.append(own._definition)
         setattr(fields.cls, name, own)
     return tuple(definitions)

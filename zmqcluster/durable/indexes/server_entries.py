@@ -70,6 +70,9 @@ def assume_entries(state: CommitTracker, server: Any, loaded: bytes) -> None:
     made = fields.factories.keys() & fields.indexed_names
     if not made or made <= split_entries(loaded).keys():  # else the backfill has had another default
         state.indexed = {name: _remembered(attributes.get(name)) for name in fields.indexed_names}
+        for index in fields.indexes:
+            for name in index.sources:
+                state.indexed[name] = attributes[name]
 
 
 def update_entries(state: CommitTracker, server: Any) -> None:
@@ -90,6 +93,12 @@ def update_entries(state: CommitTracker, server: Any) -> None:
             if not changed.isdisjoint(index.names):
                 entries[index.name] = index.entries_of(attributes)
         state.entries = entries
+    for index in fields.indexes:
+        for name in index.sources:
+            now[name] = attributes[name]
+            if before.get(name, UNKNOWN) is not now[name] and name not in changed:
+                state.entries = {**(state.entries or {}), index.name: index.entries_of(attributes)}
+                changed.update(index.sources)
     if JOBS in before:  # a job has changed, and this is the JobEntries
         before[JOBS].on_settled(state)
     state.indexed = now or None
