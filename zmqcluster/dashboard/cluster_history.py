@@ -5,6 +5,9 @@
 It has no clock and no I/O. A lost node is kept as ``down`` for ``GONE_MS``, one that has left gracefully is
 forgotten, and one that only the others see is ``unreachable``. Times of events are converted to the local clock.
 
+A client, such as a web process, is no node of the view: it runs no workers, comes and goes with its web server, and
+need not see other clients. Its calls, queues and events count.
+
 A worker counts once: on a node that does not answer while the others still see it, and on its new node when they have
 lost the old one. A frozen process is ``down`` then too, though its connections are open.
 """
@@ -25,7 +28,7 @@ from zmqcluster.dashboard.view import EventRow, NodeRow, QueueRow, StoreRow, Vie
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.inspect import NodeReport, ProcessInfo
 from zmqcluster.monitoring.recent_events import OVERLOAD_GAP_MS
-from zmqcluster.runtime.node_identity import INCARNATION_RANDOM_BITS
+from zmqcluster.runtime.node_identity import INCARNATION_RANDOM_BITS, is_client_name
 from zmqcluster.web.edge import Edge
 
 __all__ = ["ClusterHistory"]
@@ -46,6 +49,7 @@ class _Node:
     last_event: int = 0
     ahead_ms: int = 0  # how far its clock is ahead of the local one
     state: str = "up"
+    is_client: bool = False
     workers: deque[int] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
     states: deque[str] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
 
@@ -77,12 +81,19 @@ class ClusterHistory:
         """Return the number of the last event that is known of ``node``."""
         return self._nodes[node].last_event if node in self._nodes else 0
 
-    def add(self, clock_ms: int, reports: Mapping[str, NodeReport | None], states: Mapping[str, str]) -> None:
+    def add(
+        self,
+        clock_ms: int,
+        reports: Mapping[str, NodeReport | None],
+        states: Mapping[str, str],
+        clients: Set[str] = frozenset(),
+    ) -> None:
         """Add the results of one poll of the cluster.
 
         Args:
             reports: the report of each connected node; None if it did not respond in time.
             states: the state of each connected node; see ``zc.node_state``.
+            clients: those of them that are clients.
         """
         self._clock_ms = clock_ms
         self._nodes |= {name: _Node() for name in reports if name not in self._nodes}
@@ -93,6 +104,7 @@ class ClusterHistory:
         self._add_lost(seen)
         self._add_unconnected(seen - reports.keys())
         for name, node in list(self._nodes.items()):
+            node.is_client = node.is_client or name in clients or is_client_name(name)
             if name not in reports:
                 node.add_sample("unreachable" if name in seen else "down")
                 if self._has_left(name) or clock_ms - (node.seen_ms or clock_ms) > GONE_MS:
@@ -115,7 +127,10 @@ class ClusterHistory:
     def view(self) -> View:
         newest = self._events.newest()
         self._short = _short_names({*self._nodes, *(each.about for each in newest if each.kind.startswith("node."))})
-        nodes, edges = self._node_rows(), self._edges()
+        rows = self._node_rows()
+        nodes = [row for row in rows if not self._nodes[row.full_name].is_client]
+        clients = [row for row in rows if self._nodes[row.full_name].is_client and row.state != "down"]
+        edges = self._edges()
         queues, calls = self._queue_rows(), self._calls.rows()
         crashes = self._events.since(self._clock_ms - CRASHES_MS, *CRASHES)
         overloads = [
@@ -123,7 +138,9 @@ class ClusterHistory:
             for each in self._events.overloads_since(self._clock_ms - OVERLOAD_GAP_MS)
         ]
         stores, kinds = self._store_rows(), self._kinds.rows(lambda name: self._short.get(name, name))
-        said = sentences(nodes, edges, queues, calls, crashes, overloads, self._clock_ms, stores, kinds, self.work)
+        said = sentences(
+            nodes, edges, queues, calls, crashes, overloads, self._clock_ms, stores, kinds, self.work, clients
+        )
         reported = [out_of_reach(each) if self._has_survived(each) else each for each in newest]
         events = [replace(each, about=self._shorten(each.about), text=self._shorten(each.text)) for each in reported]
         return View(
@@ -138,6 +155,7 @@ class ClusterHistory:
             stores,
             kinds,
             self.work,
+            clients,
         )
 
     # --- reports
@@ -197,9 +215,13 @@ class ClusterHistory:
             text = text.replace(name, short)
         return text
 
+    def _running_members(self) -> list[tuple[str, _Node]]:
+        named = sorted(self._nodes.items())
+        return [(name, node) for name, node in named if node.state != "down" and not node.is_client]
+
     def _node_rows(self) -> list[NodeRow]:
         rows = []
-        peers = {name: _peers(node.report) for name, node in self._nodes.items() if node.state != "down"}
+        peers = {name: _peers(node.report) for name, node in self._running_members()}
         whys = {event.about: event.text for event in self._events.since(self._clock_ms - GONE_MS, "node.down")}
         for name, node in sorted(self._nodes.items()):
             others = [seen for other, seen in peers.items() if other != name]
@@ -231,11 +253,7 @@ class ClusterHistory:
         ]
 
     def _edges(self) -> list[Edge]:
-        running = [
-            (name, _peers(node.report) if node.report else None)
-            for name, node in sorted(self._nodes.items())
-            if node.state != "down"
-        ]
+        running = [(name, _peers(node.report) if node.report else None) for name, node in self._running_members()]
         edges = []
         for (one, of_one), (other, of_other) in combinations(running, 2):
             # A node that has never answered reports no peers, so only the other one's report counts.

@@ -46,6 +46,7 @@ OPEN_WORK = {
     "retrying": ("One job is retrying a step", "jobs are retrying a step"),
 }
 COUNT = re.compile(r"had ([\d,]+) ")  # in the event of an overload
+GIVEN_UP = "supervisor.child_failed"
 MOMENTARY = ("stalled", "suspect")  # states that a busy machine often has for a fraction of a second
 
 
@@ -60,6 +61,7 @@ def sentences(
     stores: Sequence[StoreRow] = (),
     kinds: Sequence[KindRow] = (),
     work: Sequence[WorkRow] = (),
+    clients: Sequence[NodeRow] = (),
 ) -> list[Sentence]:
     """Return the summary at the top of the page.
 
@@ -77,7 +79,7 @@ def sentences(
         ]
     found = [
         *_of_lost(nodes),
-        *_of_nodes(nodes),
+        *_of_nodes([*nodes, *(each for each in clients if each.state in ("up", "stalled"))]),
         *_of_cuts(nodes, edges),
         *_of_stores(stores),
         *_of_work(work),
@@ -90,7 +92,7 @@ def sentences(
         *_of_unknown_work(work),
     ]
     if not found:
-        return [Sentence("good", "All is well:", _census(nodes))]
+        return [Sentence("good", "All is well:", _census(nodes) + _connected(clients))]
     return sorted(found, key=lambda each: LEVELS.index(each.level))[:SHOWN]
 
 
@@ -98,6 +100,12 @@ def _census(nodes: Sequence[NodeRow]) -> str:
     if len(nodes) == 1:
         return f"one node runs, {_run(_workers(nodes))}."
     return f"{len(nodes)} nodes see each other, {_run(_workers(nodes))}."
+
+
+def _connected(clients: Sequence[NodeRow]) -> str:
+    if not clients:
+        return ""
+    return " One client is connected." if len(clients) == 1 else f" {len(clients):,} clients are connected."
 
 
 def _workers(nodes: Iterable[NodeRow]) -> int:
@@ -257,6 +265,13 @@ def _of_calls(calls: Sequence[CallRow]) -> Iterator[Sentence]:
 
 
 def _of_crashes(crashes: Sequence[EventRow]) -> Iterator[Sentence]:
+    """A supervisor that gives up a child reports its last crash again, under the child's id alone."""
+    own = [event for event in crashes if event.kind != GIVEN_UP]
+    crashes = [
+        event
+        for event in crashes
+        if event.kind != GIVEN_UP or not any(f" {each.about}".endswith(f" {event.about}") for each in own)
+    ]
     if crashes:
         who = list(dict.fromkeys(event.about for event in crashes))
         times = sum(event.times for event in crashes)

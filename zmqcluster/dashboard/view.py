@@ -158,3 +158,4 @@ class View:
     stores: list[StoreRow] = field(default_factory=list)
     kinds: list[KindRow] = field(default_factory=list)
     work: list[WorkRow] = field(default_factory=list)
+    clients: list[NodeRow] = field(default_factory=list)

@@ -114,6 +114,7 @@ class Watch:
 
     async def _poll(self) -> None:
         names = self.members()
+        clients = {name for name in names if self.node.is_client(None if name in self._own else name)}
         # In this order a report does not count the other request as queued at the inspector.
         stores, reports, _ = await asyncio.gather(
             asyncio.gather(*map(self._store, names)),
@@ -122,7 +123,7 @@ class Watch:
         )
         self._history.add_stores(dict(zip(names, stores, strict=True)))
         states = {name: self.node.state(name) for name in names}
-        self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states)
+        self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states, clients)
         self.open_work.add(dict(zip(names, stores, strict=True)))
         self._history.work = await self.open_work.rows(ANSWER_S_MAX)
 

@@ -5,7 +5,7 @@ import { Picture } from "./shared/picture.js"
 import { showFound, showNode } from "./details.js"
 import { showJobs } from "./jobs.js"
 import { labelLink, setKinds } from "./links.js"
-import { duration, status } from "./parts.js"
+import { count, duration, status } from "./parts.js"
 import { shardsText, table, trend } from "./table.js"
 import { showWorker } from "./worker.js"
 import { Workers } from "./workers.js"
@@ -59,11 +59,12 @@ function show(view) {
   document.title = view.cluster ? `${view.cluster} · dashboard` : "zmqcluster"
   for (const each of document.querySelectorAll(".cluster")) each.textContent = `Cluster ${view.cluster}`
   nameOf.clear()
-  for (const node of view.nodes) nameOf.set(node.name, node.full_name)
+  for (const node of [...view.nodes, ...view.clients]) nameOf.set(node.name, node.full_name)
   byId("sentences").replaceChildren(...view.sentences.map(({ level, what, more, link }) =>
     element("li", { class: level }, element("span", {}, element("b", {}, what), ` ${more}`, link && " ", link && element("a", { href: link, "data-key": what }, "Show them")))))
   showPicture(view)
   showNodes(view.nodes, view.kinds)
+  showClients(view.clients)
   showKinds(view.kinds.filter(each => !each.kind.startsWith(LIMIT)))
   showLimits(view.work.filter(each => each.kind.startsWith(LIMIT)))
   showWork(view.work)
@@ -93,6 +94,12 @@ function showNodes(all, kinds) {
     element("span", { class: node.state === "up" ? "good" : node.state === "down" ? "bad" : "look" }, node.state),
     ...(hasShards ? [shardsOf(node)] : []), node.workers ?? unknown(node), trend(node.workers_then, node.states_then), node.processes ?? unknown(node), `${node.seen_by} of ${node.others}`,
   ]), "No node responds.")
+}
+
+function showClients(clients) {
+  byId("clients").hidden = !clients.length
+  byId("clients").replaceChildren(`${count(clients.length, "client")}, such as web processes:`, ...clients.slice(0, NODES_DRAWN_MAX).flatMap(client =>
+    [" ", element("button", { "data-key": client.full_name, onclick: () => showNode(client.full_name) }, client.name)]), clients.length > NODES_DRAWN_MAX ? " …" : "")
 }
 
 const unknown = node => node.state === "down" ? "–" : "?"

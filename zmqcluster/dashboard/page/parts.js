@@ -16,7 +16,7 @@ export const jobEntry = (job, when) => [
   note(job.step && `step “${job.step}” has failed ${count(job.tries, "time")}`, ...(job.signals ?? []).map(name => `waits for “${name}”`),
     ...(job.limits ?? []).map(name => `waits for the limit “${name}”`),
     job.status === "suspended" && !job.signals?.length && !job.limits?.length && "waits for another job",
-    `started ${when(job.started_ms)}`, job.failed_ms && `failed ${when(job.failed_ms)}`, `attempt ${job.attempt}`, job.wake_ms && !(job.limits?.length && job.status === "suspended") && `resumes ${when(job.wake_ms)}`, `id\u00a0${job.id}`),
+    `started ${when(job.started_ms)}`, job.failed_ms && `failed ${when(job.failed_ms)}`, `attempt ${job.attempt}`, job.wake_ms && !(job.limits?.length && job.status === "suspended") && next(when(job.wake_ms), "resumes"), `id\u00a0${job.id}`),
   ...[job.problem, job.error].map(text => text && element("p", { class: "bad" }, text)),
   repairs(job.commands),
 ]
@@ -25,10 +25,13 @@ export const letterEntry = (letter, when) => [
   element("p", {}, status(letter.status), letter.is_undelivered ? " Undelivered: " : " "),
   value(`${letter.method}(${letter.arguments ?? "…"})`),
   note(letter.sender ? element("span", {}, letter.is_undelivered ? "returned by " : "from ", workerLink(letter.sender.kind, letter.sender.key, `${letter.sender.kind}/${letter.sender.key}`)) : "enqueued",
-    `due ${when(letter.due_ms)}`, letter.attempts > 0 && count(letter.attempts, "attempt"), letter.retry_ms > 0 && `retry ${when(letter.retry_ms)}`, `id\u00a0${letter.id}`),
+    `due ${when(letter.due_ms)}`, letter.attempts > 0 && count(letter.attempts, "attempt"), letter.retry_ms > 0 && next(when(letter.retry_ms), "is retried"), `id\u00a0${letter.id}`),
   letter.problem && element("p", { class: "bad" }, letter.problem),
   repairs(letter.commands),
 ]
+
+// A count may be some seconds old, and work may be late, so the time of its next attempt may have passed.
+const next = (time, verb) => time.endsWith(" ago") ? `next attempt was due ${time}` : `${verb} ${time}`
 
 const repairs = list => list?.length > 0 && element("details", { class: "repairs" }, element("summary", { class: "note" }, [...new Set(list.map(([label]) => label))].join(", ")), commands(list))
 

@@ -307,7 +307,8 @@ class SessionDriver:
         peer.settle_waiters(True)
 
     def _down(self, peer: PeerRecord, down: session_events.SessionDown) -> None:
-        node_type = _node_type(self.up.pop(peer.name))
+        described = self.up.pop(peer.name)
+        node_type = _node_type(described)
         peer.left_ms = self.now_ms()
         # The peer may or may not have handled the unacknowledged messages; they are not sent again.
         unacked_count = peer.connection.unacked_count if peer.connection else 0
@@ -315,7 +316,10 @@ class SessionDriver:
         self._drop_connection(peer, down.reason)
         extra = log_fields("node.down", node=self._name, peer=peer.name, **fields)
         if down.reason != nodedown_reasons.STOPPED:  # otherwise this node is stopping, and the peer is healthy
-            log.info("%s: %s is down: %s", self._name, peer.name, down.reason, extra=extra)
+            is_member = node_type == "visible" and CLIENT not in described.capabilities
+            is_planned = down.reason in (nodedown_reasons.LEFT, nodedown_reasons.DISCONNECT)
+            level = logging.WARNING if is_member and not is_planned else logging.INFO
+            log.log(level, "%s: %s is down: %s", self._name, peer.name, down.reason, extra=extra)
         telemetry.emit("zmqcluster.node.down", node=self._name, peer=peer.name, node_type=node_type, **fields)
         self._observer.on_down(peer.name, down.reason)
         if not self.up:
