@@ -12,7 +12,7 @@ import io
 import os
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from zmqcluster.commands.command import DONE, FAILED, INTERRUPTED, WRONG, Command, Options, print_remark, writes_utf_8
@@ -29,8 +29,14 @@ __all__ = ["main"]
 RUN_DIR = "ZMQCLUSTER_RUN_DIR"
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run a command and return its exit code; without arguments print the list of commands."""
+def main(
+    arguments: Sequence[str] | None = None,
+    around: Callable[[Options], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
+) -> int:
+    """Run a command and return its exit code; without arguments print the list of commands.
+
+    The command runs inside ``around(options)``, with which ``manage.py`` applies the settings of its project.
+    """
     arguments = sys.argv[1:] if arguments is None else arguments
     commands = _commands(arguments[0] if arguments else None)
     parser = _parser(commands)
@@ -43,7 +49,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="backslashreplace")
     options.command_line = arguments  # for a command that runs itself again, and for selection.py
     try:
-        with run_dir_of(options):
+        with run_dir_of(options), around(options):
             return commands[options.command].perform(options) or DONE
     except ClusterError as error:
         print_remark(f"zmqcluster: {error}")

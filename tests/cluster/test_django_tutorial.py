@@ -219,12 +219,12 @@ def test_task_forks_as_a_script_does(project: Project) -> None:
     assert node.poll() is None
 
 
-@pytest.mark.parametrize("flags", [[], *soak(["--processes", "2", "--reload"])])
+@pytest.mark.parametrize("flags", [["cluster"], *soak(["teams"], ["cluster", "--processes", "2", "--reload"])])
 def test_task_calls_a_worker_and_both_enqueue(project: Project, flags: list[str]) -> None:
     project.append("settings.py", 'TASKS["default"]["OPTIONS"] = {"CLIENT": "shop.workers.cluster"}')
     project.append("tasks.py", MORE_TASKS)
     project.manage("migrate")
-    project.start("manage.py", "runnode", "--app", "shop.workers:teams", *flags)
+    project.start("manage.py", "runnode", "--app", f"shop.workers:{flags[0]}", *flags[1:])
     said = project.shell("print([outcome(each) for each in outcome(recruit.enqueue('bob').id)])")
     assert said == "['welcomed bob', 'welcomed bob']"
 

@@ -22,7 +22,7 @@ PACKAGE = "zmqcluster"
 ROWS = [
     [
         *("errors", "constants", "exits", "telemetry", "lazy_imports"),
-        *("text_encoding", "shown_text", "node_local", "node_log"),
+        *("text_encoding", "shown_text", "node_local", "node_log", "own_command"),
     ],
     ["private_names"],
     ["core", "daemon_threads"],
@@ -40,7 +40,8 @@ ROWS = [
     ["__init__"],
     ["demo", "lab", "chaos"],
     ["commands"],
-    ["__main__", "django"],
+    ["__main__"],
+    ["django"],
 ]
 # The folders of durable workers, from the bottom. Each imports only earlier ones.
 DURABLE_FOLDERS = [

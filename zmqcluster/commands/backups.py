@@ -106,14 +106,14 @@ def _file_of(options: Options) -> Path:
 def _name_of_store(options: Options) -> str:
     setting = find_settings().get("store")
     name = options.store if options.store is not None else setting.value if setting else None
-    if name is None:
+    if not isinstance(name, str):  # a Django project may have a store object, which does not tell its address
         raise ConfigError("which store? write --store state.db or --store postgresql://..., or set ZMQCLUSTER_STORE")
     if name == COPIES:
         raise ConfigError(
             "copies in the memory of nodes have no common point in time. Export each kind with: states KIND --node "
             "NAME, and import it with: states --import FILE --node NAME"
         )
-    return str(name)
+    return name
 
 
 def _store_of(options: Options) -> tuple[Any, Any]:

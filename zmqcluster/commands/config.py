@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import inspect
 import os
+from pathlib import Path
 from typing import Any
 
 from zmqcluster.commands.command import Command, Options, print_text
@@ -36,7 +37,7 @@ def _perform(_: Options) -> None:
     defaults = {**inspect.signature(ProgramSettings).parameters, **inspect.signature(Node).parameters}
     settings = {name: found.get(name) or Setting(defaults[name].default, DEFAULT) for name in PARSERS}
     if "store" in found:
-        settings["store"] = Setting(without_password(found["store"].value), found["store"].source)
+        settings["store"] = Setting(without_password(str(found["store"].value)), found["store"].source)
     rows = [(name, _shown(setting.value), setting.source) for name, setting in settings.items()]
     rows.insert(1, ("cookie", *_cookie(found.get("cookie"))))
     print_text(*columns(("SETTING", "VALUE", "FROM"), rows))
@@ -48,7 +49,8 @@ def _cookie(found: Setting | None) -> tuple[str, str]:
     if keyring is None:
         return "none: only nodes of this host can connect", DEFAULT
     if found:
-        return f"key {' '.join(keyring.ids())}", f"{found.value}, named in {found.source}"
+        source = f"{found.value}, named in {found.source}" if isinstance(found.value, Path) else found.source
+        return f"key {' '.join(keyring.ids())}", source
     named = [f"${variable}" for variable in COOKIE_VARIABLES if variable in os.environ]
     return f"key {' '.join(keyring.ids())}", named[0] if named else str(cookie_path())
 

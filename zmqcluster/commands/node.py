@@ -25,6 +25,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.typed_arguments import typed_arguments
 from zmqcluster.monitoring.typed_values import Misfit
 from zmqcluster.otp.supervisor import Supervisor
+from zmqcluster.own_command import python_arguments
 from zmqcluster.program.load import import_by_name, load, search_current_folder
 from zmqcluster.program.run import SERVICES, run
 from zmqcluster.program.settings import TIMINGS, find_settings
@@ -61,7 +62,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
 
 
 def _perform(options: Options) -> int | None:
-    return perform_node(options, [sys.executable, "-m", "zmqcluster", *options.command_line])
+    return perform_node(options, [sys.executable, *python_arguments(), *options.command_line])
 
 
 def perform_node(

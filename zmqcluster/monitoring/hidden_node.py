@@ -9,7 +9,6 @@ dials, and reaches clients through the nodes. It listens at no port.
 from __future__ import annotations
 
 import contextlib
-import shlex
 import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
@@ -18,6 +17,7 @@ from zmqcluster.discovery.node_entries import NodeEntry, list_entries
 from zmqcluster.errors import ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.peer_endpoints import endpoints_of
+from zmqcluster.own_command import own_command
 from zmqcluster.protocol.session.handshake import DIALS
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.current_node import node
@@ -110,5 +110,5 @@ async def connect_to(target: str, timeout_s: float = TIMEOUT_S, *, known_to: str
     endpoints = await endpoints_of(target, known_to, timeout_s)
     if not await node().connect(target, timeout_s=timeout_s, endpoints=endpoints):
         problem = node().last_problem(target) or f"no answer within {timeout_s:g} s"
-        arguments = shlex.join(["--", target] if target.startswith("-") else [target])
-        raise ConnectionFailed(target, f"{problem} (to find out: python -m zmqcluster doctor {arguments})")
+        arguments = ["--", target] if target.startswith("-") else [target]
+        raise ConnectionFailed(target, f"{problem} (to find out: {own_command('doctor', *arguments)})")

@@ -24,7 +24,7 @@ import logging
 import os
 import sys
 import threading
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator, Sequence
 from concurrent.futures import Future
 from contextvars import Context
 from dataclasses import dataclass
@@ -299,6 +299,10 @@ class Background:
     async def _use_this_node(self) -> None:
         """Service of a node whose program imports this client, which cannot start a second node in that process."""
         self._host_loop = asyncio.get_running_loop()
+
+    def _client_parts(self) -> Sequence[Any]:
+        """Return what a client lists, such as its workers."""
+        return ()
 
     def _client_kinds(self) -> list[str] | None:
         """Return the kinds of workers that a client lists; None if this is no client."""

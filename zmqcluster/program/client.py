@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Self, TypeAlias, TypeGuard, Unpack
 
@@ -133,6 +133,9 @@ class Client(Background):
 
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         return block[0] if (block := self._block) else super()._running_loop()
+
+    def _client_parts(self) -> Sequence[Part]:
+        return self._parts
 
     def _client_kinds(self) -> list[str]:
         return [part.names.scope for part in self._parts if _is_workers(part)]

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from difflib import get_close_matches
 from inspect import signature
@@ -27,7 +28,7 @@ from zmqcluster.runtime.django_private import is_django_test
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions, SettingForm
 
-__all__ = ["PARSERS", "TIMINGS", "ProgramSettings", "Setting", "complete", "find_settings"]
+__all__ = ["PARSERS", "TIMINGS", "ProgramSettings", "Setting", "complete", "find_settings", "overriding_settings"]
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -58,6 +59,19 @@ class ProgramSettings:
     health: str | None = None
     shutdown_s: float = SHUTDOWN_S
     pace_collector: bool = False
+
+
+_overrides: dict[str, Setting] = {}
+
+
+@contextmanager
+def overriding_settings(settings: Mapping[str, Setting]) -> Iterator[None]:
+    """Let these settings replace those of the environment and the file during the block, in the whole process."""
+    _overrides.update(settings)
+    try:
+        yield
+    finally:
+        _overrides.clear()
 
 
 def complete(node: NodeOptions) -> tuple[NodeOptions, ProgramSettings]:
@@ -92,7 +106,7 @@ def find_settings(environment: Mapping[str, str] = os.environ) -> dict[str, Sett
     if any(variable in environment for variable in COOKIE_VARIABLES):
         found.pop("cookie", None)
     _warn_of_misspelt_variables(environment)
-    return found
+    return found | _overrides
 
 
 def _warn_of_misspelt_variables(environment: Mapping[str, str]) -> None:

@@ -47,6 +47,7 @@ from zmqcluster.durable.state.state_writer import AWAKE, current_writer
 from zmqcluster.durable.workers.call import stored_jobs, wake_job, wakeups_in_flight
 from zmqcluster.errors import ClusterError, DecodeError, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.own_command import own_command
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import send
@@ -226,7 +227,7 @@ RETRY_S = 10.0  # of a search that could not reach a member or the store
 WAKEUPS_AT_ONCE = 100
 REMOVED = (
     "no node runs the limit %r, which has holders or requests. %d jobs of %r that waited for it were resumed. If it is "
-    "gone for good, delete what it has stored: python -m zmqcluster forget %s %s --mail --removed"
+    "gone for good, delete what it has stored: %s"
 )
 
 
@@ -283,7 +284,7 @@ async def _wake_all(kind: str, name: str) -> None:
                 wake_job(kind, key, job.id)
                 count += 1
     if count or current_writer().may_log((name, REMOVED)):
-        log.warning(REMOVED, name, count, kind, *key_of_limit(name))
+        log.warning(REMOVED, name, count, kind, own_command("forget", *key_of_limit(name), "--mail", "--removed"))
 
 
 async def _runs_anywhere(name: str) -> bool:

@@ -26,6 +26,7 @@ from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.state.state_format import ALARMS, REPEATS, entry_of, stalled_repeats
 from zmqcluster.errors import ConfigError, DecodeError
+from zmqcluster.own_command import own_command
 from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN, TOO_OLD
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import fail_program
@@ -46,7 +47,7 @@ SEARCHED = encode({"searched": True})
 AT_ONCE_MS = 1
 OLDEST_RELEASE_COUNT = 6  # the migrations of release 0.3.0
 BESIDE_OLD_NODES = "this node does not use {store!r}, because {old} {too_old}"
-OTHER_STORE = ". If they use another store, run: python -m zmqcluster upgrade --force"
+OTHER_STORE = ". If they use another store, run: "
 NOT_MIGRATED = "%r works, but is not migrated; the next node that starts tries again: %s"
 LATER_RELEASE = "%r has %d migrations, of a later release of zmqcluster. This one knows %d, and ignores the others"
 
@@ -79,7 +80,7 @@ class StoreUpgrade:
         is_old = is_format_1
         if not is_old and isinstance(store, SqlStore):
             is_old = await self._requests.ask(_read_ages, [self._store]) == [True]
-        if is_old and await self._refuse_old_nodes(OTHER_STORE):
+        if is_old and await self._refuse_old_nodes(OTHER_STORE + own_command("upgrade", "--force")):
             return
         if isinstance(store, SqlStore):
             migrated = asyncio.get_running_loop().create_future()

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import shlex
-
 from zmqcluster.durable.indexes.job_search import shown_status
 from zmqcluster.otp.server.job_info import JobInfo
+from zmqcluster.own_command import own_command
 from zmqcluster.stores.store import Key
 
 __all__ = ["commands_for_all", "job_commands", "letter_commands", "limit_commands"]
@@ -53,4 +52,4 @@ def _names(key: Key) -> list[str]:
 
 def _command(command: str, names: list[str], *options: str) -> str:
     words = [*options, "--", *names] if names[0].startswith("-") else [*names, *options]
-    return shlex.join(["python", "-m", "zmqcluster", command, *words])
+    return own_command(command, *words)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 from argparse import ArgumentParser, Namespace
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from django.core.cache import caches
@@ -13,6 +15,9 @@ from django.db import connections
 from zmqcluster.commands.command import FAILED, WRONG
 from zmqcluster.commands.node import NODE, perform_node
 from zmqcluster.django.backend import the_backend
+from zmqcluster.django.command_line import suggest_manage_py
+from zmqcluster.django.unhosted import warn_of_unhosted
+from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.errors import ClusterError, ConfigError
 from zmqcluster.program.settings import find_settings
 
@@ -26,6 +31,10 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         NODE.configure(parser)
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        suggest_manage_py(argv)
+        super().run_from_argv(argv)
 
     def handle(self, *_: Any, **given: Any) -> None:
         try:
@@ -47,4 +56,20 @@ def _run(options: Namespace) -> int | None:
     caches.close_all()
     tasks.client.stop()  # an import may have used it
     command = [sys.executable, *sys.orig_argv[1:]]
-    return perform_node(options, command, tasks.children, store=tasks.store, services=[tasks.client._use_this_node])
+    children = tasks.children
+    services: list[Any] = [tasks.client._use_this_node]
+    if client_path := the_backend().options.get("CLIENT"):
+        client_app = ":".join(client_path.rsplit(".", 1))
+        parts = _without_queues(tasks.client._client_parts(), children)
+        if options.app == client_app:
+            options.app = None
+            children = [*parts, *children]
+        elif options.number == 0:  # the first of --processes warns for all
+            services.append(partial(warn_of_unhosted, parts, client_app))
+    return perform_node(options, command, children, store=tasks.store, services=services)
+
+
+def _without_queues(parts: Sequence[Any], children: Sequence[object]) -> list[Any]:
+    """A client may list the limit of a queue in order to change it, and the node runs that limit already."""
+    queues = {child.name for child in children if isinstance(child, Limit)}
+    return [part for part in parts if not (isinstance(part, Limit) and part.name in queues)]
